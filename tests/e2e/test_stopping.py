@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
 from tests.e2e.cluster import Cluster, NodeProcess, told_status
@@ -29,6 +30,27 @@ async def test_all_nodes_restarted_one_by_one_lose_no_answered_grant(cluster: Cl
     load.judge()
     node_ids = {(await told_status(node))["node_id"] for node in cluster.nodes}
     assert node_ids.isdisjoint({"1", "2", "3"})
+
+
+async def test_all_nodes_told_to_stop_at_once_and_started_again_lose_no_answered_grant(
+    cluster: Cluster,
+) -> None:
+    await cluster.whole()
+    async with Sessions(cluster.addresses, cluster.token) as sessions:
+        kept = Kept(sessions)
+        await kept.take(3)
+
+        async def start_anew(node: NodeProcess) -> None:
+            assert await node.ended(25) == 0
+            assert "leave was given" in node.log_end()
+            node.start()
+
+        for node in cluster.nodes:
+            node.terminate()
+        await asyncio.gather(*map(start_anew, cluster.nodes))
+        await cluster.whole()
+        await kept.still_held()
+        await kept.release_all()
 
 
 async def serves_no_more(node: NodeProcess) -> bool:

@@ -467,6 +467,22 @@ MUTATIONS: tuple[Mutation, ...] = (
         "an answer that lay unread for long proves that its sender lives",
         "no leave that takes a majority",
     ),
+    Mutation(
+        "leave-before-commit",
+        "ticketing/node/leave.py",
+        "        if facts.committed or member in facts.configuration.learners:\n",
+        "        if facts is not None:\n",
+        "whom the newest configuration leaves out is let go before that is committed",
+        "the domain lives on",
+    ),
+    Mutation(
+        "all-leave",
+        "ticketing/node/departure.py",
+        "        if not self.stopping or leaving is None or leaving.until_ns - now_ns < REFILL_NS:\n",
+        "        if leaving is None or self.stopping:\n",
+        "a leader that is told to stop counts as gone, though all others are told to as well",
+        "the domain lives on",
+    ),
 )
 FAST: tuple[str, ...] = (
     "minority-commits",

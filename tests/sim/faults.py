@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
     from tests.sim.scenario import Scenario
 
+UNNOTICED_NS = 1200 * MS
+"""So long may a process that was killed count as living, and others be let go beside it."""
+
 
 class Faults:
     """Happens to one run, until its calm."""
@@ -26,6 +29,7 @@ class Faults:
         self.clients = scenario.clients
         self._bad_disk = self.world.rng.choice(list(self.machines))
         """The machine that loses its disk."""
+        self._killed_ns = -UNNOTICED_NS
 
     def every(self, a_minute: float, what: Callable[[], None]) -> None:
         """Has `what` happen at random, so often on average, until the calm."""
@@ -72,6 +76,7 @@ class Faults:
         if victim is None or not self._may_lose(victim):
             return
         victim.kill(power=world.chance(self.swarm.power))
+        self._killed_ns = world.now
         machine = self.machines[victim.machine]
         if machine.name == self._bad_disk and world.chance(self.swarm.lost_disk):
             # With its permit, which the lost record had made void, it may not form a domain either.
@@ -83,6 +88,8 @@ class Faults:
         )
 
     def _may_lose(self, victim: Process) -> bool:
+        if self.swarm.spared:
+            return self._majority_without(victim)
         if self.swarm.standalone or not self.swarm.spares_majority:
             return True
         raft = victim.node.raft
@@ -98,6 +105,26 @@ class Faults:
         configuration = raft.configuration
         return all(
             (sum(v in living for v in voters) - (raft.me in voters)) * 2 > len(voters)
+            for voters in (configuration.voters, configuration.outgoing)
+            if voters
+        )
+
+    def _majority_without(self, victim: Process) -> bool:
+        """Whether a majority is left by every configuration that anybody has: of those who live, are not told to stop,
+        and have not been let go.
+        """
+        members = [process for process in self._scenario.living() if process.node.raft is not None]
+        left = {process.node.member for process in members if process is not victim and not process.stopping}
+        configurations = set()
+        for process in members:
+            governing, raft = process.node.membership.governing, process.node.raft
+            if governing is not None:
+                left -= governing.leaves._given.keys()
+            if raft is not None:
+                configurations |= {raft.configuration, raft.committed_configuration}
+        return all(
+            sum(voter in left for voter in voters) * 2 > len(voters)
+            for configuration in configurations
             for voters in (configuration.voters, configuration.outgoing)
             if voters
         )
@@ -135,7 +162,7 @@ class Faults:
         world = self.world
         others = [process for process in self._scenario.living() if process is not leader]
         world.rng.shuffle(others)
-        if len(others) < 2 or not self._may_lose(others[0]):
+        if len(others) < 2 or self.swarm.spared or not self._may_lose(others[0]):
             return
         dying, leaving, *_ = others
         machine = self.machines[dying.machine]
@@ -211,6 +238,7 @@ class Faults:
         def kill() -> None:
             if leader.alive and not self._scenario.calm and self._may_lose(leader):
                 leader.kill(power=self.world.chance(self.swarm.power))
+                self._killed_ns = self.world.now
                 self.world.after(self.world.between(50 * MS, 2 * S), lambda: self._scenario.start(machine))
 
         self.world.after(self.world.between(0, within_ns), kill)
@@ -295,7 +323,9 @@ class Faults:
     def _stop(self) -> None:
         """Also whom a majority needs, and several at once: the leader lets one go at a time, and not the last ones."""
         victim = self._victim()
-        if victim is not None and (self._may_lose(victim) or self.world.chance(0.3)):
+        if self.swarm.spared and self.world.now - self._killed_ns < UNNOTICED_NS:
+            return
+        if victim is not None and (self.swarm.spared or self._may_lose(victim) or self.world.chance(0.3)):
             victim.stop()
             if self.world.chance(0.2):
                 self.world.rng.choice(self._scenario.living()).stop()

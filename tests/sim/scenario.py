@@ -399,6 +399,7 @@ class Scenario:
         world, swarm = self.world, self.swarm
         if not swarm.at_once:
             self.until(self._demands.leader_serves, SERVES_WITHIN_NS)
+        swarm.spared &= self._demands.leader_serves()
         self.faults.begin()
         self.operator.begin(self.faults)
         world.run(world.now + swarm.phase_ns)
@@ -409,6 +410,8 @@ class Scenario:
         if self._anybody_stops():
             raise Violation("progress", "a process that was told to stop goes on")
         self.until(self._demands.leader_serves, LEADER_WITHIN_NS + self._majority_ns)
+        if swarm.spared and not self.majority_lives():
+            raise Violation("the domain lives on", "nobody was killed whom a majority needed, and it is lost")
         if self.majority_lives() or self._form_anew():
             self._demands.progress()
         if len(self.invariants.domains) > 1 and not self.swarm.standalone and not self.operator.formed:

@@ -13,7 +13,8 @@ LONG_EVERY = 32
 """Every so manieth seed is a long run."""
 DENSER = 4
 """How many times as often faults happen in a short run."""
-
+SPARED_EVERY = 8
+"""In every so manieth run the domain has to outlive everything."""
 
 LONGEST_PAUSE_NS = 8 * S
 SLEEPS_NS = (10 * S, 20 * S, 40 * S, 60 * S, 90 * S)
@@ -87,6 +88,7 @@ class Swarm:
         "snapshot_bytes_per_s",
         "snapshot_fills",
         "snapshot_ns",
+        "spared",
         "spares_majority",
         "stalls",
         "standalone",
@@ -119,6 +121,10 @@ class Swarm:
         """How many of the kills are losses of power."""
         self.spares_majority = not (self.long and chance(0.5))
         """Nobody is killed or stopped whom a majority of the voters needs: without it there would be nothing to see."""
+        self.spared = not self.long and world.seed % SPARED_EVERY == SPARED_EVERY - 1
+        """Nobody is killed whom a majority needs, and anybody is told to stop at any time: what becomes of the majority
+        is then the members' own doing.
+        """
         self.pauses = a_minute(0, 0, 10, 40, 120)
         self.stalls = a_minute(0, 0, 0, 15)
         """Leaders that stand still for somewhat longer than an election timeout, with requests in their sockets."""
@@ -233,6 +239,14 @@ class Swarm:
             self.form = False
             self.replaces = self.transfers = self.overtakes = self.isolations = self.blinded = 0
             self.lost_disk = self.cut_changes = 0.0
+            self.spared = False
+        if self.spared:
+            self.form = self.at_once = False
+            self.stops = max(self.stops, 60)
+            self.replaces = max(self.replaces, 8)
+            self.snapshot_ns = min(
+                self.snapshot_ns, S
+            )  # with longer ones not all can be filled anew while they wait
 
     def __str__(self) -> str:
         return " ".join(f"{name}={getattr(self, name)}" for name in self.__slots__)
