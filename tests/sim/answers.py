@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tests.sim.quorum import majority
 from tests.sim.world import Violation
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.lead import Lead
 from ticketing.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 
 
 class Spoken:
@@ -92,19 +93,14 @@ class Answers:
             if asked is not None and asked.lead is lead:
                 before = asked.before.pop(barrier, before)
             configurations = (raft.configuration, raft.committed_configuration)
-            if not any(
-                self._majority_after(raft, configuration.voters, before)
-                and self._majority_after(raft, configuration.outgoing, before)
-                for configuration in configurations
-            ):
+            if not any(self._majority_after(raft, configuration, before) for configuration in configurations):
                 raise Violation(
                     "no barrier without a majority", f"{name}: barrier {barrier}, begun after round {before}"
                 )
 
-    def _majority_after(self, raft: Raft, voters: Sequence[Member], round_: int) -> bool:
+    def _majority_after(self, raft: Raft, configuration: Configuration, round_: int) -> bool:
         me, term = raft.me, raft.term
-        count = sum(voter == me or self.answered_round(voter, term) > round_ for voter in voters)
-        return not voters or count * 2 > len(voters)
+        return majority(lambda voter: voter == me or self.answered_round(voter, term) > round_, configuration)
 
     def after_leaders_turn(self, raft: Raft, lead: Lead) -> None:
         """Remembers the rounds before which barriers were asked for."""

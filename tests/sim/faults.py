@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from tests.sim.quorum import majority
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS
 from tests.sim.world import MS, S
 from ticketing.node.state_files import PERMIT
@@ -89,7 +90,7 @@ class Faults:
 
     def _may_lose(self, victim: Process) -> bool:
         if self.swarm.spared:
-            return self._majority_without(victim)
+            return self._scenario.majority_stays(without=lambda process: process is victim)
         if self.swarm.standalone or not self.swarm.spares_majority:
             return True
         raft = victim.node.raft
@@ -102,32 +103,7 @@ class Faults:
             and not process.stopping
             and process.wakes_ns <= self.world.now + LONGEST_PAUSE_NS
         ]
-        configuration = raft.configuration
-        return all(
-            (sum(v in living for v in voters) - (raft.me in voters)) * 2 > len(voters)
-            for voters in (configuration.voters, configuration.outgoing)
-            if voters
-        )
-
-    def _majority_without(self, victim: Process) -> bool:
-        """Whether a majority is left by every configuration that anybody has: of those who live, are not told to stop,
-        and have not been let go.
-        """
-        members = [process for process in self._scenario.living() if process.node.raft is not None]
-        left = {process.node.member for process in members if process is not victim and not process.stopping}
-        configurations = set()
-        for process in members:
-            governing, raft = process.node.membership.governing, process.node.raft
-            if governing is not None:
-                left -= governing.leaves._given.keys()
-            if raft is not None:
-                configurations |= {raft.configuration, raft.committed_configuration}
-        return all(
-            sum(voter in left for voter in voters) * 2 > len(voters)
-            for configuration in configurations
-            for voters in (configuration.voters, configuration.outgoing)
-            if voters
-        )
+        return majority(lambda voter: voter in living and voter != raft.me, raft.configuration)
 
     def _pause(self) -> None:
         victim, world = self._victim(), self.world

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from tests.sim.quorum import majority
 from tests.sim.world import MS, PPB, S, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Configuration, Member
@@ -40,11 +41,7 @@ class Clocks:
             raise Violation("no grant while the clocks are unproven", f"{process.name} grants")
 
     def _is_proved(self, process: Process, configuration: Configuration) -> bool:
-        return all(
-            sum(self._counts(process, voter) for voter in voters) * 2 > len(voters)
-            for voters in (configuration.voters, configuration.outgoing)
-            if voters
-        )
+        return majority(lambda voter: self._counts(process, voter), configuration)
 
     def check_expiry(self, process: Process, raft: Raft) -> None:
         """This leader has just appended the end of a lease that is over by its own clock."""

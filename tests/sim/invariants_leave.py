@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
@@ -37,12 +38,11 @@ class Leave:
 
     def _judge(self, leader: Process, raft: Raft, member: Member, given: Mapping[Member, int]) -> None:
         configuration = raft.configuration
-        for voters in (configuration.voters, configuration.outgoing):
-            left = [voter for voter in voters if voter not in given and self._lives(voter)]
-            if voters and 2 * len(left) <= len(voters):
-                raise Violation(
-                    "no leave that takes a majority", f"{leader.name} lets {member} go: {left} of {voters}"
-                )
+        left = [voter for voter in configuration.members() if voter not in given and self._lives(voter)]
+        if not majority(left.__contains__, configuration):
+            raise Violation(
+                "no leave that takes a majority", f"{leader.name} lets {member} go: {left} of {configuration}"
+            )
 
     def _lives(self, voter: Member) -> bool:
         process = self._processes.get(voter)

@@ -7,10 +7,11 @@ the voters (of both halves), and what it takes for acknowledged with the member 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from tests.sim.answers import Answers
+from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
@@ -61,15 +62,8 @@ class Majorities:
             )
 
     def _have(self, raft: Raft, configuration: Configuration, index: int) -> bool:
-        return all(
-            self._count(raft, voters, index) * 2 > len(voters)
-            for voters in (configuration.voters, configuration.outgoing)
-            if voters
-        )
-
-    def _count(self, raft: Raft, voters: Sequence[Member], index: int) -> int:
         term = raft._replica.log.term_at(index)
-        return sum(self._has(voter, index, term) for voter in voters)
+        return majority(lambda voter: self._has(voter, index, term), configuration)
 
     def _has(self, member: Member, index: int, term: int) -> bool:
         process = self._processes.get(member)

@@ -21,6 +21,7 @@ from tests.sim.manners import Manners
 from tests.sim.network import CLIENT_TIMEOUT_NS, KERNEL_BYTES, PEER_TIMEOUT_NS, Network
 from tests.sim.operators import DISTURBED_MAX, Operator
 from tests.sim.process import Process, Temper
+from tests.sim.quorum import majority
 from tests.sim.shell import SLOW_NS, Disk
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
@@ -29,7 +30,7 @@ from ticketing.node import peers, snapshots
 from ticketing.node.settings import Limits, NodeSettings, OperatorCommand, Place
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
-from ticketing.raft.types import MIB, RaftSettings
+from ticketing.raft.types import MIB, Configuration, Member, RaftSettings
 
 ELECTION_NS = 800 * MS
 LEADER_WITHIN_NS = 10 * ELECTION_NS
@@ -385,12 +386,21 @@ class Scenario:
         newest = max(rafts, key=lambda pair: (pair[0], pair[1].commit_index, pair[1].last_index))[1]
         if not newest.configuration.voters:
             return False  # a learner that has not heard of its domain yet
-        configurations = [newest.committed_configuration, newest.configuration]
-        for configuration in configurations:
-            for voters in (configuration.voters, configuration.outgoing):
-                if voters and sum(voter in living for voter in voters) * 2 <= len(voters):
-                    return False
-        return True
+        return majority(living.__contains__, newest.committed_configuration, newest.configuration)
+
+    def majority_stays(self, without: Callable[[Process], bool]) -> bool:
+        """Whether those who live and are not told to stop are a majority `without` some of them, by every
+        configuration that any of the living goes by.
+        """
+        staying: set[Member] = set()
+        configurations: list[Configuration] = []
+        for process in self.living():
+            raft = process.node.raft
+            if raft is not None:
+                configurations += [raft.committed_configuration, raft.configuration]
+                if not process.stopping and not without(process):
+                    staying.add(raft.me)
+        return majority(staying.__contains__, *configurations)
 
     # --- the run
 

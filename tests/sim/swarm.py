@@ -244,9 +244,8 @@ class Swarm:
             self.form = self.at_once = False
             self.stops = max(self.stops, 60)
             self.replaces = max(self.replaces, 8)
-            self.snapshot_ns = min(
-                self.snapshot_ns, S
-            )  # with longer ones not all can be filled anew while they wait
+            # With longer snapshots not all places can be filled anew within `stop_wait`.
+            self.snapshot_ns = min(self.snapshot_ns, S)
 
     def __str__(self) -> str:
         return " ".join(f"{name}={getattr(self, name)}" for name in self.__slots__)

@@ -12,7 +12,6 @@ from tests.sim.world import MS, S
 
 if TYPE_CHECKING:
     from tests.sim.scenario import Machine, Scenario
-    from ticketing.raft.types import Configuration, Member
 
 
 class Ailment(Enum):
@@ -56,22 +55,7 @@ class Unhealed:
             world.say(name, "not healed", ailment.value)
 
     def _leaves_majority(self, without: list[str]) -> bool:
-        scenario = self._scenario
-        healthy: dict[Member, None] = {}
-        counting: list[Configuration] = []
-        for process in scenario.living():
-            raft = process.node.raft
-            if raft is None:
-                continue
-            counting += [raft.committed_configuration, raft.configuration]
-            if process.machine not in without and not process.stopping:
-                healthy[raft.me] = None
-        return all(
-            sum(voter in healthy for voter in voters) * 2 > len(voters)
-            for configuration in counting
-            for voters in (configuration.voters, configuration.outgoing)
-            if voters
-        )
+        return self._scenario.majority_stays(lambda process: process.machine in without)
 
     def stays_off(self, machine: Machine) -> bool:
         """It is not switched on again."""

@@ -1,0 +1,17 @@
+"""The rig's own count of a majority: a mistake in `ticketing.raft.quorum` must not be its judge's as well."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ticketing.raft.types import Configuration, Member
+
+
+def majority(counts: Callable[[Member], bool], *configurations: Configuration) -> bool:
+    """Whether over half of the voters count in each configuration, in both halves of a joint one (thesis 4.3)."""
+    return all(
+        sum(map(counts, voters)) * 2 > len(voters)
+        for configuration in configurations
+        for voters in (configuration.voters, configuration.outgoing)
+        if voters
+    )
