@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
+from ticketing.node.departure import REFILL_NS
 from ticketing.node.leave import STAYED_NS
 from ticketing.node.link import PeerKind, encode_frame
 from ticketing.node.membership_messages import JoinTaken, encode
@@ -473,18 +474,65 @@ def test_the_lead_of_a_place_that_is_to_be_filled_anew_goes_to_nobody_who_wants_
     assert sum(machine.logged("leading") for machine in cluster.machines) < 5
 
 
-def test_a_leader_that_is_to_be_replaced_lets_others_go_where_they_want_to_stop() -> None:
-    """None of them can take the lead, which the change waits for: and they waited for the end of the change."""
-    cluster = formed()
-    old = cluster.leader
-    new = replacement_of(cluster, old)
+def leads_beside_its_learner(cluster: Cluster, old: Machine, new: Machine) -> None:
+    """`new` is taken in for the place of `old`, which gets its lead back before the swap."""
     new.start()
     cluster.world.until(lambda: cluster.serving() not in ([], [old]))
     leader = cluster.leader
     cluster.world.until(lambda: leader.up.raft is not None and leader.up.raft.configuration.learners)
     leader.call(lambda: leader.up.transfer(old.place.name))
     cluster.world.until(lambda: cluster.serving() == [old])
+
+
+def test_a_leader_that_is_to_be_replaced_lets_others_go_where_they_want_to_stop() -> None:
+    """None of them can take the lead, which the change waits for: and they waited for the end of the change."""
+    cluster = formed()
+    old = cluster.leader
+    new = replacement_of(cluster, old)
+    leads_beside_its_learner(cluster, old, new)
     stopping(cluster, *cluster.followers)
     cluster.world.until(lambda: any(ended(machine) for machine in cluster.machines), 5 * S)
     (gone,) = filter(ended, cluster.machines)
     assert "leave was given" in why(gone)
+
+
+def test_who_may_stay_takes_no_leave_from_a_leader_that_has_to_stop() -> None:
+    """That leader counts itself as living where all others want to stop. It stops all the same."""
+    cluster = formed()
+    former, leader = cluster.leader, cluster.followers[0]
+    former.call(lambda: former.up.transfer(leader.place.name))
+    cluster.world.until(lambda: cluster.serving() == [leader])
+    told: list[tuple[bool, str]] = []
+    for follower in cluster.followers:
+        follower.call(partial(follower.up.operations.leave, None, lambda *outcome: told.append(outcome)))
+    cluster.world.run(100 * MS)
+    stopping(cluster, leader)
+    cluster.world.run(30 * S)
+    assert [given for given, _ in told] == [False, False]
+    assert any("the leader is stopping" in reason for _, reason in told)
+    assert "leave was given" in why(leader)
+    assert cluster.serving()
+
+
+@pytest.mark.parametrize("taken_in", [False, True], ids=["asking", "learner"])
+def test_a_replacement_of_a_leader_that_nobody_can_follow_lets_a_lost_place_be_filled_first(
+    taken_in: bool,
+) -> None:
+    """Only whoever fills the lost place can take the lead, which that replacement waits for."""
+    cluster = formed()
+    old, (lost, other) = cluster.leader, cluster.followers
+    new = replacement_of(cluster, old)
+    if taken_in:
+        leads_beside_its_learner(cluster, old, new)
+    lost.kill()
+    stopping(cluster, other)
+    if not taken_in:
+        new.start()
+    cluster.world.run(2 * S)
+    stopping(cluster, old)
+    cluster.world.run(old.up.settings.stop_wait_ns - REFILL_NS + 500 * MS)
+    lost.start()
+    cluster.world.until(lambda: ended(old) or ended(other), 10 * S)
+    assert all("without leave" not in why(machine) for machine in (old, other) if ended(machine))
+    assert lost.up.raft is not None
+    assert lost.up.raft.committed_configuration.is_voter(lost.up.raft.me)

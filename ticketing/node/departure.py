@@ -192,5 +192,12 @@ class Departure:
                     sender.incarnation, PeerKind.LEAVE, governing.asked_for_leave(message, now_ns)
                 )
         elif self._leaving is not None:
-            self._leaving.answered(message, sender, me=raft.me, leader=raft.leader, term=raft.term)
+            self._leaving.answered(
+                message,
+                sender,
+                me=raft.me,
+                leader=raft.leader,
+                term=raft.term,
+                sender_stops=self.leaves(sender, now_ns),
+            )
             self._go_on(self._leaving, now_ns)

@@ -54,7 +54,7 @@ class Leaves:
     def ask(
         self, ask: LeaveAsk, facts: ClusterFacts, busy: str | None, term: int, now_ns: int
     ) -> LeaveAnswer:
-        """A process asks; `busy` is what `Replacement.busy` says, `term` the leader's.
+        """A process asks; `busy` is what `Replacement.keeps_from_leave` says, `term` the leader's.
 
         Each time it is judged anew, since its answer may have been lost and others have died meanwhile. Whoever was
         given leave once counts as leaving all the same: the former answer may still come.
@@ -193,12 +193,25 @@ class Leaving:
         return AskLeave(leader, LeaveAsk(me.node_id, me.incarnation, term))
 
     def answered(
-        self, answer: LeaveAnswer, sender: Member, *, me: Member, leader: Member | None, term: int
+        self,
+        answer: LeaveAnswer,
+        sender: Member,
+        *,
+        me: Member,
+        leader: Member | None,
+        term: int,
+        sender_stops: bool = False,
     ) -> None:
-        """The leader's answer; counts only from whom this process follows now, in the term that it follows."""
+        """The leader's answer; counts only from whom this process follows now, in the term that it follows.
+
+        `sender_stops`: it has said lately that it wants to stop itself. It may have counted itself as living all the
+        same, to let those go first who would stop anyway: who can stay takes no such leave.
+        """
         if sender != leader or answer.term != term or (answer.node_id, answer.incarnation) != me:
             return
         if answer.refusal:
             self.waiting_for = answer.refusal
+        elif self.stays and sender_stops:
+            self.waiting_for = "the leader is stopping itself"
         else:
             self._leave = f"leave was given by {sender}"

@@ -316,6 +316,12 @@ class Replacement:
                 best = voter
         return best
 
+    def _has_to_lead(self, member: Member, facts: ClusterFacts, now_ns: int) -> bool:
+        """Whether it leads and nobody can take that over. Its replacement must then hold up nothing: only a place that
+        is filled anew brings somebody who can.
+        """
+        return member == facts.me and self._next_leader(facts, now_ns) is None
+
     # --- reasons
 
     def _outranks(self, ask: JoinAsk, other: JoinAsk, facts: ClusterFacts) -> bool:
@@ -350,9 +356,10 @@ class Replacement:
         old = facts.members.voter_of(place, facts.configuration)
         if old is None:
             return f"{place} has no voter whose place it could take"
-        if facts.living(old.member, now_ns):
-            if not record.command_id:
-                return f"the voter of its place, {old.member}, is heard from again"
+        lives = facts.living(old.member, now_ns)
+        if lives and not record.command_id:
+            return f"the voter of its place, {old.member}, is heard from again"
+        if lives or self._has_to_lead(old.member, facts, now_ns):
             for other in facts.not_living(now_ns):
                 other_place = facts.place_of(other)
                 if other_place in self._asking and facts.gone(other, now_ns):
@@ -389,7 +396,10 @@ class Replacement:
         if old is None:
             return f"{ask.place} has no voter whose place could be taken"
         if self._by_operator(ask, facts):
-            return self._another_is_missing(old.member, facts, now_ns)
+            missing = self._another_is_missing(old.member, facts, now_ns)
+            if missing is None and self._has_to_lead(old.member, facts, now_ns):
+                return f"its present voter {old.member} leads, and no other voter can take the lead now"
+            return missing
         if facts.gone(old.member, now_ns):
             return None
         return (
@@ -416,7 +426,7 @@ class Replacement:
         return "it is next"
 
     def busy(self, facts: ClusterFacts, now_ns: int) -> str | None:
-        """What is under way: until it is over nobody is given leave to stop. None where nothing is."""
+        """What is under way, None where nothing is."""
         if not facts.ready:
             return "the leader has just begun"
         configuration = facts.configuration
@@ -436,8 +446,8 @@ class Replacement:
         return f"the new voter of {unfinished.place} has not applied its configuration yet"
 
     def keeps_from_leave(self, facts: ClusterFacts, now_ns: int) -> str | None:
-        """As `busy`, but for a learner that waits for its place's voter to give the lead away, where all who could take
-        it want to stop: they would wait for each other.
+        """Why nobody is given leave to stop now: whatever is under way, but for a learner that waits for its place's
+        voter to give the lead away, where all who could take it want to stop. They would wait for each other.
         """
         configuration = facts.configuration
         if facts.ready and facts.committed and not configuration.joint and configuration.learners:
