@@ -483,6 +483,14 @@ MUTATIONS: tuple[Mutation, ...] = (
         "a leader that is told to stop counts as gone, though all others are told to as well",
         "the domain lives on",
     ),
+    Mutation(
+        "asked-goes-without-leave",
+        "ticketing/node/leave.py",
+        "            if self.stays:\n",
+        "            if False:\n",
+        "a process that an operator has only asked to go stops although it was refused",
+        "exit",
+    ),
 )
 FAST: tuple[str, ...] = (
     "minority-commits",

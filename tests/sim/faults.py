@@ -302,9 +302,15 @@ class Faults:
         if self.swarm.spared and self.world.now - self._killed_ns < UNNOTICED_NS:
             return
         if victim is not None and (self.swarm.spared or self._may_lose(victim) or self.world.chance(0.3)):
-            victim.stop()
+            self._have_go(victim)
             if self.world.chance(0.2):
-                self.world.rng.choice(self._scenario.living()).stop()
+                self._have_go(self.world.rng.choice(self._scenario.living()))
+
+    def _have_go(self, process: Process) -> None:
+        if self.world.chance(self.swarm.asks):
+            process.ask_to_leave(again=self.world.chance(0.5))
+        else:
+            process.stop()
 
     def _deafen(self) -> None:
         rng = self.world.rng

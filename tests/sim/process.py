@@ -89,7 +89,10 @@ class Process:
         """When its latest pause is over."""
         self.frozen = False
         """It is paused for good."""
-        self.stopping = False
+        self.signalled = False
+        """It was told to stop, with leave or without."""
+        self.asked = False
+        """An operator has asked it to go if it gets leave, and has not been told that it stays."""
         self.turn_began_ns = 0
         """The elapsed clock when the present turn began."""
         self.doubtful_term = 0
@@ -336,6 +339,11 @@ class Process:
     # --- faults
 
     @property
+    def stopping(self) -> bool:
+        """Whether it may end by itself at any time."""
+        return self.signalled or self.asked
+
+    @property
     def stood_still_for_ns(self) -> int:
         """Since when its loop has not run: 0 where it does."""
         return self.world.now - self._still_since_ns if self.paused or not self.alive else 0
@@ -385,10 +393,22 @@ class Process:
 
     def stop(self) -> None:
         """SIGTERM."""
-        if self.alive and not self.stopping:
-            self.stopping = True
+        if self.alive and not self.signalled:
+            self.signalled = True
             self.world.say(self.name, "stop")
             self.call(self.node.begin_stop)
+
+    def ask_to_leave(self, *, again: bool) -> None:
+        """`node stop`, or with `again` `node restart`: it stays where it gets no leave."""
+
+        def told(goes: bool, why: str) -> None:
+            self.world.say(self.name, "goes" if goes else "stays", why)
+            self.asked = goes
+
+        if self.alive and not self.asked:
+            self.asked = True
+            self.world.say(self.name, "asked to leave")
+            self.call(lambda: self.node.operations.leave(None, told, again=again))
 
     def _over(self) -> None:
         if not self.paused:

@@ -49,6 +49,7 @@ GATE_STALE_NS = 1010 * MS
 50 ms, in a loop whose gap was shorter than 150 ms.
 """
 REMOVED = 12
+START_AGAIN = 13
 WIDE = KERNEL_BYTES, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX
 """Bytes that kernels hold of a stream, and that a node leaves in its own buffers of one."""
 NARROW = 300, 1000, 4000
@@ -329,8 +330,8 @@ class Scenario:
         self.world.after(self.world.between(100 * MS, 5 * S), lambda: self.start(machine))
 
     def _check_end(self, process: Process, status: int, reason: str) -> None:
-        """A process ends with 0 when it was told to, and as removed when no voter of its domain."""
-        if status == 0 and process.stopping:
+        """A process ends when it was told to or has told an operator so, and as removed when no voter of its domain."""
+        if (status == 0 and process.stopping) or (status == START_AGAIN and process.asked):
             return
         if status == REMOVED and not self._is_voter(process) and self._may_be_removed(process):
             return

@@ -50,6 +50,7 @@ class Swarm:
     """
 
     __slots__ = (
+        "asks",
         "at_once",
         "blinded",
         "clients",
@@ -196,6 +197,8 @@ class Swarm:
         self.row = chance(1 / 15)
         """In the calm each machine's wall clock is near the next one's, and the first far from the last."""
         self.theme = choice((Theme.ANY,) * 6 + tuple(Theme)[1:])
+        self.asks = choice((0.0, 0.5)) if self.stops or self.spared else 0.0
+        """How many of the stops are no signal but an operator's request, which may be refused."""
         self._agree()
 
     def _agree(self) -> None:
