@@ -209,6 +209,26 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     assert living.node is not None
 
 
+def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_majority_would_need(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That one answers, and so lives; but nothing could be committed until it has its snapshot."""
+    monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
+    cluster = formed(raft=SMALL_LOG, snapshot_bytes_per_s=4_000)
+    leader, (leaving, lagging) = cluster.leader, cluster.followers
+    lagging.cut = True
+    hold(cluster, range(300), lease=250)
+    lagging.cut = False
+    cluster.world.until(lambda: sent_to(leader) == lagging.place.name)
+    leaving.call(leaving.up.begin_stop)
+    cluster.world.run(2 * S)
+    hold(cluster, range(300, 303))
+    assert f"{lagging.place.name} needs a snapshot" in leaving.up.membership.departure.waiting_for
+    cluster.world.until(lambda: leaving.stopped is not None, 20 * S)
+    assert lagging.logged("snapshot installed")
+    assert leader.logged(f"leave to stop given to {leaving.place.name}")
+
+
 def test_a_snapshot_is_over_when_the_member_follows_though_its_word_of_that_was_lost() -> None:
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers

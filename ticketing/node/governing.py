@@ -15,7 +15,7 @@ from ticketing.node.membership_messages import JoinAnswer, JoinAsk, JoinTaken, L
 from ticketing.node.replacement import Done, ProposeChange, Replacement, ReplacementView, Tell, Transfer
 from ticketing.raft.core import Raft
 from ticketing.raft.membership import ChangeRefused
-from ticketing.raft.progress import ProgressView
+from ticketing.raft.progress import Flow, ProgressView
 from ticketing.raft.types import ConfigurationChange, Member
 
 if TYPE_CHECKING:
@@ -93,6 +93,7 @@ class Governing:
             match=progress.match,
             given_up=member in self._given_up,
             progress=self._node.snapshots.progress(member),
+            needs_snapshot=progress.state is Flow.SNAPSHOT,
         )
 
     def given_up(self, member: Member) -> None:

@@ -3,7 +3,7 @@ for it.
 
 State is in memory, so a voter that stops is a voter lost until its place is filled again. The leader
 therefore counts it as lost from the moment of its leave, and lets nobody go whose going would leave less
-than a majority living.
+than a majority living and able to commit.
 
 A leave holds in the term in which it was given, and only while its receiver still follows that term: a
 later leader knows nothing of it, but sees whoever left by then as silent, and a new leader gives none in
@@ -108,8 +108,11 @@ class Leaves:
             return None
         left = [voter for voter in voters if voter != member and facts.living(voter, now_ns)]
         needed = len(voters) // 2 + 1
-        if len(left) >= needed:
+        behind = [voter for voter in left if voter != facts.me and facts.peers[voter].needs_snapshot]
+        if len(left) - len(behind) >= needed:
             return None
+        if len(left) >= needed:
+            return f"{facts.place_of(behind[0])} needs a snapshot first: nothing could be granted until it has it"
         lost = [facts.place_of(voter) for voter in voters if voter != member and voter not in left]
         return (
             f"{len(left)} of {len(voters)} voters would be left living and {needed} are needed"

@@ -37,6 +37,8 @@ class MemberFacts(NamedTuple):
     """Raft no longer keeps the log for its catching up (past the bound)."""
     progress: str = ""
     """How its catching up stands, for people; may be empty."""
+    needs_snapshot: bool = False
+    """It answers heartbeats, but can acknowledge no entry until a snapshot has reached it."""
 
 
 class ClusterFacts(NamedTuple):
