@@ -473,7 +473,7 @@ MUTATIONS: tuple[Mutation, ...] = (
         "        if facts.committed or member in facts.configuration.learners:\n",
         "        if facts is not None:\n",
         "whom the newest configuration leaves out is let go before that is committed",
-        "the domain lives on",
+        "no leave uncounted",
     ),
     Mutation(
         "all-leave",

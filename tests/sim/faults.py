@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 UNNOTICED_NS = 1200 * MS
 """So long may a process that was killed count as living, and others be let go beside it."""
+UNREAD_NS = 75 * MS
+"""More than from one heartbeat to the next: on a path that takes so long an answer is always under way."""
 
 
 class Faults:
@@ -118,9 +120,8 @@ class Faults:
         if leader is not None:
             self._let_wander()
             for_ns = self.world.rng.choice((450, 700, 1000, 1500)) * MS
-            leader.pause(for_ns)
-            if self.world.rng.random() < 0.3:
-                self._strike_unseen(leader, for_ns)
+            if not (self.world.chance(0.3) and self._strike_unseen(leader, for_ns)):
+                leader.pause(for_ns)
 
     def _sleep(self) -> None:
         """A process is stopped (SIGSTOP), or its whole machine is: then its kernel hears nothing either."""
@@ -133,15 +134,25 @@ class Faults:
             others = [name for name in self._ends() if name != victim.machine]
             self._part(victim.machine, others, both_ways=True, for_ns=for_ns)
 
-    def _strike_unseen(self, leader: Process, within_ns: int) -> None:
-        """While the leader stands still one machine loses power, and another voter is told to stop."""
+    def _strike_unseen(self, leader: Process, for_ns: int) -> bool:
+        """While the leader stands still one machine loses power, its last answer unread, and another voter is told to
+        stop. False where none can be spared.
+        """
         world = self.world
         others = [process for process in self._scenario.living() if process is not leader]
         world.rng.shuffle(others)
         if len(others) < 2 or self.swarm.spared or not self._may_lose(others[0]):
-            return
+            return False
         dying, leaving, *_ = others
         machine = self.machines[dying.machine]
+        path = dying.machine, leader.machine
+        self.network.latency[path] = (UNREAD_NS, UNREAD_NS)
+
+        def stall() -> None:
+            self.network.latency.pop(path, None)
+            if not self._scenario.calm:
+                leader.pause(for_ns)
+                world.after(world.between(UNREAD_NS, for_ns), strike)
 
         def strike() -> None:
             if not self._scenario.calm:
@@ -149,7 +160,8 @@ class Faults:
                 leaving.stop()
                 world.after(world.between(1 * S, 4 * S), lambda: self._scenario.start(machine))
 
-        world.after(world.between(0, within_ns), strike)
+        world.after(UNREAD_NS, stall)
+        return True
 
     def _ends(self) -> list[str]:
         return [*self.machines, *(client.name for client in self.clients)]
@@ -198,6 +210,8 @@ class Faults:
     def change_proposed(self, leader: Process) -> None:
         """A leader has just appended a change of members; nobody has heard of it yet."""
         rng = self.world.rng
+        if self.swarm.stops and not self._scenario.calm:
+            self._stop_outgoing(leader)
         if self.swarm.cut_changes and not self._scenario.calm and rng.random() < self.swarm.cut_changes:
             if rng.random() < 0.3:
                 self._kill_soon(leader, rng.choice((0, 1, 5, 20, 60)) * MS)
@@ -206,6 +220,15 @@ class Faults:
             if rng.random() < 0.4:
                 others.remove(rng.choice(others))
             self._part(leader.machine, others, both_ways=True, for_ns=rng.choice((300, 900, 1500)) * MS)
+
+    def _stop_outgoing(self, leader: Process) -> None:
+        """The voter that is being swapped out is told to stop just as the configuration without it is proposed."""
+        raft = leader.node.raft
+        assert raft is not None
+        for process in self._scenario.living():
+            member = process.node.member
+            if member in raft.committed_configuration.outgoing and not raft.configuration.is_voter(member):
+                self._have_go(process)
 
     def _kill_soon(self, leader: Process, within_ns: int) -> None:
         """At any step of the change: before it is heard of, committed, followed by the final one, or reported."""
@@ -299,14 +322,14 @@ class Faults:
     def _stop(self) -> None:
         """Also whom a majority needs, and several at once: the leader lets one go at a time, and not the last ones."""
         victim = self._victim()
-        if self.swarm.spared and self.world.now - self._killed_ns < UNNOTICED_NS:
-            return
         if victim is not None and (self.swarm.spared or self._may_lose(victim) or self.world.chance(0.3)):
             self._have_go(victim)
             if self.world.chance(0.2):
                 self._have_go(self.world.rng.choice(self._scenario.living()))
 
     def _have_go(self, process: Process) -> None:
+        if self.swarm.spared and self.world.now - self._killed_ns < UNNOTICED_NS:
+            return
         if self.world.chance(self.swarm.asks):
             process.ask_to_leave(again=self.world.chance(0.5))
         else:

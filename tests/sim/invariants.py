@@ -60,7 +60,7 @@ class Invariants:
         self._processes: dict[Member, Process] = {}
         self._answers = Answers()
         self._majorities = Majorities(self._processes, self._answers)
-        self._leave = Leave(self._processes)
+        self.leave = Leave(self._processes)
         self._clocks = Clocks(delta_ns)
         self._applied = Applied(
             world, rates_hold=rates_hold, every_index=every_index, snapshot_ns=snapshot_ns
@@ -156,7 +156,7 @@ class Invariants:
         if lead is not None:
             self._majorities.check_answers(process, raft)
             self._answers.after_leaders_turn(raft, lead)
-            self._leave.after_turn(process, raft)
+            self.leave.after_turn(process, raft)
             if process.doubtful_term == replica.term and lead.confirmed and not node.settings.standalone:
                 raise Violation(
                     "no answer after a gap without a majority", f"{process.name} takes itself for confirmed"

@@ -58,6 +58,7 @@ class Owed:
         "_debts",
         "_lead",
         "_looked_ns",
+        "_overdue",
         "_rate_ns",
         "_seen_ns",
         "_taken_over",
@@ -74,6 +75,8 @@ class Owed:
         self._rate_ns: int | None = None
         self._seen_ns = 0
         self._looked_ns = 0
+        self._overdue: set[tuple[int, int]] = set()
+        """Token and renewal of the leases that were long over at the last look, with nothing in flight."""
         self._taken_over = 0
 
     def before_applying(self, lead: Lead) -> None:
@@ -91,6 +94,7 @@ class Owed:
             self._taken_over = lead.desk.counters["taken_over"]
             self._debts.clear()
             self._unreceived.clear()
+            self._overdue.clear()
             self._able_ns = self._rate_ns = None
         self._check_bounds(process, lead)
         desk = lead.desk
@@ -209,13 +213,17 @@ class Owed:
     # --- what ends
 
     def _check_leases(self, process: Process, lead: Lead, now_ns: int) -> None:
+        """At two looks in a row: what took long to commit may be over as it is applied, and ends in the next turn."""
         states = lead.desk._states
+        former, self._overdue = self._overdue, set()
         for held in lead.desk._held.values():
-            if now_ns - held.due_ns > LATE_NS:
-                state = states.get(held.key)
-                if state is None or not state.flight:
-                    late_ms = (now_ns - held.due_ns) // MS
-                    raise Violation("a lease ends", f"{process.name}: {held} is over for {late_ms} ms")
+            state = states.get(held.key)
+            if now_ns - held.due_ns <= LATE_NS or (state is not None and state.flight):
+                continue
+            if (held.token, held.renewal) in former:
+                late_ms = (now_ns - held.due_ns) // MS
+                raise Violation("a lease ends", f"{process.name}: {held} is over for {late_ms} ms")
+            self._overdue.add((held.token, held.renewal))
 
     def _check_unreceived(self, process: Process, lead: Lead, now_ns: int) -> None:
         """A grant whose session ended before its answer was written is released (spec 4), and no request of its owner

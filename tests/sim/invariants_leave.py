@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
-from ticketing.raft.types import Member
+from ticketing.raft.types import Configuration, Member
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
@@ -43,6 +43,16 @@ class Leave:
             raise Violation(
                 "no leave that takes a majority", f"{leader.name} lets {member} go: {left} of {configuration}"
             )
+
+    def gone(self, process: Process, committed: Configuration) -> None:
+        """A process ends with leave; `committed` is the newest configuration that anybody has committed.
+
+        The outgoing half of a joint one is still needed: whoever goes from there has to be counted as lost.
+        """
+        member = process.node.member
+        outgoing = member in committed.outgoing and member not in committed.voters
+        if outgoing and all(member != counted for _leader, counted in self._judged):
+            raise Violation("no leave uncounted", f"{process.name} goes, a voter of {committed}")
 
     def _lives(self, voter: Member) -> bool:
         process = self._processes.get(voter)

@@ -30,7 +30,7 @@ from ticketing.node import peers, snapshots
 from ticketing.node.settings import Limits, NodeSettings, OperatorCommand, Place
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
-from ticketing.raft.types import MIB, Configuration, Member, RaftSettings
+from ticketing.raft.types import BLANK, MIB, Configuration, Member, RaftSettings
 
 ELECTION_NS = 800 * MS
 LEADER_WITHIN_NS = 10 * ELECTION_NS
@@ -55,6 +55,7 @@ WIDE = KERNEL_BYTES, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX
 NARROW = 300, 1000, 4000
 NARROW_WRITES = 40, 500 * MS
 """Two answers that a client has not read fill a session's write buffer, and it is ended soon."""
+WITH_LEAVE = "leave was given"
 GIVEN_UP = "given up before it became a voter"
 """A learner that was not caught up in time ends as failed, for its supervisor to start it anew."""
 
@@ -332,6 +333,8 @@ class Scenario:
     def _check_end(self, process: Process, status: int, reason: str) -> None:
         """A process ends when it was told to or has told an operator so, and as removed when no voter of its domain."""
         if (status == 0 and process.stopping) or (status == START_AGAIN and process.asked):
+            if reason.startswith(WITH_LEAVE):
+                self.invariants.leave.gone(process, self._committed(process))
             return
         if status == REMOVED and not self._is_voter(process) and self._may_be_removed(process):
             return
@@ -346,7 +349,10 @@ class Scenario:
         return undone or any(process.node.member in known for known in voters)
 
     def _is_voter(self, process: Process) -> bool:
-        """As far as anybody of its domain has committed."""
+        return process.node.member in self._committed(process).voters
+
+    def _committed(self, process: Process) -> Configuration:
+        """The newest configuration that anybody of its domain has committed."""
         domain = _first_token(process)
         rafts = [
             machine.process.node.raft
@@ -355,9 +361,8 @@ class Scenario:
         ]
         known = [raft for raft in rafts if raft is not None]
         if not known:
-            return False
-        newest = max(known, key=lambda raft: raft.commit_index).committed_configuration
-        return process.node.member in newest.voters
+            return BLANK.configuration
+        return max(known, key=lambda raft: raft.commit_index).committed_configuration
 
     def living(self) -> list[Process]:
         """The processes that run, or will go on."""
