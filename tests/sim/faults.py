@@ -210,7 +210,7 @@ class Faults:
     def change_proposed(self, leader: Process) -> None:
         """A leader has just appended a change of members; nobody has heard of it yet."""
         rng = self.world.rng
-        if self.swarm.stops and not self._scenario.calm:
+        if self.swarm.stops and not self._scenario.calm and self.world.chance(0.5):
             self._stop_outgoing(leader)
         if self.swarm.cut_changes and not self._scenario.calm and rng.random() < self.swarm.cut_changes:
             if rng.random() < 0.3:

@@ -93,6 +93,8 @@ class Process:
         """It was told to stop, with leave or without."""
         self.asked = False
         """An operator has asked it to go if it gets leave, and has not been told that it stays."""
+        self.again = False
+        """That operator wants it started again."""
         self.turn_began_ns = 0
         """The elapsed clock when the present turn began."""
         self.doubtful_term = 0
@@ -406,7 +408,7 @@ class Process:
             self.asked = goes
 
         if self.alive and not self.asked:
-            self.asked = True
+            self.asked, self.again = True, again
             self.world.say(self.name, "asked to leave")
             self.call(lambda: self.node.operations.leave(None, told, again=again))
 

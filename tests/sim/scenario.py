@@ -332,7 +332,8 @@ class Scenario:
 
     def _check_end(self, process: Process, status: int, reason: str) -> None:
         """A process ends when it was told to or has told an operator so, and as removed when no voter of its domain."""
-        if (status == 0 and process.stopping) or (status == START_AGAIN and process.asked):
+        as_asked = process.asked and status == (START_AGAIN if process.again else 0)
+        if as_asked or (process.signalled and status == 0):
             if reason.startswith(WITH_LEAVE):
                 self.invariants.leave.gone(process, self._committed(process))
             return
