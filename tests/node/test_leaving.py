@@ -514,6 +514,20 @@ def test_who_may_stay_takes_no_leave_from_a_leader_that_has_to_stop() -> None:
     assert cluster.serving()
 
 
+def test_who_may_stay_keeps_nobody_waiting_who_has_to_stop_together_with_the_leader() -> None:
+    """A leave that it asked for and did not take would count it as lost for ten seconds."""
+    cluster = formed()
+    leader, (asked, told_to) = cluster.leader, cluster.followers
+    asked.call(lambda: asked.up.operations.leave(None, lambda *_: None))
+    cluster.world.run(50 * MS)
+    stopping(cluster, told_to)
+    cluster.world.run(50 * MS)
+    stopping(cluster, leader)
+    cluster.world.until(lambda: ended(told_to), 2 * S)
+    assert "leave was given" in why(told_to)
+    assert not ended(asked)
+
+
 @pytest.mark.parametrize("taken_in", [False, True], ids=["asking", "learner"])
 def test_a_replacement_of_a_leader_that_nobody_can_follow_lets_a_lost_place_be_filled_first(
     taken_in: bool,

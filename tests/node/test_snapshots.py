@@ -209,10 +209,8 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     assert living.node is not None
 
 
-def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_majority_would_need(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """That one answers, and so lives; but nothing could be committed until it has its snapshot."""
+def told_to_stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Cluster, Machine, Machine]:
+    """Three voters; the one that was told to stop, and the one that is being sent a snapshot for some seconds more."""
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
     cluster = formed(raft=SMALL_LOG, snapshot_bytes_per_s=4_000)
     leader, (leaving, lagging) = cluster.leader, cluster.followers
@@ -222,6 +220,27 @@ def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_major
     cluster.world.until(lambda: sent_to(leader) == lagging.place.name)
     leaving.call(leaving.up.begin_stop)
     cluster.world.run(2 * S)
+    return cluster, leaving, lagging
+
+
+def test_a_voter_that_waits_for_a_snapshot_in_order_to_stop_keeps_its_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It will stop in any case, so the other one must not; and with a second one waiting there is no time to lose."""
+    cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
+    assert not cluster.leader.up.operations.can_stop(lagging.place.name)["can_stop"]
+    lagging.call(lagging.up.begin_stop)
+    cluster.world.run(S)
+    assert lagging.stopped is None
+    assert leaving.stopped is not None
+
+
+def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_majority_would_need(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That one answers, and so lives; but nothing could be committed until it has its snapshot."""
+    cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
+    leader = cluster.leader
     hold(cluster, range(300, 303))
     assert f"{lagging.place.name} needs a snapshot" in leaving.up.membership.departure.waiting_for
     cluster.world.until(lambda: leaving.stopped is not None, 20 * S)

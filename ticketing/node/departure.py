@@ -118,6 +118,7 @@ class Departure:
             leading=raft.role is Role.LEADER,
             leader=raft.leader,
             term=raft.term,
+            leader_stops=raft.leader is not None and self.leaves(raft.leader, now_ns),
         )
         match action:
             case GiveLeadAway():

@@ -3,7 +3,7 @@ for it.
 
 State is in memory, so a voter that stops is a voter lost until its place is filled again. The leader
 therefore counts it as lost from the moment of its leave, and lets nobody go whose going would leave less
-than a majority living and able to commit.
+than a majority living.
 
 A leave holds in the term in which it was given, and only while its receiver still follows that term: a
 later leader knows nothing of it, but sees whoever left by then as silent, and a new leader gives none in
@@ -22,6 +22,7 @@ from ticketing.raft.types import MS, Member
 FIRST_SECOND_NS = 1 * S
 ASK_EVERY_NS = 500 * MS
 GIVE_LEAD_EVERY_NS = 1 * S
+LEADER_STOPS = "the leader is stopping itself"
 STAYED_NS = 5 * S
 """Whoever has its leave ends at once. One that was asked something so much later, and answers, has not got it or has
 decided to stay.
@@ -57,7 +58,8 @@ class Leaves:
         """A process asks; `busy` is what `Replacement.keeps_from_leave` says, `term` the leader's.
 
         Each time it is judged anew, since its answer may have been lost and others have died meanwhile. Whoever was
-        given leave once counts as leaving all the same: the former answer may still come.
+        given leave once counts as leaving all the same: the former answer may still come. So does whoever is only
+        told to wait for another's snapshot: nobody may take its turn, since it stops in the end.
         """
         member = Member(ask.node_id, ask.incarnation)
         refusal = self.refusal(member, facts, busy, now_ns)
@@ -65,6 +67,7 @@ class Leaves:
             refusal = "it asked in another term"
         if refusal is None and facts.configuration.is_voter(member):
             self._given[member] = now_ns
+            refusal = self._delays(member, facts, now_ns)
         return LeaveAnswer(ask.node_id, ask.incarnation, term, (refusal or "")[:LONG_TEXT_MAX])
 
     def refusal(self, member: Member, facts: ClusterFacts, busy: str | None, now_ns: int) -> str | None:
@@ -81,7 +84,20 @@ class Leaves:
         """As `refusal`, for whoever merely asks: that it leads keeps nobody, the lead is given away first."""
         if not facts.configuration.is_voter(member):
             return self._leaves_open(member, facts)
-        return self._keeps(member, facts, busy, now_ns)
+        return self._keeps(member, facts, busy, now_ns) or self._delays(member, facts, now_ns)
+
+    @staticmethod
+    def _delays(member: Member, facts: ClusterFacts, now_ns: int) -> str | None:
+        """Why a voter that may go had better wait: a majority would live, but could commit nothing for a while.
+
+        Not where another one waits behind it, whose time runs out meanwhile: the domain weighs more than a pause.
+        """
+        voters = facts.configuration.voters
+        left = [voter for voter in voters if voter != member and facts.living(voter, now_ns)]
+        behind = [voter for voter in left if voter != facts.me and facts.peers[voter].needs_snapshot]
+        if len(left) - len(behind) > len(voters) // 2 or any(voter in facts.stopping for voter in left):
+            return None
+        return f"{facts.place_of(behind[0])} needs a snapshot first: nothing could be granted until it has it"
 
     @staticmethod
     def _leaves_open(member: Member, facts: ClusterFacts) -> str | None:
@@ -108,11 +124,8 @@ class Leaves:
             return None
         left = [voter for voter in voters if voter != member and facts.living(voter, now_ns)]
         needed = len(voters) // 2 + 1
-        behind = [voter for voter in left if voter != facts.me and facts.peers[voter].needs_snapshot]
-        if len(left) - len(behind) >= needed:
-            return None
         if len(left) >= needed:
-            return f"{facts.place_of(behind[0])} needs a snapshot first: nothing could be granted until it has it"
+            return None
         lost = [facts.place_of(voter) for voter in voters if voter != member and voter not in left]
         return (
             f"{len(left)} of {len(voters)} voters would be left living and {needed} are needed"
@@ -163,10 +176,18 @@ class Leaving:
         """Why it has not stopped yet, for status and log."""
 
     def step(
-        self, now_ns: int, *, me: Member, voter: bool, leading: bool, leader: Member | None, term: int
+        self,
+        now_ns: int,
+        *,
+        me: Member,
+        voter: bool,
+        leading: bool,
+        leader: Member | None,
+        term: int,
+        leader_stops: bool = False,
     ) -> GiveLeadAway | AskLeave | StopNow | StayOn | None:
         """What to do now; to be called at every tick. `voter`: in the newest configuration, either half, or in the
-        newest that is committed.
+        newest that is committed. `leader_stops`: see `answered`.
         """
         if not voter:
             return StopNow("it is no voter: nobody's leave is needed", warning=False)
@@ -186,6 +207,10 @@ class Leaving:
             return GiveLeadAway()
         if leader is None:
             self.waiting_for = "no leader is known that could give leave"
+            return None
+        if self.stays and leader_stops:
+            # A leave that is asked for and not taken would keep those waiting who have to stop.
+            self.waiting_for = LEADER_STOPS
             return None
         if leader == self._asked and now_ns < self._ask_ns:
             return None
@@ -215,6 +240,6 @@ class Leaving:
         if answer.refusal:
             self.waiting_for = answer.refusal
         elif self.stays and sender_stops:
-            self.waiting_for = "the leader is stopping itself"
+            self.waiting_for = LEADER_STOPS
         else:
             self._leave = f"leave was given by {sender}"
