@@ -71,9 +71,7 @@ class Leaves:
         return LeaveAnswer(ask.node_id, ask.incarnation, term, (refusal or "")[:LONG_TEXT_MAX])
 
     def refusal(self, member: Member, facts: ClusterFacts, busy: str | None, now_ns: int) -> str | None:
-        """Why this member may not stop now, None if it may. Gives nothing (also the answer to "can it
-        stop?").
-        """
+        """Why it is not this member's turn to stop, None if it is. Gives nothing."""
         if not facts.configuration.is_voter(member):
             return self._leaves_open(member, facts)
         if member == facts.me:
@@ -81,7 +79,7 @@ class Leaves:
         return self._keeps(member, facts, busy, now_ns)
 
     def could_stop(self, member: Member, facts: ClusterFacts, busy: str | None, now_ns: int) -> str | None:
-        """As `refusal`, for whoever merely asks: that it leads keeps nobody, the lead is given away first."""
+        """As `ask`, but gives nothing; that it leads keeps nobody, the lead is given away first."""
         if not facts.configuration.is_voter(member):
             return self._leaves_open(member, facts)
         return self._keeps(member, facts, busy, now_ns) or self._delays(member, facts, now_ns)
