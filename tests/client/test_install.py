@@ -60,7 +60,7 @@ def imported(path: Path) -> set[str]:
 
 
 def run(script: str, *, path: Path | None = None, blocked: bool = True) -> subprocess.CompletedProcess[str]:
-    head = BLOCK.format(blocked=sorted(modules(EXTRAS["server"]) | DRIVERS)) if blocked else ""
+    head = BLOCK.format(blocked=sorted(modules(SETTINGS["dependencies"]) | DRIVERS)) if blocked else ""
     environment = {"PYTHONPATH": f"{path}:{PROJECT}" if path is not None else str(PROJECT)}
     return subprocess.run(
         [sys.executable, "-c", head + script],
@@ -74,7 +74,6 @@ def run(script: str, *, path: Path | None = None, blocked: bool = True) -> subpr
 
 
 def test_the_client_is_the_standard_library_alone() -> None:
-    assert SETTINGS["dependencies"] == []
     for room in LIGHT:
         for path in (PROJECT / "ticketing" / room).rglob("*.py"):
             assert not imported(path), path
@@ -86,8 +85,8 @@ def test_the_extra_brings_all_that_the_rest_imports() -> None:
     needed: set[str] = set()
     for path in (PROJECT / "ticketing").rglob("*.py"):
         needed |= imported(path)
-    assert needed - DRIVERS - WITH_AIOHTTP <= modules(EXTRAS["server"])
-    assert "ticketing-server[server]" in EXTRAS["test"]
+    assert needed - DRIVERS - WITH_AIOHTTP <= modules(SETTINGS["dependencies"])
+    assert EXTRAS["server"] == []
     assert "ticketing-server[test]" in EXTRAS["dev"]
     assert modules(EXTRAS["test"]) >= DRIVERS
 
@@ -110,7 +109,7 @@ def test_the_command_without_the_extra_says_what_to_install(words: list[str]) ->
     done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
-    assert "pip install 'ticketing-server[server]'" in done.stderr
+    assert "without --no-deps" in done.stderr
 
 
 def test_acquire_from_a_command_line_needs_no_more_than_the_client() -> None:
@@ -122,9 +121,9 @@ def test_acquire_from_a_command_line_needs_no_more_than_the_client() -> None:
 
 
 def test_every_package_of_the_extra_that_is_missing_is_told_so() -> None:
-    from ticketing.cli.main import _EXTRA
+    from ticketing.cli.main import _DEPENDENCIES
 
-    assert set(_EXTRA) == modules(EXTRAS["server"])
+    assert set(_DEPENDENCIES) == modules(SETTINGS["dependencies"])
 
 
 @pytest.mark.parametrize("mixed", [True, False], ids=["among our files", "in its own folder"])

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 INTERRUPTED = 130
 NOT_INSTALLED = 2
-_EXTRA = (
+_DEPENDENCIES = (
     "aiohttp",
     "cryptography",
     "msgspec",
@@ -19,7 +19,7 @@ _EXTRA = (
     "typer",
     "uvloop",
 )
-"""What the extra `server` brings. Who has installed the client alone has none of it."""
+"""The packages that a client-only install (`--no-deps`) lacks."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -42,11 +42,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return INTERRUPTED
     except ModuleNotFoundError as error:
         missing = (error.name or "").partition(".")[0]
-        if missing not in _EXTRA:
+        if missing not in _DEPENDENCIES:
             raise
         sys.stderr.write(
-            f"ticketing: {missing} is not installed, only the client library is: "
-            "pip install 'ticketing-server[server]'\n"
+            f"ticketing: this command needs {missing}, which is not installed. "
+            "Install again without --no-deps: run `pip install .` in the checkout.\n"
         )
         return NOT_INSTALLED
 

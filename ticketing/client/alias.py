@@ -25,8 +25,8 @@ def refuse_published() -> None:
         if Path(place, _PUBLISHED_FILE).exists():
             raise ImportError(
                 f"the published package 'ticketing' is installed as well ({place}): both have the import name "
-                f"'{ALIAS}'. Keep one: pip uninstall ticketing && pip install --force-reinstall --no-deps "
-                "ticketing-server",
+                f"'{ALIAS}'. Run `pip uninstall ticketing`, then `pip install --force-reinstall --no-deps .` "
+                "in this project's checkout",
                 name=ALIAS,
                 path=place,
             )
