@@ -4,14 +4,22 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-rust check format sim bench bench-peers bench-compiled compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-rust check format sim bench bench-peers bench-compiled compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
 
-# Two processes: most of the tests wait for others. In which order, and what they share: tests/conftest.py.
+# Two processes, because most tests wait for others. tests/conftest.py says how they share the work.
+PYTEST := $(BIN)/pytest -q --numprocesses 2 --dist loadgroup --no-loadscope-reorder
+QUICK := smoke or not (slow or process)
+
+# Needs no root, system packages or git history.
 test: $(STAMP)
-	$(BIN)/pytest -q --numprocesses 2 --dist loadgroup --no-loadscope-reorder
+	$(PYTEST) -m '$(QUICK)'
+
+# All other tests. Those that need root or a missing program are skipped and say so; .ci/run installs the programs.
+test-slow: $(STAMP)
+	$(PYTEST) -m 'not ($(QUICK))'
 
 # The Rust library, where Cargo is installed. See docs/rust.md. CONFORMANCE=no leaves the list to `make test`, which
 # plays it against every library whose driver is built.

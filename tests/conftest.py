@@ -25,6 +25,9 @@ _WITHOUT_LOOPBACK = (
 )
 """Tests that share no port with others: without sockets, or on namespaces of their own."""
 
+_SLOW = ("chaos/", "conformance/", "field_reports/", "frameworks/", "hostile/", "mutants/")
+"""Suites that belong to `make test-slow` as a whole."""
+
 _separate = pytest.StashKey[bool]()
 
 
@@ -42,6 +45,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     items.sort(key=lambda item: file(item) == _LAST)
     for item in items:
+        if file(item).startswith(_SLOW):
+            item.add_marker(pytest.mark.slow)
         apart = config.stash[_separate] or file(item).startswith(_WITHOUT_LOOPBACK)
         item.add_marker(pytest.mark.xdist_group(file(item) if apart else "loopback"))
 

@@ -9,7 +9,7 @@ import io
 import json
 import shutil
 import subprocess
-import tarfile
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +35,7 @@ def previous(tmp_path: Path) -> Path:
     if shutil.which("git") is None:
         pytest.skip("the previous program comes out of the history, by the command `git`")
     archived = subprocess.run(
-        ["git", "-c", "safe.directory=*", "archive", PREVIOUS, "ticketing"],
+        ["git", "-c", "safe.directory=*", "archive", "--format=zip", PREVIOUS, "ticketing"],
         cwd=PROJECT,
         capture_output=True,
         timeout=30,
@@ -44,8 +44,8 @@ def previous(tmp_path: Path) -> Path:
     if archived.returncode != 0:
         pytest.skip(f"the history of this repository is not here: {archived.stderr.decode().strip()}")
     folder = tmp_path / "previous"
-    with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as tar:
-        tar.extractall(folder, filter="data")
+    with zipfile.ZipFile(io.BytesIO(archived.stdout)) as archive:
+        archive.extractall(folder)
     assert "FORMAT = 1\n" in (folder / "ticketing/node/handshake.py").read_text()
     return folder
 

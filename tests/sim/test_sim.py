@@ -1,4 +1,4 @@
-"""As many runs as the time of a test allows; `python -m tests.sim` goes through any number."""
+"""Fixed seeds, so coverage does not depend on the machine. `python -m tests.sim` runs any others."""
 
 from __future__ import annotations
 
@@ -12,21 +12,17 @@ from tests.sim.campaign import Campaign
 from tests.sim.record import Record
 from tests.sim.run import run_seed
 
-SEEDS = 2_000
-JOBS = 2
-MINUTES = 3.0
-"""Where the machine is so busy that the seeds take longer, those that were run have to do."""
-SEEDS_LEAST = 200
+QUICK = range(200)
+CAMPAIGN = range(200, 1_200)
 
 
-@pytest.mark.slow
-def test_no_seed_breaks_a_promise() -> None:
-    broken: list[str] = []
-    campaign = Campaign(Record(), None, say=broken.append)
-    campaign.run(0, SEEDS - 1, jobs=JOBS, minutes=MINUTES)
-    print(campaign.own)
-    assert not broken, "python -m tests.sim --seed N"
-    assert campaign.own.count >= SEEDS_LEAST
+@pytest.mark.parametrize("seeds", [QUICK, pytest.param(CAMPAIGN, marks=pytest.mark.slow)], ids=str)
+def test_no_seed_violates_an_invariant(seeds: range) -> None:
+    violations: list[str] = []
+    campaign = Campaign(Record(), None, say=violations.append)
+    campaign.run(seeds[0], seeds[-1], jobs=2)
+    assert not violations, "replay with: python -m tests.sim --seed N"
+    assert campaign.own.count == len(seeds)
 
 
 def test_runs_see_what_they_are_for() -> None:
