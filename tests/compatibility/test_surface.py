@@ -1,0 +1,26 @@
+"""Everything public in the last release is still there. Additions are allowed."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.surface import live_surface, static_surface
+from tests.e2e.cluster import Cluster
+
+RELEASED = set(Path(__file__).with_name("released.txt").read_text().splitlines())
+LIVE = {line for line in RELEASED if line.startswith(("json ", "route ", "metric ", "file "))}
+
+
+def test_python_names_commands_exit_codes_and_config_keys_stay():
+    assert sorted(RELEASED - LIVE - set(static_surface())) == []
+
+
+@pytest.mark.smoke
+@pytest.mark.process
+async def test_routes_json_keys_metrics_and_files_stay(tmp_path):
+    cluster = Cluster(tmp_path / "cluster")
+    try:
+        cluster.start()
+        assert sorted(LIVE - set(await live_surface(cluster))) == []
+    finally:
+        cluster.end()
