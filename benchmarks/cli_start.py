@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 
 from benchmarks.figures import percentile, table
-from ticketing.cli.dev_cluster import DevCluster
+from ticketing.cli.local.cluster import DevCluster
 from ticketing.client import TicketBroker
 from ticketing.config.client_file import Access, read_client_file
 

@@ -22,7 +22,7 @@ from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, WAIT_S, ask_many
 from benchmarks.throughput import WARM_UP_S, Load
 from benchmarks.turns import FORGOTTEN_S, TurnWatch
-from ticketing.cli.dev_cluster import DevCluster
+from ticketing.cli.local.cluster import DevCluster
 from ticketing.protocol.decoder import Reply
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.handshake import ClientHandshake

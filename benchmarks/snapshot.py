@@ -22,7 +22,7 @@ from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, ask_many
 from benchmarks.throughput import Load
 from benchmarks.turns import FORGOTTEN_S, TurnWatch
-from ticketing.cli.dev_cluster import DevCluster, DevNode
+from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.protocol.decoder import Reply
 
 KEYS_FREE = 100

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from ticketing.cli.dev_cluster import DevCluster
+from ticketing.cli.local.cluster import DevCluster
 
 LOOK_S = 4.0
 """A node remembers its longest turn for 10 s at least, so none is missed."""

@@ -40,8 +40,8 @@ def tell(capsys: pytest.CaptureFixture[str]) -> Tell:
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is polled is polled without waiting, where a test does not say otherwise."""
-    monkeypatch.setattr("ticketing.cli.node_stop._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.node_restart._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.node_replace._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.form.POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.admin_leader.AGAIN_S", 0.001)
+    monkeypatch.setattr("ticketing.cli.commands.node.stop._POLL_S", 0.001)
+    monkeypatch.setattr("ticketing.cli.commands.node.restart._POLL_S", 0.001)
+    monkeypatch.setattr("ticketing.cli.commands.node.replace._POLL_S", 0.001)
+    monkeypatch.setattr("ticketing.cli.commands.form.POLL_S", 0.001)
+    monkeypatch.setattr("ticketing.admin.leader.AGAIN_S", 0.001)

@@ -15,12 +15,12 @@ from tests.cli.planes import Asked, Planes, Reply, error, facts, lock, member
 from tests.cli.test_form import forms, waiting
 from tests.cli.test_nodes import CHANGE, Rolling, lead_moves
 from tests.cli.test_replace import Scene as Replacing
-from ticketing.cli import admin_client
-from ticketing.cli.bench_load import Result
-from ticketing.cli.door import Knock
+from ticketing.admin import client as admin_client
+from ticketing.cli.diagnostics.port_probe import Knock
 from ticketing.cli.errors import CommandFailed, ExitCode
+from ticketing.cli.local.bench_load import Result
 from ticketing.client import TicketError
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.directory.create import plan_cluster, write_cluster
 
 TOKEN = "1883295816089600"
 Words = list[str]
@@ -37,8 +37,8 @@ class Scene(NamedTuple):
         """A cluster's folder as `init` writes it, whose nodes run here."""
         hosts = Hosts(self.planes, self.folder / "ticketing-cluster", shared=True, **options)
         self.patch.chdir(self.folder)
-        self.patch.setattr("ticketing.cli.tokens.knock", lambda *_: Knock("in"))
-        self.patch.setattr("ticketing.cli.reloading.call", _without_tls)
+        self.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
+        self.patch.setattr("ticketing.cli.diagnostics.reload.call", _without_tls)
         return hosts
 
 
@@ -235,7 +235,7 @@ class _NoElection:
 
 @scene("dev", 7)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.dev.DevCluster", _NoElection)
+    s.patch.setattr("ticketing.cli.commands.dev.DevCluster", _NoElection)
     return []
 
 
@@ -250,13 +250,13 @@ class _PortTaken(_NoElection):
 
 @scene("dev", 1)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.dev.DevCluster", _PortTaken)
+    s.patch.setattr("ticketing.cli.commands.dev.DevCluster", _PortTaken)
     return ["--client-port", "5225"]
 
 
 @scene("demo", 7)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.demo.DevCluster", _NoElection)
+    s.patch.setattr("ticketing.cli.commands.demo.DevCluster", _NoElection)
     return []
 
 
@@ -270,8 +270,8 @@ def _(s: Scene) -> Words:
     async def fails(_cluster: object) -> None:
         raise CommandFailed("Ben waits while Anna holds the key: that is not so")
 
-    s.patch.setattr("ticketing.cli.demo.DevCluster", _Elected)
-    s.patch.setattr("ticketing.cli.demo._play", fails)
+    s.patch.setattr("ticketing.cli.commands.demo.DevCluster", _Elected)
+    s.patch.setattr("ticketing.cli.commands.demo._play", fails)
     return []
 
 
@@ -481,7 +481,7 @@ def _(s: Scene) -> Words:
 
 @scene("locks revoke", 5)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.admin_leader.COMMAND_S", 0.05)
+    s.patch.setattr("ticketing.admin.leader.COMMAND_S", 0.05)
     return _held(s, error(503, "indeterminate", "the leader changed"))
 
 
@@ -542,7 +542,7 @@ SCENES["node can-stop", 9] = lambda s: _may(s, can_stop=False)
 
 @scene("node stop", 0)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.node_stop.wait_until_gone", lambda *_: None)
+    s.patch.setattr("ticketing.cli.commands.node.stop.wait_until_gone", lambda *_: None)
     s.planes.on("POST", "/v1/leave", {"leave": True, "stopping": True})
     return ["--node", "2"]
 
@@ -620,14 +620,14 @@ def _(s: Scene) -> Words:
 
 @scene("doctor", 0)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: Knock("in"))
-    s.patch.setattr("ticketing.cli.doctor.time.time_ns", lambda: 1_796_000_000_000 * 1_000_000)
+    s.patch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in"))
+    s.patch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: 1_796_000_000_000 * 1_000_000)
     return []
 
 
 @scene("doctor", 9)
 def _(s: Scene) -> Words:
-    s.patch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: Knock("auth_failed"))
+    s.patch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("auth_failed"))
     return []
 
 
@@ -666,8 +666,13 @@ def _(s: Scene) -> Words:
 
 
 def _second_token(s: Scene) -> tuple[Hosts, str]:
+    from ticketing.config.credentials.secret_files import (
+        fingerprint,
+        read_secrets,
+        with_secret,
+        write_changes,
+    )
     from ticketing.config.load import load_node
-    from ticketing.config.secret_files import fingerprint, read_secrets, with_secret, write_changes
 
     hosts = s.cluster()
     nodes = [load_node(hosts.folder / place) for place in ("node-1", "node-2", "node-3")]
@@ -683,7 +688,7 @@ def _(s: Scene) -> Words:
 @scene("token use", 9)
 def _(s: Scene) -> Words:
     _, name = _second_token(s)
-    s.patch.setattr("ticketing.cli.tokens.knock", lambda *_: Knock("auth_failed"))
+    s.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("auth_failed"))
     return [name]
 
 
@@ -730,7 +735,7 @@ def _(s: Scene) -> Words:
 def _next_authority(s: Scene) -> Hosts:
     import datetime
 
-    from ticketing.config.authority_files import add_next
+    from ticketing.config.credentials.ca_files import add_next
     from ticketing.config.load import load_node
 
     hosts = s.cluster(tls=True)
@@ -763,8 +768,8 @@ def _(s: Scene) -> Words:
 def _both_authorities(s: Scene) -> Hosts:
     import datetime
 
-    from ticketing.config.authority_files import promote_next
-    from ticketing.config.certificate_files import renew
+    from ticketing.config.credentials.ca_files import promote_next
+    from ticketing.config.credentials.certificate_files import renew
     from ticketing.config.load import load_node
 
     hosts = _next_authority(s)
@@ -810,7 +815,7 @@ def _measured(s: Scene, *pairs: int) -> Words:
         result.took_ns = 1_000_000_000
         return result
 
-    s.patch.setattr("ticketing.cli.bench._run", run)
+    s.patch.setattr("ticketing.cli.commands.bench._run", run)
     return []
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.cli.planes import TOKEN, Asked, Planes, Reply, error, facts
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
-from ticketing.server.loaded import Loaded, loaded_certificates, loaded_secrets
+from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets
 
 PLACES = ("node-1", "node-2", "node-3")
 

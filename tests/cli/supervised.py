@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 
 from ticketing.cli.errors import tell
-from ticketing.cli.run_under_lock import Run, Supervisor
-from ticketing.cli.signal_relay import SignalRelay
+from ticketing.cli.locking.run_under_lock import Run, Supervisor
+from ticketing.cli.locking.signal_relay import SignalRelay
 
 
 class CountedLock:

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from ticketing.cli.admin_client import AdminAccess, AdminError, all_failed, ask_all, call
+from ticketing.admin.client import AdminAccess, AdminError, all_failed, ask_all, call
 from ticketing.cli.errors import ExitCode
 
 

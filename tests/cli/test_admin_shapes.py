@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Planes, facts, lock, member
-from ticketing.cli.admin_client import Answer
-from ticketing.cli.admin_shapes import sound
-from ticketing.cli.clock import clock_view
-from ticketing.cli.cluster_status import cluster_status
-from ticketing.cli.doctor_checks import clocks, statuses
+from ticketing.admin.client import Answer
+from ticketing.admin.health import cluster_status
+from ticketing.admin.models import sound
+from ticketing.cli.commands.clock import clock_view
+from ticketing.cli.diagnostics.checks import clocks, statuses
 
 KEYS = [
     *facts(1),

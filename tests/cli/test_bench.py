@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Planes
-from ticketing.cli.bench_load import Load, Result, histogram, percentiles, report, run_load
+from ticketing.cli.local.bench_load import Load, Result, histogram, percentiles, report, run_load
 from ticketing.client import TicketError
 
 MS = 1_000_000
@@ -87,7 +87,7 @@ def fake(monkeypatch: pytest.MonkeyPatch, result: Result) -> None:
     async def run(*_: object, **__: object) -> Result:
         return result
 
-    monkeypatch.setattr("ticketing.cli.bench._run", run)
+    monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
 
 
 def test_the_figures_for_people_and_programs(
@@ -127,7 +127,7 @@ def test_not_one_lock_is_a_failure(planes: Planes, tell: Tell, monkeypatch: pyte
 
 
 def test_nobody_there_is_unreachable(planes: Planes, tell: Tell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ticketing.cli.bench.REACH_S", 0.05)
+    monkeypatch.setattr("ticketing.cli.commands.bench.REACH_S", 0.05)
     assert tell("bench")[0] == 7
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.cli.dev_cluster import DevCluster
+from ticketing.cli.local.cluster import DevCluster
 
 WITHIN_S = 30.0
 LOOK = """

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from ticketing.cli.admin_client import AdminError, Answer
+from ticketing.admin.client import AdminError, Answer
+from ticketing.admin.health import cluster_status
 from ticketing.cli.cells import failures_left
-from ticketing.cli.cluster_status import cluster_status
-from ticketing.cli.status import exit_code
+from ticketing.cli.commands.status import exit_code
 
 OLD, NEW = "1000.00000000000000aa", "2000.00000000000000bb"
 

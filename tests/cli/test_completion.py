@@ -11,8 +11,8 @@ import typer
 from tests.cli.conftest import Tell
 from tests.cli.planes import Planes, error, lock
 from ticketing.cli.app import COMMANDS, app
-from ticketing.cli.complete import complete
-from ticketing.cli.completion import SCRIPTS
+from ticketing.cli.commands.complete import complete
+from ticketing.cli.commands.completion import SCRIPTS
 from ticketing.config.client_file import Typed
 
 

@@ -11,12 +11,12 @@ import pytest
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Asked, Planes, Reply, error, facts
-from ticketing.cli import doctor_checks as checks
-from ticketing.cli.admin_client import AdminError, Answer
-from ticketing.cli.doctor_checks import Finding
-from ticketing.cli.door import Knock, knock
+from ticketing.admin.client import AdminError, Answer
+from ticketing.cli.diagnostics import checks
+from ticketing.cli.diagnostics.checks import Finding
+from ticketing.cli.diagnostics.port_probe import Knock, knock
 from ticketing.config.client_file import Access
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 
 NOW_MS = 1_796_000_000_000
@@ -24,8 +24,8 @@ NOW_MS = 1_796_000_000_000
 
 @pytest.fixture(autouse=True)
 def _doors_and_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: Knock("in"))
-    monkeypatch.setattr("ticketing.cli.doctor.time.time_ns", lambda: NOW_MS * 1_000_000)
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in"))
+    monkeypatch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: NOW_MS * 1_000_000)
 
 
 def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
@@ -114,14 +114,14 @@ ACCESS = Access(("10.0.0.1:5225",), "t", "off", Path("client.toml"))
 def test_every_way_in_which_a_door_stays_shut_has_its_finding(
     monkeypatch: pytest.MonkeyPatch, answer: Knock, check: str, detail: str
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: answer)
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: answer)
     (found,) = checks.doors(ACCESS)
     assert (found.check, found.verdict, found.detail) == (check, "fail", detail)
 
 
 @pytest.mark.parametrize("name", ["TICKETING_TOKEN", "/x/client.toml"])
 def test_a_refused_token_is_told_with_where_it_came_from(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    monkeypatch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: Knock("auth_failed"))
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("auth_failed"))
     (found,) = checks.doors(ACCESS._replace(sources=(("token", name),)))
     assert found.hint == f"it comes from {name}; `ticketing token list`"
     (found,) = checks.doors(ACCESS._replace(token=""))
@@ -133,8 +133,8 @@ def test_a_certificate_near_its_end_is_told_of(
     monkeypatch: pytest.MonkeyPatch, days: int, verdict: str
 ) -> None:
     ends_ms = NOW_MS + days * 86_400_000 + 1000
-    monkeypatch.setattr("ticketing.cli.doctor_checks.knock", lambda *_: Knock("in", ends_ms=ends_ms))
-    monkeypatch.setattr("ticketing.cli.doctor_checks.time.time_ns", lambda: NOW_MS * 1_000_000)
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in", ends_ms=ends_ms))
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.time.time_ns", lambda: NOW_MS * 1_000_000)
     assert [finding.verdict for finding in checks.doors(ACCESS)] == ["ok", verdict]
 
 
@@ -199,7 +199,7 @@ def test_a_name_that_cannot_be_looked_up_is_a_finding(monkeypatch: pytest.Monkey
             raise socket.gaierror(-2, "Name or service not known")
         return [(0, 0, 0, "", ("10.0.0.7", 0))]
 
-    monkeypatch.setattr("ticketing.cli.doctor_checks.socket.getaddrinfo", look_up)
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.socket.getaddrinfo", look_up)
     found = checks.names(["10.0.0.1:5225", "gone.example:5225", "here.example:5225", "here.example:7225"])
     assert [(finding.subject, finding.verdict) for finding in found] == [
         ("gone.example", "fail"),

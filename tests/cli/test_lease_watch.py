@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ticketing.cli.lease_watch import Act, LeaseWatch
+from ticketing.cli.locking.lease_watch import Act, LeaseWatch
 
 
 class Timeline:

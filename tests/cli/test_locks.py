@@ -9,11 +9,11 @@ import pytest
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Asked, Planes, Reply, error, lock
-from ticketing.cli import acquiring
 from ticketing.cli.errors import CommandFailed
-from ticketing.cli.holder import holder_of
-from ticketing.cli.obtain import Ask
-from ticketing.cli.watching import watch
+from ticketing.cli.locking import acquire as acquiring
+from ticketing.cli.locking.holder import holder_of
+from ticketing.cli.locking.obtain import Ask
+from ticketing.cli.watch import watch
 from ticketing.config.client_file import Typed, find_access
 
 TOKEN = 1883295816089600

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from ticketing.cli.app import COMMANDS
-from ticketing.cli.dev_cluster import free_ports
 from ticketing.cli.errors import CommandFailed
-from ticketing.cli.local_nodes import running_here, start_detached
+from ticketing.cli.local.cluster import free_ports
+from ticketing.cli.local.processes import running_here, start_detached
 from ticketing.cli.main import main
-from ticketing.config.cluster_folder import make_cluster, plan_cluster, write_cluster
+from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.node.settings import Place
 
@@ -176,7 +176,7 @@ def test_an_error_of_ours_is_one_line_and_how_to_see_more(
     def broken(*_: object, **__: object) -> None:
         raise RuntimeError(SECRET)
 
-    monkeypatch.setattr("ticketing.cli.init.plan_cluster", broken)
+    monkeypatch.setattr("ticketing.cli.commands.init.plan_cluster", broken)
     code, _, err = told(capsys, "init")
     assert code == 1
     assert err == "error: unexpected RuntimeError\nhint: run it again with --debug to see where\n"
@@ -291,7 +291,7 @@ def test_missing_tls_is_told_by_the_node_alone_and_once(
 def test_a_node_that_is_slow_to_start_is_not_said_to_have_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.local_nodes.START_S", 0.0)
+    monkeypatch.setattr("ticketing.cli.local.processes.START_S", 0.0)
     client, admin = free_ports(2)
     place = Place("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
     write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")

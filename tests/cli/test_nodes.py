@@ -67,7 +67,7 @@ def gone(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Nobody answers any more once leave was given."""
     waited: list[str] = []
     monkeypatch.setattr(
-        "ticketing.cli.node_stop.wait_until_gone", lambda _access, place, *_: waited.append(place)
+        "ticketing.cli.commands.node.stop.wait_until_gone", lambda _access, place, *_: waited.append(place)
     )
     return waited
 
@@ -214,7 +214,7 @@ class Rolling:
         self.order: list[str] = []
         self.lead = 1
         self.ids = {1: 1, 2: 2, 3: 3}
-        monkeypatch.setattr("ticketing.cli.node_stop.wait_until_gone", self._gone)
+        monkeypatch.setattr("ticketing.cli.commands.node.stop.wait_until_gone", self._gone)
         planes.on("POST", "/v1/leave", {"leave": True})
         planes.on("POST", "/v1/transfer", self._transfer)
         planes.on("GET", "/v1/can-stop", {"can_stop": True, "reason": None})
@@ -303,8 +303,8 @@ def test_a_node_of_this_folder_is_started_again_here(
 ) -> None:
     Rolling(planes, monkeypatch)
     started: list[Path] = []
-    monkeypatch.setattr("ticketing.cli.node_restart.home_here", lambda folder, place: folder / place)
-    monkeypatch.setattr("ticketing.cli.node_restart.start_detached", started.append)
+    monkeypatch.setattr("ticketing.cli.commands.node.restart.home_here", lambda folder, place: folder / place)
+    monkeypatch.setattr("ticketing.cli.commands.node.restart.start_detached", started.append)
     assert tell("node", "restart", "--node", "2")[0] == 0
     assert [path.name for path in started] == ["node-2"]
 
@@ -328,7 +328,7 @@ def test_the_end_of_a_process_is_seen_however_soon_another_one_answers(
 def test_a_process_that_does_not_end_is_a_failure(
     planes: Planes, tell: Tell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.node_stop.GONE_S", 0.05)
+    monkeypatch.setattr("ticketing.cli.commands.node.stop.GONE_S", 0.05)
     planes.on("POST", "/v1/leave", {"leave": True})
     code, _, err = tell("node", "stop", "--node", "2")
     assert code == 1

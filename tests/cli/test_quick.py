@@ -44,10 +44,10 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         return 0
 
     for target in (
-        "ticketing.cli.acquire.run",
-        "ticketing.cli.acquiring.acquire",
-        "ticketing.cli.release.run",
-        "ticketing.cli.releasing.release",
+        "ticketing.cli.commands.acquire.run",
+        "ticketing.cli.locking.acquire.acquire",
+        "ticketing.cli.commands.release.run",
+        "ticketing.cli.locking.release.release",
     ):
         monkeypatch.setattr(target, note)
     return found
@@ -64,10 +64,10 @@ def test_what_is_read_quickly_is_what_the_framework_reads(command: str, words: l
             found.append((words, invocation))
             return 0
 
-        patch.setattr("ticketing.cli.acquire.run", note)
-        patch.setattr("ticketing.cli.acquiring.acquire", note)
-        patch.setattr("ticketing.cli.release.run", note)
-        patch.setattr("ticketing.cli.releasing.release", note)
+        patch.setattr("ticketing.cli.commands.acquire.run", note)
+        patch.setattr("ticketing.cli.locking.acquire.acquire", note)
+        patch.setattr("ticketing.cli.commands.release.run", note)
+        patch.setattr("ticketing.cli.locking.release.release", note)
         if run_quickly([command, *words]) is None:
             return
         assert run([command, *words]) == 0

@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from ticketing.cli.dev_cluster import DevCluster, free_ports
-from ticketing.cli.local_nodes import start_detached
-from ticketing.server.files import running_pid
+from ticketing.cli.local.cluster import DevCluster, free_ports
+from ticketing.cli.local.processes import start_detached
+from ticketing.server.state_dir import running_pid
 
 pytestmark = pytest.mark.process
 WITHIN_S = 30.0

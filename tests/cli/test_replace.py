@@ -11,18 +11,18 @@ import pytest
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Asked, Planes, Reply, error, member
-from ticketing.config.certificate_files import node_certificate, read_certificates
 from ticketing.config.client_file import read_admin_file, read_client_file
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
-from ticketing.config.load import load_node
-from ticketing.config.problems import ConfigError
-from ticketing.config.replacement_folder import (
+from ticketing.config.credentials.certificate_files import node_certificate, read_certificates
+from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.directory.replacement import (
     announce_move,
     default_folder,
     prepare,
     read_command,
     settle,
 )
+from ticketing.config.load import load_node
+from ticketing.config.problems import ConfigError
 from ticketing.node.settings import OperatorCommand
 
 COMMAND = OperatorCommand(command_id="c1", who="me@here", why="disk broken")
@@ -197,13 +197,15 @@ def test_a_process_that_ends_is_told_with_its_last_words(
 ) -> None:
     Scene(planes, ["waiting"] * 9)
     running = iter([None, None, 7, None])
-    monkeypatch.setattr("ticketing.cli.node_replace.running_here", lambda _folder: next(running, None))
+    monkeypatch.setattr(
+        "ticketing.cli.commands.node.replace.running_here", lambda _folder: next(running, None)
+    )
 
     def start(folder: Path) -> int:
         (folder / "node.log").write_text("a reason\n")
         return 7
 
-    monkeypatch.setattr("ticketing.cli.node_replace.start_detached", start)
+    monkeypatch.setattr("ticketing.cli.commands.node.replace.start_detached", start)
     code, _, err = tell("node", "replace", "--node", "2", "--yes", "--start")
     assert code == 1
     assert "the new process has ended:\na reason" in err
@@ -225,8 +227,8 @@ def test_two_processes_of_one_address_are_not_started_on_one_machine(
     def running(folder: Path) -> int | None:
         return 7 if folder.name == "node-2" or folder in started else None
 
-    monkeypatch.setattr("ticketing.cli.node_replace.running_here", running)
-    monkeypatch.setattr("ticketing.cli.node_replace.start_detached", started.append)
+    monkeypatch.setattr("ticketing.cli.commands.node.replace.running_here", running)
+    monkeypatch.setattr("ticketing.cli.commands.node.replace.start_detached", started.append)
     to = ["--host", host] if host else []
     tell("node", "replace", "--node", "2", "--yes", "--no-wait", *to)
     found, _, err = tell("node", "replace", "--node", "2", "--no-wait", "--start")

@@ -12,12 +12,12 @@ import pytest
 from tests.cli.conftest import Tell
 from tests.cli.hosts import PLACES, Hosts
 from tests.cli.planes import TOKEN, Planes
-from ticketing.cli import admin_client
-from ticketing.cli.door import Knock
-from ticketing.config.certificate_files import load_certificates, signed_by
+from ticketing.admin import client as admin_client
+from ticketing.cli.diagnostics.port_probe import Knock
 from ticketing.config.client_file import read_admin_file
+from ticketing.config.credentials.certificate_files import load_certificates, signed_by
 from ticketing.config.load import load_node
-from ticketing.server.loaded import fingerprint
+from ticketing.server.fingerprints import fingerprint
 
 MakeHosts = Callable[..., Hosts]
 
@@ -25,8 +25,8 @@ MakeHosts = Callable[..., Hosts]
 @pytest.fixture
 def make_hosts(planes: Planes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeHosts:
     """A cluster's folder whose nodes run elsewhere; every client port lets every token in."""
-    monkeypatch.setattr("ticketing.cli.tokens.knock", lambda *_: Knock("in"))
-    monkeypatch.setattr("ticketing.cli.reloading.call", plain_call)
+    monkeypatch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
+    monkeypatch.setattr("ticketing.cli.diagnostics.reload.call", plain_call)
 
     def make(**options: bool) -> Hosts:
         made = Hosts(planes, tmp_path / "ticketing-cluster", **options)

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from ticketing.cli.child import descendants
+from ticketing.cli.locking.child import descendants
 
 SCRIPT = Path(__file__).with_name("supervised.py")
 WITHIN_S = 10.0

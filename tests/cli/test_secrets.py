@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Tell
-from ticketing.cli.door import Knock
-from ticketing.cli.reloading import Reloaded
-from ticketing.config.certificate_files import read_certificates
+from ticketing.cli.diagnostics.port_probe import Knock
+from ticketing.cli.diagnostics.reload import Reloaded
 from ticketing.config.client_file import read_client_file
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.credentials.certificate_files import read_certificates
+from ticketing.config.credentials.secret_files import fingerprint, read_secrets
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.config.load import load_node
-from ticketing.config.secret_files import fingerprint, read_secrets
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder = tmp_path / "ticketing-cluster"
     write_cluster(plan_cluster(nodes=3, tls=True, now_ms=1), folder)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("ticketing.cli.tokens.reload_node", reloaded)
-    monkeypatch.setattr("ticketing.cli.cert.reload_node", reloaded)
+    monkeypatch.setattr("ticketing.cli.commands.tokens.reload_node", reloaded)
+    monkeypatch.setattr("ticketing.cli.commands.cert.reload_node", reloaded)
     return folder
 
 
@@ -40,7 +40,9 @@ def reloaded(loaded: object, _reason: str) -> Reloaded:
 def doors(monkeypatch: pytest.MonkeyPatch) -> dict[str, Knock]:
     """What each client address says to any token; those that are not listed let it in."""
     found: dict[str, Knock] = {}
-    monkeypatch.setattr("ticketing.cli.tokens.knock", lambda address, *_: found.get(address, Knock("in")))
+    monkeypatch.setattr(
+        "ticketing.cli.commands.tokens.knock", lambda address, *_: found.get(address, Knock("in"))
+    )
     return found
 
 
@@ -326,7 +328,7 @@ def test_a_node_that_does_not_reload_is_a_failure_and_one_elsewhere_a_warning(
         place = loaded.settings.node.place  # type: ignore[attr-defined]
         return Reloaded(place, outcomes[place], "why")
 
-    monkeypatch.setattr("ticketing.cli.tokens.reload_node", answer)
+    monkeypatch.setattr("ticketing.cli.commands.tokens.reload_node", answer)
     code, _, err = tell("token", "add")
     assert code == 1
     assert "node-2 was not reached (why): where it runs on another host, copy" in err

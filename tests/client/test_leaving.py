@@ -22,7 +22,7 @@ from tests.client.test_bridge import Serving
 from tests.client.test_release import held
 from ticketing.client import Ticket, TicketBroker, TicketError, TicketErrorKind, bridge
 from ticketing.client.clock import SECOND
-from ticketing.client.release import Errands
+from ticketing.client.retries import Errands
 from ticketing.client.session import Session
 from ticketing.protocol import frames
 

@@ -12,7 +12,8 @@ from tests.client.conftest import MakeBroker, MakeServer
 from tests.client.scripted import Server, Time, turns
 from tests.client.test_acquire import acquiring
 from tests.client.test_retry import two_nodes
-from ticketing.client import Ticket, TicketBroker, TicketError, release
+from ticketing.client import Ticket, TicketBroker, TicketError
+from ticketing.client import retries as release
 from ticketing.client.requests import UNANSWERED
 from ticketing.protocol import frames
 

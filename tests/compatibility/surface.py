@@ -182,8 +182,8 @@ async def _admin_api(leader, fencing_token):
             found.append(f"route GET /v1/events {response.status} {response.content_type}")
         async with http.get("/metrics") as response:
             text = await response.text()
-    found += (f"metric {kind}" for kind in re.findall(r"^# TYPE (ticketing_.*)$", text, re.M))
-    for name, labels in re.findall(r"^(ticketing_\w+)\{(.*)\}", text, re.M):
+    found += (f"metric {kind}" for kind in re.findall(r"^# TYPE (ticketing_.*)$", text, re.MULTILINE))
+    for name, labels in re.findall(r"^(ticketing_\w+)\{(.*)\}", text, re.MULTILINE):
         found += (f"metric {name} label {label}" for label in re.findall(r'(\w+)="', labels))
     return found
 

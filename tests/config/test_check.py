@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.config.check import check_path, node_values
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.problems import ConfigError
 
 

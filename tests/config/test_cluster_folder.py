@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.config.client_file import read_admin_file, read_client_file
-from ticketing.config.cluster_folder import Cluster, plan_cluster, write_cluster
+from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.config.problems import ConfigError
 

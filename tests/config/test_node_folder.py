@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
-from ticketing.config.node_folder import choose_node, place_name
+from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.directory.find import choose_node, place_name
 from ticketing.config.problems import ConfigError
-from ticketing.server.files import StateLock
+from ticketing.server.state_dir import StateLock
 
 
 @pytest.fixture

@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.cli.local_nodes import LOG, _open_log
+from ticketing.cli.local.processes import LOG, _open_log
 from ticketing.cli.main import main
-from ticketing.config.authority_files import add_next
-from ticketing.config.certificate_files import renew
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.credentials.ca_files import add_next
+from ticketing.config.credentials.certificate_files import renew
+from ticketing.config.credentials.secret_files import read_secrets, with_secret, write_changes
+from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner, give_to_owner
+from ticketing.config.directory.replacement import prepare, settle
 from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import load_node
-from ticketing.config.owners import give_all_to_owner, give_folder_to_owner, give_to_owner
 from ticketing.config.problems import ConfigError
-from ticketing.config.replacement_folder import prepare, settle
-from ticketing.config.secret_files import read_secrets, with_secret, write_changes
 from ticketing.node.settings import OperatorCommand
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be two users")

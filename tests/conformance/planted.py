@@ -225,14 +225,14 @@ PLANTED = (
     ),
     Planted(
         "errands-for-ever",
-        "ticketing/client/release.py",
+        "ticketing/client/retries.py",
         "ERRAND_NS = 5 * SECOND",
         "ERRAND_NS = 50 * SECOND",
         "releases and cancels are tried for 50 s",
     ),
     Planted(
         "release-in-a-former-domain",
-        "ticketing/client/release.py",
+        "ticketing/client/retries.py",
         "            self.answered(errand, NOT_HELD)\n            return\n        session",
         "            pass\n        session",
         "a release of a former domain is sent to the next one",

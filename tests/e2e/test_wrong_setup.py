@@ -22,7 +22,7 @@ from tests.e2e.cluster import (
 )
 from tests.e2e.conftest import MakeCluster
 from tests.e2e.waiting import until, until_told
-from ticketing.server.files import running_pid
+from ticketing.server.state_dir import running_pid
 
 FAILURE = 1
 USAGE = 2

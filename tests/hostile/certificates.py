@@ -19,8 +19,8 @@ from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, Case, Target
 from tests.hostile.peer_port import impostor, secret_of, shake
 from tests.hostile.probes import LogReader
 from tests.hostile.strangers import TlsStranger
-from ticketing.config.certificates import NODE_DAYS, Pem, make_authority, make_node_certificate
-from ticketing.node.handshake import LinkFailure, Refusal
+from ticketing.config.credentials.issuing import NODE_DAYS, Pem, make_authority, make_node_certificate
+from ticketing.node.peers.handshake import LinkFailure, Refusal
 
 HOSTS = ("127.0.0.1", "localhost")
 

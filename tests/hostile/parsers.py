@@ -15,15 +15,24 @@ import msgspec
 
 from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
 from ticketing.locks.commands import Cancel, Extend, Turn
-from ticketing.locks.restore import BadSnapshot, SnapshotLoader
-from ticketing.locks.snapshot_header import SnapshotHeader
-from ticketing.locks.table import LockTable
-from ticketing.node import clock_messages, forming_messages, membership_messages, snapshots
-from ticketing.node.handshake import ACCEPTOR, DIALLER, NONCE_BYTES, LinkFacts, LinkPeer, PeerHandshake
-from ticketing.node.link import FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX, FrameDecoder, PeerKind, encode_frame
-from ticketing.node.members import MemberRecord, Members
-from ticketing.node.shown import Mark, Shows
-from ticketing.node.state import DomainFacts
+from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
+from ticketing.locks.table.snapshot_header import SnapshotHeader
+from ticketing.locks.table.table import LockTable
+from ticketing.node.bootstrap import messages as forming_messages
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.membership import messages as membership_messages
+from ticketing.node.peers.framing import (
+    FRAME_BYTES_MAX,
+    HANDSHAKE_BYTES_MAX,
+    FrameDecoder,
+    PeerKind,
+    encode_frame,
+)
+from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, NONCE_BYTES, LinkFacts, LinkPeer, PeerHandshake
+from ticketing.node.peers.rollback_detection import Mark, Shows
+from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.state.members import MemberRecord, Members
+from ticketing.node.state.replicated import DomainFacts
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
 from ticketing.protocol.fields import KEY_LINE_MAX, LINE_BYTES_MAX
@@ -37,8 +46,8 @@ from ticketing.protocol.handshake import (
 )
 from ticketing.raft import messages
 from ticketing.raft.types import BLANK, Configuration, ConfigurationChange, Member
-from ticketing.server.files import StateError, read_facts
-from ticketing.server.tls import describe_not_tls, first_record_complete
+from ticketing.server.net.tls import describe_not_tls, first_record_complete
+from ticketing.server.state_dir import StateError, read_facts
 
 NONCE = new_nonce(bytes(32))
 UNREADABLE = (msgspec.DecodeError, RecursionError)

@@ -12,9 +12,16 @@ from tests.hostile.cases import THREE, THREE_TLS, Case, Target
 from tests.hostile.client_port import HTTP, TLS_HELLO, close
 from tests.hostile.strangers import SOURCES, Stranger, TlsStranger, dial_all, dribble
 from tests.hostile.tls_door import client_hello, hellos
-from ticketing.node.handshake import DIALLER, NONCE_BYTES, LinkFacts, LinkFailure, LinkPeer, PeerHandshake
-from ticketing.node.link import HEADER, PeerKind, encode_frame
-from ticketing.node.shown import Mark, Shows
+from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
+from ticketing.node.peers.handshake import (
+    DIALLER,
+    NONCE_BYTES,
+    LinkFacts,
+    LinkFailure,
+    LinkPeer,
+    PeerHandshake,
+)
+from ticketing.node.peers.rollback_detection import Mark, Shows
 from ticketing.raft import messages
 
 REJOINED_S = 60.0

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
 
 from ticketing.protocol.fields import split_address
-from ticketing.server.tls import TlsStream
+from ticketing.server.net.tls import TlsStream
 
 SOURCES = tuple(f"127.0.0.{number}" for number in range(2, 9))
 """Sources beside 127.0.0.1, which the neighbours have."""

@@ -10,7 +10,7 @@ from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, TLS, Case, Target
 from tests.hostile.client_port import close
 from tests.hostile.strangers import SOURCES, Stranger, TlsStranger, dial_all, for_seconds
 from ticketing.protocol.fields import split_address
-from ticketing.server.tls import TlsStream
+from ticketing.server.net.tls import TlsStream
 
 
 def client_hello(target: Target) -> bytes:

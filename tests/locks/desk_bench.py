@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing.locks.commands import LockCommand
-from ticketing.locks.desk import Desk, DeskLimits
-from ticketing.locks.session import DeskSession
-from ticketing.locks.table import LockTable
+from ticketing.locks.manager.manager import Desk, DeskLimits
+from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 

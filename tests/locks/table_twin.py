@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 from hypothesis import strategies as st
 
 from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
-from ticketing.locks.held import SECOND_NS, Held
-from ticketing.locks.table import LockTable
+from ticketing.locks.table.record import SECOND_NS, Held
+from ticketing.locks.table.table import LockTable
 
 FIRST_TOKEN = 1 << 50
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c", "좌석".encode(), b"z" * 128]

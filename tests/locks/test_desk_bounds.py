@@ -8,13 +8,13 @@ from operator import length_hint
 import pytest
 
 from tests.locks.desk_bench import FIRST_TOKEN, OWNER, ROOM, Bench, Client, clients
-from ticketing.locks import desk as desk_module
-from ticketing.locks import turns as turns_module
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands
 from ticketing.locks.commands import Cancel, Extend, Revoke, Turn
-from ticketing.locks.desk import DeskLimits
-from ticketing.locks.proposing import CANCELS_PER_TURN
-from ticketing.locks.waiting import Waiter
+from ticketing.locks.manager import manager as desk_module
+from ticketing.locks.manager import scheduler as turns_module
+from ticketing.locks.manager.manager import DeskLimits
+from ticketing.locks.manager.proposals import CANCELS_PER_TURN
+from ticketing.locks.manager.wait_queue import Waiter
 from ticketing.protocol import frames
 from ticketing.server.settings import ShellLimits
 

@@ -9,8 +9,8 @@ import pytest
 from tests.locks.cells import CELLS, Cell
 from tests.locks.desk_bench import OWNER, Bench, Client
 from ticketing.locks.commands import Cancel, Extend, Turn
-from ticketing.locks.desk import DeskLimits
-from ticketing.locks.table import LockTable
+from ticketing.locks.manager.manager import DeskLimits
+from ticketing.locks.table.table import LockTable
 
 OTHER_TOKEN = 7
 NAMES = {1: "a", 2: "h", 9: "me"}

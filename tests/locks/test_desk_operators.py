@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.locks.desk_bench import OWNER, Bench, S, clients
 from ticketing.locks.commands import Revoke, Turn
-from ticketing.locks.desk import LOST, DeskLimits
-from ticketing.locks.table import NO_EFFECT
+from ticketing.locks.manager.manager import LOST, DeskLimits
+from ticketing.locks.table.table import NO_EFFECT
 
 
 def revoke(bench: Bench, token: int, ident: str = "id") -> list[int]:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from tests.locks.desk_bench import NAMES, OWNER, ROOM, Bench, Client
 from tests.locks.desk_twin import Acquire, Told, Twin
 from ticketing.locks.commands import Cancel, Extend, LockCommand, Turn
-from ticketing.locks.keystate import GRANT, UNMARKED
+from ticketing.locks.manager.keystate import GRANT, UNMARKED
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.locks.desk_bench import MS, OWNER, ROOM, Bench, Client, clients
 from ticketing.locks.commands import Turn
-from ticketing.locks.keystate import Ask
-from ticketing.locks.table import LockTable
+from ticketing.locks.manager.keystate import Ask
+from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 
 

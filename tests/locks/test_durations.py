@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from tests.locks.desk_bench import MS, Bench, S, clients
 from ticketing.locks.commands import Revoke, Turn
-from ticketing.locks.durations import BOUNDS_S, CLASSES, Durations
+from ticketing.locks.manager.durations import BOUNDS_S, CLASSES, Durations
 
 
 @given(st.lists(st.integers(-(1 << 70), 1 << 70), max_size=30))

@@ -10,7 +10,7 @@ import pytest
 
 from tests.locks.table_twin import FIRST_TOKEN, filled
 from ticketing.locks.commands import Turn
-from ticketing.locks.held_keys import PARTS, HeldKeys
+from ticketing.locks.table.index import PARTS, HeldKeys
 
 COUNT = 20_000
 

@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from tests.locks.table_twin import AIMED_MOVES, FIRST_TOKEN, Move, TwinTable, filled
 from ticketing.locks.commands import Extend, Turn
-from ticketing.locks.held import SECOND_NS
-from ticketing.locks.lists import KeyPage
-from ticketing.locks.table import LockTable
+from ticketing.locks.table.listing import KeyPage
+from ticketing.locks.table.record import SECOND_NS
+from ticketing.locks.table.table import LockTable
 
 
 def keys_of(page: KeyPage) -> list[bytes]:

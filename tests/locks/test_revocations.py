@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.locks.commands import Revoke, Turn
-from ticketing.locks.table import LockTable
+from ticketing.locks.table.table import LockTable
 
 FIRST = 1 << 50
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.locks.ring import RING_SIZE, OwnerRing
+from ticketing.locks.table.cancelled_owners import RING_SIZE, OwnerRing
 
 BIG = (1 << 64) - 1
 

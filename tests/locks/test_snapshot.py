@@ -18,13 +18,13 @@ from tests.locks.table_twin import (
     filled,
     in_token_order,
 )
-from ticketing.locks.checksum import TableChecksum
 from ticketing.locks.commands import Cancel, Extend, Turn
-from ticketing.locks.held import SECOND_NS
-from ticketing.locks.restore import BadSnapshot, SnapshotLoader
-from ticketing.locks.snapshot import SnapshotReader
-from ticketing.locks.snapshot_header import SnapshotHeader
-from ticketing.locks.table import LockTable
+from ticketing.locks.table.checksum import TableChecksum
+from ticketing.locks.table.record import SECOND_NS
+from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
+from ticketing.locks.table.snapshot import SnapshotReader
+from ticketing.locks.table.snapshot_header import SnapshotHeader
+from ticketing.locks.table.table import LockTable
 
 RECEIPT_NS = 5_000_000_000_000
 

@@ -20,8 +20,8 @@ from tests.locks.table_twin import (
 )
 from ticketing.locks.codec import decode_commands, encode_commands
 from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
-from ticketing.locks.held import DETACHED, SECOND_NS
-from ticketing.locks.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
+from ticketing.locks.table.record import DETACHED, SECOND_NS
+from ticketing.locks.table.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
 
 A, B = 1 << 63, (1 << 63) | 1
 

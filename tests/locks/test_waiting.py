@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 
 from tests.locks.desk_bench import OWNER, Client, S
-from ticketing.locks.keystate import KeyState
-from ticketing.locks.waiting import NEVER_NS, Waiter, Waiters
+from ticketing.locks.manager.keystate import KeyState
+from ticketing.locks.manager.wait_queue import NEVER_NS, Waiter, Waiters
 from ticketing.protocol import frames
 
 

@@ -108,7 +108,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "earlier-term-committed-by-counting",
-        "ticketing/raft/lead.py",
+        "ticketing/raft/leader.py",
         "if index <= replica.commit_index or index < self.term_start_index:",
         "if index <= replica.commit_index:",
         "an entry of an earlier term is committed because a majority has it (figure 8)",
@@ -143,7 +143,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "joint-left-before-decided",
-        "ticketing/raft/lead.py",
+        "ticketing/raft/leader.py",
         "        if configurations.newest_index > replica.commit_index:\n            return\n        newest",
         "        newest",
         "the final configuration follows before the joint one is committed",
@@ -151,7 +151,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "lagging-learner-promoted",
-        "ticketing/node/replacement.py",
+        "ticketing/node/membership/replacement.py",
         "if seen.match < index or seen.answered_ns <= at_ns or not seen.linked:",
         "if not seen.linked:",
         "a learner becomes a voter before it has caught up",
@@ -168,7 +168,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     # --- leases and clocks
     Mutation(
         "expires-early",
-        "ticketing/locks/table.py",
+        "ticketing/locks/table/table.py",
         "stamped_until_ns = now_ns - lease * SECOND_NS",
         "stamped_until_ns = now_ns - lease * SECOND_NS * 9 // 10",
         "a lease ends after nine tenths of it",
@@ -176,7 +176,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "extension-not-counted",
-        "ticketing/locks/table.py",
+        "ticketing/locks/table/table.py",
         "        held.stamp_ns = max(held.stamp_ns, stamp_ns)\n",
         "",
         "an extended lease goes on counting from the grant",
@@ -192,7 +192,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "snapshot-stamp-before-grant",
-        "ticketing/locks/restore.py",
+        "ticketing/locks/table/restore.py",
         "own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000",
         "own_stamp_ns = self._receipt_ns - age_ns * 1010 // 1000",
         "the age of a lease in a snapshot is taken for more than it is",
@@ -200,7 +200,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "gate-ignored",
-        "ticketing/node/lead.py",
+        "ticketing/node/leader/state.py",
         "        if self._settings.standalone:\n            return True\n",
         "        if self.serving:\n            return True\n",
         "keys are granted however far the wall clocks are apart",
@@ -208,7 +208,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "error-not-added",
-        "ticketing/node/clock_health.py",
+        "ticketing/node/clock/gate.py",
         "return abs(difference_ns) + error_ns <= self.delta_ns // 2 and",
         "return abs(difference_ns) - error_ns <= self.delta_ns and",
         "a wall clock that may be anywhere within delta counts as near",
@@ -216,7 +216,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "open-gate-outlives-a-step",
-        "ticketing/node/clock_health.py",
+        "ticketing/node/clock/gate.py",
         "            and known.low_ns <= wall_ns - now_ns <= known.high_ns\n",
         "",
         "an open gate is kept although the wall clock has moved",
@@ -224,7 +224,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "old-sample-counts",
-        "ticketing/node/peer_clock.py",
+        "ticketing/node/clock/samples.py",
         "SAMPLE_VALID_NS = 3 * S",
         "SAMPLE_VALID_NS = 300 * S",
         "a wall clock that was measured long ago still counts",
@@ -232,7 +232,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "minority-opens-the-gate",
-        "ticketing/node/clock_health.py",
+        "ticketing/node/clock/gate.py",
         "missing = len(voters) // 2 + 1",
         "missing = len(voters) // 2",
         "one clock fewer than a majority opens the gate",
@@ -241,7 +241,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     # --- the lead of a node
     Mutation(
         "serves-before-own-entry",
-        "ticketing/node/leading.py",
+        "ticketing/node/leader/transitions.py",
         "serving = raft.confirmed and state.applied_term == raft.term and not quarantine",
         "serving = raft.confirmed and not quarantine",
         "a new leader serves before the first entry of its term is applied",
@@ -249,7 +249,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "answers-V-for-what-was-proposed",
-        "ticketing/locks/desk.py",
+        "ticketing/locks/manager/manager.py",
         "            if state.batch is self._batch:\n",
         "            if state.batch is not None:\n",
         "a leader that stands down calls what is in its log never proposed",
@@ -258,7 +258,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     # --- the desk and the table
     Mutation(
         "free-between-release-and-grant",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "        waiter = None\n        if self._gate_open and state.first is not None:\n",
         "        waiter = None\n        if self._gate_open and state.once is not None:\n",
         "a release frees the key, and the head of the queue is granted it afterwards",
@@ -266,7 +266,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "second-in-queue",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "waiter.owner not in cancelling:\n                return waiter\n",
         "waiter.owner not in cancelling:\n                return waiter.behind or waiter\n",
         "the second in the queue is served first",
@@ -274,7 +274,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "T-for-a-request-in-flight",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "            if waiter.state is not None:\n                self._waiters.remove(waiter)\n",
         "",
         "a request stays in the queue while its grant is in flight, and its wait may end there",
@@ -282,7 +282,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "releases-for-anybody",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "        if kind == RELEASE:\n            if held is not None and held.token == ask.number:\n",
         "        if kind == RELEASE:\n            if held is not None:\n",
         "a release with a former token ends the present ownership",
@@ -290,7 +290,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "cancel-leaves-holder",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "if held is not None and held.owner == ask.number:\n                return self._end",
         "if held is None and state.next is not None:\n                return self._end",
         "a cancel does not release what its owner holds, and says that it held nothing",
@@ -298,7 +298,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "late-copy-granted",
-        "ticketing/locks/table.py",
+        "ticketing/locks/table/table.py",
         "                self.ring.extend(command.owners)\n",
         "                self.ring.extend(command.owners[1:])\n",
         "the first owner of a cancel entry is not remembered as cancelled",
@@ -306,7 +306,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "token-twice",
-        "ticketing/locks/table.py",
+        "ticketing/locks/table/table.py",
         "self.next_token = token + 1",
         "self.next_token = token + (held is None)",
         "a key that is handed over takes the token of the next grant along",
@@ -314,7 +314,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "wait-too-short",
-        "ticketing/locks/waiting.py",
+        "ticketing/locks/manager/wait_queue.py",
         "self.due_ns = read_ns + wait * SECOND_NS if wait else NEVER_NS",
         "self.due_ns = read_ns + (wait - 1) * SECOND_NS if wait else NEVER_NS",
         "a wait ends a second early",
@@ -363,7 +363,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "barrier-without-round",
-        "ticketing/raft/lead.py",
+        "ticketing/raft/leader.py",
         "return self.barriers.begin(identity, self.replication.round + 1, index)",
         "return self.barriers.begin(identity, 0, index)",
         "a leader answers from its state without asking whether it still leads",
@@ -372,7 +372,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     # --- what is left undone, and done for nothing
     Mutation(
         "overdue-looked-at-all-the-time",
-        "ticketing/locks/desk.py",
+        "ticketing/locks/manager/manager.py",
         "            self._next_look_ns = now_ns + EXPIRY_LOOK_NS\n",
         "            self._next_look_ns = now_ns\n",
         "a leader looks at leases whose ends are under way as often as it can",
@@ -380,7 +380,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "rates-not-compared",
-        "ticketing/node/clock_health.py",
+        "ticketing/node/clock/gate.py",
         " and clock.rate_outside(now_ns) is not True\n",
         "\n",
         "the gate stays open although elapsed clocks are proved to run at other rates",
@@ -388,7 +388,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "own-rate-never-wrong",
-        "ticketing/node/clock_health.py",
+        "ticketing/node/clock/gate.py",
         "return self._rate_against(now_ns, me, voters) or self._rate_against(now_ns, me, outgoing)",
         "return False",
         "a leader whose elapsed clock is proved wrong lets leases end by it",
@@ -396,7 +396,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "expiry-never",
-        "ticketing/locks/desk.py",
+        "ticketing/locks/manager/manager.py",
         "expiring) if limit > 0 else []",
         "expiring) if limit > EXPIRIES_PER_SLICE else []",
         "no lease ever ends by itself",
@@ -404,7 +404,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "undeliverable-kept",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "            state.doomed = token\n        elif waiter.op",
         '            self.counters["undeliverable"] += 1\n        elif waiter.op',
         "what is granted to a session that is over by then is kept until its lease ends",
@@ -420,7 +420,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "gate-opens-without-pump",
-        "ticketing/locks/desk.py",
+        "ticketing/locks/manager/manager.py",
         "        if self._gate_open:\n            self._settle_kept(self._grants_kept",
         "        if self._gate_open and self._room_queue:\n            self._settle_kept(self._grants_kept",
         "who waits for a free key since the gate was closed is not looked at when it opens",
@@ -428,7 +428,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "room-without-pump",
-        "ticketing/locks/proposing.py",
+        "ticketing/locks/manager/proposals.py",
         "            self._grants_short = self._ends_short = False\n        elif",
         "            self._ends_short = False\n        elif",
         "grants that were kept for want of room are not looked at when there is some",
@@ -436,7 +436,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "session-end-keeps-waiters",
-        "ticketing/locks/desk.py",
+        "ticketing/locks/manager/manager.py",
         "        self._leaving.append(session)\n        self._drop_leaving()\n",
         "        if unhanded:\n            self._leaving.append(session)\n        self._drop_leaving()\n",
         "the waiters of a session that is over go on counting",
@@ -444,7 +444,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "ending-without-pump",
-        "ticketing/locks/turns.py",
+        "ticketing/locks/manager/scheduler.py",
         "            else:\n                touched[state] = None\n        self._settle_touched",
         "            elif turn.owner or state.asides or state.doomed:\n"
         "                touched[state] = None\n        self._settle_touched",
@@ -453,7 +453,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "snapshot-without-saved-records",
-        "ticketing/locks/table.py",
+        "ticketing/locks/table/table.py",
         "        for walk in self.held.walks:\n            walk.extending(held)\n",
         "",
         "a snapshot tells of a key as it was extended after the snapshot's index",
@@ -469,7 +469,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "leave-before-commit",
-        "ticketing/node/leave.py",
+        "ticketing/node/membership/stop_approval.py",
         "        if facts.committed or member in facts.configuration.learners:\n",
         "        if facts is not None:\n",
         "whom the newest configuration leaves out is let go before that is committed",
@@ -477,7 +477,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "all-leave",
-        "ticketing/node/departure.py",
+        "ticketing/node/membership/shutdown.py",
         "        if not self.stopping or leaving is None or leaving.until_ns - now_ns < REFILL_NS:\n",
         "        if leaving is None or self.stopping:\n",
         "a leader that is told to stop counts as gone, though all others are told to as well",
@@ -485,7 +485,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     ),
     Mutation(
         "asked-goes-without-leave",
-        "ticketing/node/leave.py",
+        "ticketing/node/membership/stop_approval.py",
         "            if self.stays:\n",
         "            if False:\n",
         "a process that an operator has only asked to go stops although it was refused",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.node.clock_health import ClockHealth
+from ticketing.node.clock.gate import ClockHealth
 from ticketing.raft.types import MS, Member
 
 S = 1000 * MS

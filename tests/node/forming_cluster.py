@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
-from ticketing.node.first_state import FirstState
-from ticketing.node.forming import Forming
-from ticketing.node.forming_messages import FormingMessage, decode_forming, encode_forming
-from ticketing.node.forming_process import FormingOutput
-from ticketing.node.handshake import LinkFacts, LinkPeer
+from ticketing.node.bootstrap.messages import FormingMessage, decode_forming, encode_forming
+from ticketing.node.bootstrap.participant import Forming
+from ticketing.node.bootstrap.state import FormingOutput
+from ticketing.node.peers.handshake import LinkFacts, LinkPeer
+from ticketing.node.peers.rollback_detection import Shows
 from ticketing.node.settings import NodeSettings, Place, S
-from ticketing.node.shown import Shows
+from ticketing.node.state.initial import FirstState
 from ticketing.raft.types import MS
 
 START_WALL_MS = 1_800_000_000_000

@@ -8,11 +8,11 @@ a joint one is followed by its final one, and a learner's log grows as long as i
 from __future__ import annotations
 
 from tests.node.clocks import S
-from ticketing.node.liveness import ClusterFacts, MemberFacts
-from ticketing.node.members import MemberRecord, Members
-from ticketing.node.membership_messages import JoinAnswer, JoinAsk, JoinTaken
-from ticketing.node.rejoin import AppliedReport
-from ticketing.node.replacement import Action, Done, ProposeChange, Replacement, Tell, Transfer
+from ticketing.node.membership.liveness import ClusterFacts, MemberFacts
+from ticketing.node.membership.messages import JoinAnswer, JoinAsk, JoinTaken
+from ticketing.node.membership.rejoin import AppliedReport
+from ticketing.node.membership.replacement import Action, Done, ProposeChange, Replacement, Tell, Transfer
+from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.membership import leaving_joint, problem
 from ticketing.raft.types import MS, Configuration, ConfigurationChange, Member
 

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
-from ticketing.node.link import PeerKind, encode_frame
-from ticketing.node.membership_messages import DialMe, JoinAnswer, Verdict, encode
-from ticketing.node.replacement import Replacement
+from ticketing.node.membership.messages import DialMe, JoinAnswer, Verdict, encode
+from ticketing.node.membership.replacement import Replacement
+from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import OperatorCommand, S
 from ticketing.raft.types import MS
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
-from ticketing.node.asked import CannotError
-from ticketing.node.checksums import ASKED_MAX, REACH_NS, StateChecksum
+from ticketing.node.admin.preconditions import CannotError
 from ticketing.node.settings import S
+from ticketing.node.state.checksums import ASKED_MAX, REACH_NS, StateChecksum
 from ticketing.protocol import frames
 from ticketing.raft.types import MS
 

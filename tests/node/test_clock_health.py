@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.node.clocks import Machine, S, exchange
-from ticketing.node import clock_messages
-from ticketing.node.clock_health import PEERS_MAX, ClockHealth, ClocksApartError, read_together
-from ticketing.node.clock_messages import ClockProbe, ClockReply
-from ticketing.node.peer_clock import READING_ERROR_NS, RHO_PPB, PeerClock
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.clock.gate import PEERS_MAX, ClockHealth, ClocksApartError, read_together
+from ticketing.node.clock.messages import ClockProbe, ClockReply
+from ticketing.node.clock.samples import READING_ERROR_NS, RHO_PPB, PeerClock
 from ticketing.raft.types import MS, Member
 
 # A peer's wall clock is disciplined, an elapsed clock is not; together they stay within the 1 ms a second

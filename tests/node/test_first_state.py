@@ -2,14 +2,14 @@
 
 import pytest
 
-from ticketing.node.first_state import (
+from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.state.initial import (
     FirstState,
     first_token,
     new_domain_id,
     permit_is_fresh,
     standalone_first_state,
 )
-from ticketing.node.settings import NodeSettings, Place
 
 WALL_MS = 1_800_000_000_999
 OF_TIME = 1_800_000_000 << 20

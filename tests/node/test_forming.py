@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from tests.node.forming_cluster import START_WALL_MS, Cluster
-from ticketing.node.first_state import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, FirstState
-from ticketing.node.forming_messages import (
+from ticketing.node.bootstrap.messages import (
     Decline,
     Formed,
     Promise,
@@ -17,9 +16,10 @@ from ticketing.node.forming_messages import (
     decode_forming,
     encode_forming,
 )
-from ticketing.node.forming_process import LEADERLESS_NS, RELEASE_MS
-from ticketing.node.forming_proposer import ASK_NS
+from ticketing.node.bootstrap.proposer import ASK_NS
+from ticketing.node.bootstrap.state import LEADERLESS_NS, RELEASE_MS
 from ticketing.node.settings import S
+from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, FirstState
 from ticketing.raft.types import MS
 
 

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from ticketing.node.handshake import (
+from ticketing.node.peers.framing import HANDSHAKE_BYTES_MAX, HEADER, PeerKind, encode_frame
+from ticketing.node.peers.handshake import (
     ACCEPTOR,
     DIALLER,
     FORMAT,
@@ -19,8 +20,7 @@ from ticketing.node.handshake import (
     PeerHandshake,
     Refusal,
 )
-from ticketing.node.link import HANDSHAKE_BYTES_MAX, HEADER, PeerKind, encode_frame
-from ticketing.node.shown import Mark, ShownRecord, Shows
+from ticketing.node.peers.rollback_detection import Mark, ShownRecord, Shows
 from ticketing.raft.types import Member
 
 SECRET = b"peer secret of the cluster"

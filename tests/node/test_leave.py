@@ -6,10 +6,17 @@ import pytest
 
 from tests.node.clocks import S
 from tests.node.place_model import TICK, Places, ask_for
-from ticketing.node.leave import STAYED_NS, AskLeave, GiveLeadAway, Leaves, Leaving, StopNow
-from ticketing.node.liveness import redundancy
-from ticketing.node.membership_messages import LeaveAnswer, LeaveAsk
-from ticketing.node.replacement import Done, ProposeChange, Tell
+from ticketing.node.membership.liveness import redundancy
+from ticketing.node.membership.messages import LeaveAnswer, LeaveAsk
+from ticketing.node.membership.replacement import Done, ProposeChange, Tell
+from ticketing.node.membership.stop_approval import (
+    STAYED_NS,
+    AskLeave,
+    GiveLeadAway,
+    Leaves,
+    Leaving,
+    StopNow,
+)
 from ticketing.raft.types import MS, Configuration, Member
 
 TERM = 7

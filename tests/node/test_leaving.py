@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
-from ticketing.node.departure import REFILL_NS
-from ticketing.node.leave import STAYED_NS
-from ticketing.node.link import PeerKind, encode_frame
-from ticketing.node.membership_messages import JoinTaken, encode
+from ticketing.node.membership.messages import JoinTaken, encode
+from ticketing.node.membership.shutdown import REFILL_NS
+from ticketing.node.membership.stop_approval import STAYED_NS
+from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import OperatorCommand, Place, S
 from ticketing.node.state_files import REPLACE
 from ticketing.protocol import frames

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.node.link import HEADER, FrameDecoder, PeerKind, describe_foreign, encode_frame
+from ticketing.node.peers.framing import HEADER, FrameDecoder, PeerKind, describe_foreign, encode_frame
 
 frames_in = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=40)), max_size=8)
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ticketing.node.first_state import FirstMember
-from ticketing.node.members import COMMANDS_MAX, MemberRecord, Members, MembersChange
+from ticketing.node.state.initial import FirstMember
+from ticketing.node.state.members import COMMANDS_MAX, MemberRecord, Members, MembersChange
 from ticketing.raft.membership import leaving_joint, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
 from tests.node.test_leaving import voter
-from ticketing.node.forming_messages import Formed, decode_forming
-from ticketing.node.link import PeerKind
+from ticketing.node.bootstrap.messages import Formed, decode_forming
+from ticketing.node.peers.framing import PeerKind
 from ticketing.node.settings import S
 from ticketing.protocol import frames
 from ticketing.raft import messages

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine
-from ticketing.node.asked import CannotError
+from ticketing.node.admin.preconditions import CannotError
 from ticketing.node.settings import OperatorCommand, S
 from ticketing.protocol import frames
 from ticketing.raft.types import MS

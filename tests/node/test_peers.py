@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
-from ticketing.node.link import PeerKind, encode_frame
-from ticketing.node.membership_messages import JoinAsk, decode_membership
-from ticketing.node.peers import INBOUND_MAX, UNPROVED_MAX
+from ticketing.node.membership.messages import JoinAsk, decode_membership
+from ticketing.node.peers.framing import PeerKind, encode_frame
+from ticketing.node.peers.links import INBOUND_MAX, UNPROVED_MAX
 from ticketing.node.settings import S
 from ticketing.raft import messages
 from ticketing.raft.types import MS

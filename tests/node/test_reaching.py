@@ -11,10 +11,10 @@ from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from tests.node.test_certified_links import moved
 from tests.node.test_leaving import voter
 from tests.node.test_snapshots import SMALL_LOG, hold
-from ticketing.node import snapshots
-from ticketing.node.replacement import Replacement
+from ticketing.node.membership.address_book import ASKER_NS, DIAL_ME_NS
+from ticketing.node.membership.replacement import Replacement
 from ticketing.node.settings import S
-from ticketing.node.whereabouts import ASKER_NS, DIAL_ME_NS
+from ticketing.node.snapshots import stream as snapshots
 from ticketing.raft.types import MS
 
 Dialled = Callable[[], int]

@@ -7,8 +7,8 @@ import pytest
 
 from tests.node.clocks import S
 from tests.node.place_model import Places, ask_for
-from ticketing.node import membership_messages as messages
-from ticketing.node.membership_messages import (
+from ticketing.node.membership import messages
+from ticketing.node.membership.messages import (
     JoinAnswer,
     JoinApplied,
     JoinAsk,
@@ -18,7 +18,7 @@ from ticketing.node.membership_messages import (
     Removed,
     Verdict,
 )
-from ticketing.node.rejoin import (
+from ticketing.node.membership.rejoin import (
     DENIED_AGAIN_NS,
     NEXT_PLACE_NS,
     AppliedReport,

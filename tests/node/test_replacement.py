@@ -6,10 +6,10 @@ import pytest
 
 from tests.node.clocks import S
 from tests.node.place_model import TICK, Places, ask_for
-from ticketing.node.commit_history import CommitHistory
-from ticketing.node.members import MemberRecord
-from ticketing.node.membership_messages import JoinAnswer, JoinTaken, Verdict
-from ticketing.node.replacement import Done, ProposeChange, Tell, Transfer, not_leading
+from ticketing.node.membership.commit_history import CommitHistory
+from ticketing.node.membership.messages import JoinAnswer, JoinTaken, Verdict
+from ticketing.node.membership.replacement import Done, ProposeChange, Tell, Transfer, not_leading
+from ticketing.node.state.members import MemberRecord
 from ticketing.raft.types import MS, Member
 
 

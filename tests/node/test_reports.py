@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.node.fake_shell import OWNER, START_WALL_NS, Cluster, Machine
-from ticketing.node.asked import CannotError
+from ticketing.node.admin.preconditions import CannotError
 from ticketing.node.settings import S
 from ticketing.protocol import frames
 from ticketing.raft.types import MS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.node.shown import MEMBERS_MAX, Shown, ShownRecord, Shows
+from ticketing.node.peers.rollback_detection import MEMBERS_MAX, Shown, ShownRecord, Shows
 from ticketing.raft.types import Member
 
 A, B, C = Member(1, 11), Member(2, 22), Member(3, 33)

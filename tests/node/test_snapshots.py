@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, FakeLink, Machine, formed
-from ticketing.locks.restore import BadSnapshot, SnapshotLoader
-from ticketing.locks.table import LockTable
-from ticketing.node import snapshots
-from ticketing.node.link import PeerKind, encode_frame
-from ticketing.node.members import Members
-from ticketing.node.peers import LinkState
+from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
+from ticketing.locks.table.table import LockTable
+from ticketing.node.peers.framing import PeerKind, encode_frame
+from ticketing.node.peers.links import LinkState
 from ticketing.node.settings import S
-from ticketing.node.state import DomainFacts
+from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.state.members import Members
+from ticketing.node.state.replicated import DomainFacts
 from ticketing.protocol import frames
 from ticketing.raft.types import MS, Base, Configuration, Member, RaftSettings
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.node.fake_shell import OWNER, Client, Cluster, Machine, formed
-from ticketing.node.link import PeerKind, encode_frame
-from ticketing.node.members import MembersChange
+from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import Limits, S
+from ticketing.node.state.members import MembersChange
 from ticketing.protocol import frames
 from ticketing.raft import messages
 from ticketing.raft.types import MS, ConfigurationChange, Member, RaftSettings

@@ -14,18 +14,21 @@ from typing import Any, cast
 
 from ticketing.locks.codec import encode_commands
 from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
-from ticketing.locks.table import LockTable
-from ticketing.node import clock_messages, forming_messages, membership_messages, snapshots
-from ticketing.node.first_state import FirstMember, FirstState
-from ticketing.node.handshake import ACCEPTOR, DIALLER, FORMAT, LinkFacts, PeerHandshake
-from ticketing.node.members import MemberRecord, Members, MembersChange
+from ticketing.locks.table.table import LockTable
+from ticketing.node.bootstrap import messages as forming_messages
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.membership import messages as membership_messages
+from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, FORMAT, LinkFacts, PeerHandshake
+from ticketing.node.peers.rollback_detection import Mark, Shows
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link, Shell
-from ticketing.node.shown import Mark, Shows
-from ticketing.node.state import DomainFacts, ReplicatedState
+from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.state.initial import FirstMember, FirstState
+from ticketing.node.state.members import MemberRecord, Members, MembersChange
+from ticketing.node.state.replicated import DomainFacts, ReplicatedState
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, ConfigurationChange, Entry, EntryKind, Member
-from ticketing.server.files import command_content
+from ticketing.server.state_dir import command_content
 
 DOMAIN = "0123456789abcdef"
 FIRST_TOKEN = 1 << 50

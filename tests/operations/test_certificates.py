@@ -14,7 +14,7 @@ import pytest
 from tests.e2e.cluster import Cluster, Ended, NodeProcess, run_ticketing, told_status
 from tests.e2e.conftest import MakeCluster, OpenSession
 from tests.e2e.waiting import until, until_told
-from ticketing.config.certificates import NODE_DAYS, Pem, make_authority, make_node_certificate
+from ticketing.config.credentials.issuing import NODE_DAYS, Pem, make_authority, make_node_certificate
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -18,21 +18,24 @@ from tests.operations import format_samples
 from tests.operations.format_samples import DOMAIN, MESSAGES, End, encoded, sample_state, snapshot_frames
 from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
 from ticketing.locks.commands import FORMAT as ENTRY_FORMAT
-from ticketing.locks.restore import BadSnapshot
-from ticketing.locks.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
-from ticketing.node import clock_messages, forming_messages, membership_messages, snapshots
-from ticketing.node.handshake import FORMAT as LINK_FORMAT
-from ticketing.node.handshake import FORMAT_OLDEST, NONCE_BYTES, LinkFacts, LinkPeer
-from ticketing.node.link import HEADER, PeerKind, encode_frame
-from ticketing.node.members import Members
+from ticketing.locks.table.restore import BadSnapshot
+from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.node.bootstrap import messages as forming_messages
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.membership import messages as membership_messages
+from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
+from ticketing.node.peers.handshake import FORMAT as LINK_FORMAT
+from ticketing.node.peers.handshake import FORMAT_OLDEST, NONCE_BYTES, LinkFacts, LinkPeer
 from ticketing.node.settings import OperatorCommand, S
 from ticketing.node.shell import Link
-from ticketing.node.snapshots import FORMAT as STREAM_FORMAT
-from ticketing.node.snapshots import Begin, SnapshotReceiver
-from ticketing.node.state import DomainFacts
+from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.snapshots.stream import FORMAT as STREAM_FORMAT
+from ticketing.node.snapshots.stream import Begin, SnapshotReceiver
+from ticketing.node.state.members import Members
+from ticketing.node.state.replicated import DomainFacts
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import MS, Base, Configuration, EntryKind, Member
-from ticketing.server.files import command_content, read_facts
+from ticketing.server.state_dir import command_content, read_facts
 
 FORMATS = Path(__file__).parent / "formats"
 OTHER_LINK_FORMATS = [FORMAT_OLDEST - 1, LINK_FORMAT + 1]

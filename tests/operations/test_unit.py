@@ -12,7 +12,7 @@ import pytest
 from tests.operations.machines import LIBRARY, UNIT
 from tests.operations.unit import read_unit
 from ticketing.cli.errors import ExitCode
-from ticketing.node.rejoin import FAILED, REMOVED, START_AGAIN
+from ticketing.node.membership.rejoin import FAILED, REMOVED, START_AGAIN
 from ticketing.node.settings import NodeSettings, S
 
 SHIPPED = read_unit(UNIT, "node-1")

@@ -19,7 +19,7 @@ from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, told_status
 from tests.e2e.conftest import MakeCluster
 from tests.e2e.load import Kept, Load, Sessions
 from tests.e2e.waiting import until_told
-from ticketing.node.handshake import FORMAT
+from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

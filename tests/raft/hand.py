@@ -6,9 +6,9 @@ import random
 from collections.abc import Sequence
 from typing import TypeVar
 
+from tests.raft.invariants import Witness
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
-from ticketing.raft.invariants import Witness
 from ticketing.raft.messages import (
     AppendEntries,
     AppendRefusal,

@@ -1,6 +1,6 @@
 """A cluster in one thread and in virtual time: delivers, drops, delays, doubles and reorders by a seed.
 
-After every event it asserts what must hold inside each member (`ticketing.raft.invariants`) and between them:
+After every event it asserts what must hold inside each member (`tests.raft.invariants`) and between them:
 election safety, log matching, leader completeness, state machine safety, that barriers see everything
 committed before them, and that no stamp is older than its proposal however clocks run within their bound.
 """
@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from tests.raft.hand import output_of
+from tests.raft.invariants import Witness
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
-from ticketing.raft.invariants import Witness
 from ticketing.raft.messages import Message, decode, decode_change, encode
 from ticketing.raft.types import (
     BLANK,

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tests.raft.hand import output_of
+from tests.raft.invariants import Witness
 from tests.raft.showing import show_configuration, show_entry, show_message
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
-from ticketing.raft.invariants import Witness
 from ticketing.raft.messages import AppendEntries, Message, WireEntry, decode, encode
 from ticketing.raft.types import (
     BLANK,

@@ -23,9 +23,9 @@ from ticketing.raft.messages import (
     WireEntry,
     encode,
 )
-from ticketing.raft.plausible import NUMBER_MAX, TERMS_AHEAD_MAX, ImplausibleError, check_base
 from ticketing.raft.replica import UnsupportedEntryError
 from ticketing.raft.types import Base, Configuration, Member
+from ticketing.raft.validation import NUMBER_MAX, TERMS_AHEAD_MAX, ImplausibleError, check_base
 
 LAST = (1 << 64) - 1
 

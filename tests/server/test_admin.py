@@ -20,7 +20,7 @@ from tests.server.scripted import Door, open_door
 from ticketing.server.admin import answers
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import plane as plane_module
-from ticketing.server.loaded import fingerprint
+from ticketing.server.fingerprints import fingerprint
 
 Run = Callable[[Any], Any]
 BEARER = f"Authorization: Bearer {TOKEN}\r\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.server.admission import Admission, Applicant
+from ticketing.server.net.admission import Admission, Applicant
 from ticketing.server.settings import ShellLimits
 
 SMALL = ShellLimits(unauthenticated=4, unauthenticated_per_source=2, tls_handshakes=2, silent_s=1.0)

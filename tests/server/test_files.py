@@ -12,7 +12,7 @@ import pytest
 
 from ticketing.node.settings import NodeSettings, OperatorCommand, Place
 from ticketing.node.state_files import REPLACE
-from ticketing.server.files import (
+from ticketing.server.state_dir import (
     StateError,
     StateFacts,
     StateLock,
@@ -103,7 +103,7 @@ def test_a_folder_has_one_process_and_its_pid_is_told(tmp_path: Path) -> None:
 
 def test_a_killed_process_leaves_its_folder_free(tmp_path: Path) -> None:
     code = (
-        "import sys, pathlib; from ticketing.server.files import StateLock;"
+        "import sys, pathlib; from ticketing.server.state_dir import StateLock;"
         "lock = StateLock(pathlib.Path(sys.argv[1])); print('held', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

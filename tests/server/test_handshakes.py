@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from ticketing.server.connection import Connection
-from ticketing.server.handshakes import TURN_CPU_S, Handshakes
+from ticketing.server.net.connection import Connection
+from ticketing.server.net.handshakes import TURN_CPU_S, Handshakes
 
 
 class Transport(asyncio.Transport):

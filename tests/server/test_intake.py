@@ -16,7 +16,7 @@ import pytest
 from tests.server.certificates import Authority
 from tests.server.scripted import Door, dial_client, open_door
 from ticketing.server.clients import ClientConnection
-from ticketing.server.intake import LEAST_BYTES, SHARE_BYTES, Intake
+from ticketing.server.net.read_budget import LEAST_BYTES, SHARE_BYTES, Intake
 from ticketing.server.settings import ShellLimits, TlsFiles
 
 Run = Callable[[Any], Any]

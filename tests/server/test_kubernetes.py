@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.node.settings import NodeSettings, S
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from tests.server.scripted import BANNER, dial_client, open_door, settings_for
-from ticketing.server.listening import (
+from ticketing.server.net.listener import (
     ListenError,
     bind_all,
     close_all,

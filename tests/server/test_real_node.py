@@ -19,11 +19,11 @@ from typing import Any
 from tests.server.certificates import Authority
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, Place
-from ticketing.server.files import read_facts
-from ticketing.server.listening import split_address
 from ticketing.server.log import Log
+from ticketing.server.net.listener import split_address
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings, TlsFiles
+from ticketing.server.state_dir import read_facts
 
 Run = Callable[[Any], Any]
 TOKEN = "a client token"

@@ -22,20 +22,20 @@ import msgspec
 import pytest
 
 from tests.server.scripted import ScriptedNode, settings_for
-from ticketing.cli.dev_cluster import free_ports
-from ticketing.config.cluster_folder import make_cluster, write_cluster
+from ticketing.cli.local.cluster import free_ports
+from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.node.admin.commands import Operations
+from ticketing.node.admin.queries import Reports
 from ticketing.node.node import Node
-from ticketing.node.operations import Operations
-from ticketing.node.reports import Reports
 from ticketing.node.settings import Place
 from ticketing.server.faults import Faults, from_our_code
-from ticketing.server.files import running_pid
-from ticketing.server.listening import split_address
 from ticketing.server.log import Log
+from ticketing.server.net.listener import split_address
 from ticketing.server.run import StartError, check_exposure, raise_descriptor_limit, run_node
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import TlsFiles
+from ticketing.server.state_dir import running_pid
 
 PROGRAM = """
 import os, pathlib, sys

@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 
 from ticketing.node.session import ClientSession
 from ticketing.protocol.handshake import ServerHandshake
-from ticketing.server.admission import Applicant
 from ticketing.server.clients import ClientConnection, ClientConnections
-from ticketing.server.connection import State
-from ticketing.server.intake import LEAST_BYTES, SHARE_BYTES, Intake
 from ticketing.server.log import Log
+from ticketing.server.net.admission import Applicant
+from ticketing.server.net.connection import State
+from ticketing.server.net.read_budget import LEAST_BYTES, SHARE_BYTES, Intake
 from ticketing.server.settings import ShellLimits
 
 COUNT = 4

@@ -16,8 +16,7 @@ from hypothesis import strategies as st
 
 from tests.server.certificates import Authority, make_authority
 from tests.server.scripted import open_door
-from ticketing.server.settings import TlsFiles
-from ticketing.server.tls import (
+from ticketing.server.net.tls import (
     HANDSHAKE_BYTES_MAX,
     PIECE,
     RecordTail,
@@ -30,6 +29,7 @@ from ticketing.server.tls import (
     describe_not_tls,
     first_record_complete,
 )
+from ticketing.server.settings import TlsFiles
 
 Run = Callable[[Any], Any]
 

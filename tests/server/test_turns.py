@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.server.scripted import dial_client, open_door
-from ticketing.server.turns import WINDOW_NS, LongestTurn, Turn
+from ticketing.server.loop_stats import WINDOW_NS, LongestTurn, Turn
 
 MS = 1_000_000
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from tests.sim.quorum import majority
 from tests.sim.world import Violation
 from ticketing.raft.core import Output, Raft
-from ticketing.raft.lead import Lead
+from ticketing.raft.leader import Lead
 from ticketing.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
 from ticketing.raft.types import Configuration, Member
 

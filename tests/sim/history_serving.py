@@ -8,7 +8,7 @@ from tests.sim.world import MS, World
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
-    from ticketing.node.lead import Lead
+    from ticketing.node.leader.state import Lead
 
 NEVER_NS = 1 << 62
 GAP_NS = 200 * MS

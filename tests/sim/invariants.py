@@ -1,6 +1,6 @@
 """What must hold in every node, and between all of them, after every turn: facts, and differences to the turn before.
 
-Within a member `ticketing.raft.invariants` knows what must hold. Here is what only somebody can know who sees all
+Within a member `tests.raft.invariants` knows what must hold. Here is what only somebody can know who sees all
 processes, all machines' clocks and true time.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from tests.raft.invariants import Witness
 from tests.sim.answers import Answers
 from tests.sim.history import Request
 from tests.sim.invariants_applied import STAMP_SLACK_NS, Applied, check_configuration
@@ -20,11 +21,10 @@ from tests.sim.seen import Domain, Watched
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ANY_RENEWAL, LockCommand, Revoke, Turn
-from ticketing.node.lead import Lead
-from ticketing.node.state import ReplicatedState
+from ticketing.node.leader.state import Lead
+from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
-from ticketing.raft.invariants import Witness
 from ticketing.raft.messages import PreVoteAnswer, decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind, Member
 

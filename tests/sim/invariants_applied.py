@@ -12,7 +12,7 @@ from tests.sim.seen import Domain
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Extend, Revoke, Turn
-from ticketing.node.state import ReplicatedState
+from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, Violation
-from ticketing.locks.keystate import GRANT, Ask, KeyState
-from ticketing.locks.session import DeskSession
-from ticketing.locks.waiting import Waiter
-from ticketing.node.lead import Lead
+from ticketing.locks.manager.keystate import GRANT, Ask, KeyState
+from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.wait_queue import Waiter
+from ticketing.node.leader.state import Lead
 from ticketing.raft.core import Raft
 
 if TYPE_CHECKING:

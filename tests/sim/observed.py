@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 from tests.sim.shell import SimShell
-from ticketing.node.loop_turn import LoopTurn
+from ticketing.node.iteration import LoopTurn
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings
 from ticketing.raft.core import Output

@@ -1,4 +1,4 @@
-"""What operators do to a cluster that runs, and to one whose domain was lost (`ticketing.node.operations`, spec 9)."""
+"""What operators do to a cluster that runs, and to one whose domain was lost (`ticketing.node.admin.commands`, spec 9)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from tests.sim.world import MS, S, Violation
-from ticketing.node.asked import CannotError
+from ticketing.node.admin.preconditions import CannotError
 from ticketing.node.settings import OperatorCommand, Place
 from ticketing.node.state_files import RECORD, REPLACE
 

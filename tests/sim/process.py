@@ -10,7 +10,7 @@ from tests.sim.observed import ObservedNode, Observer
 from tests.sim.shell import Disk, SimLink, SimShell
 from tests.sim.told import show_frames
 from tests.sim.world import MS, Clock, S, World
-from ticketing.node.link import FrameDecoder
+from ticketing.node.peers.framing import FrameDecoder
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
 from ticketing.raft.election import Role

@@ -26,8 +26,9 @@ from tests.sim.shell import SLOW_NS, Disk
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
 from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
-from ticketing.node import peers, snapshots
+from ticketing.node.peers import links as peers
 from ticketing.node.settings import Limits, NodeSettings, OperatorCommand, Place
+from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
 from ticketing.raft.types import BLANK, MIB, Configuration, Member, RaftSettings

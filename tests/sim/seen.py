@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from tests.raft.invariants import Witness
 from tests.sim.invariants_desk import Owed
 from tests.sim.invariants_turns import Idle
 from tests.sim.world import MS, S, Violation
-from ticketing.node.lead import Lead
-from ticketing.node.snapshots import SnapshotSender
-from ticketing.node.state import ReplicatedState
+from ticketing.node.leader.state import Lead
+from ticketing.node.snapshots.stream import SnapshotSender
+from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.invariants import Witness
 from ticketing.raft.types import Configuration, Entry, Member
 
 UNDERWAY_NS = 8 * S

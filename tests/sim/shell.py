@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
-from ticketing.node import clock_messages, snapshots
-from ticketing.node.handshake import Refusal
-from ticketing.node.link import FrameDecoder, PeerKind
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.peers.framing import FrameDecoder, PeerKind
+from ticketing.node.peers.handshake import Refusal
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
-from ticketing.node.snapshot_traffic import SNAPSHOT
+from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.snapshots.manager import SNAPSHOT
 from ticketing.raft.election import Role
 
 if TYPE_CHECKING:

@@ -7,11 +7,12 @@ from collections.abc import Iterable, Iterator
 from tests.raft.showing import show_message
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
-from ticketing.node import clock_messages, snapshots
-from ticketing.node.forming_messages import decode_forming
-from ticketing.node.link import PeerKind
-from ticketing.node.membership_messages import decode_leave, decode_membership
-from ticketing.node.peer_traffic import DOMAIN_TAG_BYTES
+from ticketing.node.bootstrap.messages import decode_forming
+from ticketing.node.clock import messages as clock_messages
+from ticketing.node.membership.messages import decode_leave, decode_membership
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.router import DOMAIN_TAG_BYTES
+from ticketing.node.snapshots import stream as snapshots
 from ticketing.raft import messages
 from ticketing.raft.types import Member
 

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from ticketing.cli.admin_client import AdminAccess
+from ticketing.admin.client import AdminAccess
 
 TOKEN = "admin-token"
 FIRST_TOKEN = 1_883_295_221_547_008

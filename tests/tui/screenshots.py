@@ -8,8 +8,8 @@ import signal
 import sys
 from pathlib import Path
 
-from ticketing.cli.dev_cluster import DevCluster
-from ticketing.cli.dev_load import Load
+from ticketing.cli.local.cluster import DevCluster
+from ticketing.cli.local.dev_load import Load
 from ticketing.config.client_file import read_client_file
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, crowd
-from ticketing.cli.admin_client import AdminAccess, AdminError
-from ticketing.config.cluster_folder import plan_cluster, write_cluster
+from ticketing.admin.client import AdminAccess, AdminError
+from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.server.settings import REFUSAL_DELAY_S
 from ticketing.tui.planes import Planes, key_path
 from ticketing.tui.reader import PATIENCE_S, Reader

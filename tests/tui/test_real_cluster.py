@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from tests.tui.watching import watch
-from ticketing.cli.dev_cluster import DevCluster, DevNode
+from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.config.client_file import read_client_file
 from ticketing.tui.live.rows import Rows

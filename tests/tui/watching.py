@@ -12,7 +12,7 @@ from textual.keys import _character_to_key
 from textual.pilot import Pilot
 from textual.screen import Screen
 
-from ticketing.cli.admin_client import AdminAccess
+from ticketing.admin.client import AdminAccess
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.text import UNICODE, Glyphs

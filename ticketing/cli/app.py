@@ -15,29 +15,29 @@ import typer
 from typer.core import TyperGroup
 
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.ending import ended
 from ticketing.cli.errors import CommandFailed, ExitCode, say, tell
+from ticketing.cli.exit import ended
 from ticketing.cli.options import example
 from ticketing.cli.output import silence, unwritten, write_line
 
 COMMANDS: dict[str, str] = {
-    "init": "ticketing.cli.init",
-    "node": "ticketing.cli.node",
-    "form": "ticketing.cli.form",
-    "config": "ticketing.cli.config",
-    "dev": "ticketing.cli.dev",
-    "demo": "ticketing.cli.demo",
-    "acquire": "ticketing.cli.acquire",
-    "release": "ticketing.cli.release",
-    "locks": "ticketing.cli.locks",
-    "status": "ticketing.cli.status",
-    "clock": "ticketing.cli.clock",
-    "doctor": "ticketing.cli.doctor",
-    "token": "ticketing.cli.tokens",
-    "cert": "ticketing.cli.cert",
-    "bench": "ticketing.cli.bench",
-    "completion": "ticketing.cli.completion",
-    "top": "ticketing.cli.top",
+    "init": "ticketing.cli.commands.init",
+    "node": "ticketing.cli.commands.node.group",
+    "form": "ticketing.cli.commands.form",
+    "config": "ticketing.cli.commands.config",
+    "dev": "ticketing.cli.commands.dev",
+    "demo": "ticketing.cli.commands.demo",
+    "acquire": "ticketing.cli.commands.acquire",
+    "release": "ticketing.cli.commands.release",
+    "locks": "ticketing.cli.commands.locks",
+    "status": "ticketing.cli.commands.status",
+    "clock": "ticketing.cli.commands.clock",
+    "doctor": "ticketing.cli.commands.doctor",
+    "token": "ticketing.cli.commands.tokens",
+    "cert": "ticketing.cli.commands.cert",
+    "bench": "ticketing.cli.commands.bench",
+    "completion": "ticketing.cli.commands.completion",
+    "top": "ticketing.cli.commands.top",
 }
 """Each sub-command's module, which has it as `app`. Nothing is imported that the called one does not need."""
 
@@ -114,7 +114,7 @@ def run(arguments: Sequence[str]) -> int:
 
 def _complete(words: Sequence[str]) -> int:
     """For the completion scripts: candidates, one a line, and never a word about anything else."""
-    from ticketing.cli.complete import complete
+    from ticketing.cli.commands.complete import complete
 
     root = typer.main.get_command(app)
 

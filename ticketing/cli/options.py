@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from ticketing.cli.admin_client import AdminAccess
+from ticketing.admin.client import AdminAccess
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.errors import warn
 from ticketing.config.client_file import Typed, find_admin

@@ -50,7 +50,7 @@ def run_quickly(words: Sequence[str]) -> int | None:
         return None
 
     from ticketing.cli.arguments import Invocation
-    from ticketing.cli.ending import ended
+    from ticketing.cli.exit import ended
 
     stdout = sys.stdout
     if isinstance(stdout, io.TextIOWrapper):
@@ -60,11 +60,11 @@ def run_quickly(words: Sequence[str]) -> int | None:
 
     def run() -> int:
         if words[0] == "acquire":
-            from ticketing.cli.acquiring import AcquireWords, acquire
+            from ticketing.cli.locking.acquire import AcquireWords, acquire
 
             key = rest[0] if rest else None
             return acquire(AcquireWords(key=key, **options), invocation)  # type: ignore[arg-type]
-        from ticketing.cli.releasing import ReleaseWords, release
+        from ticketing.cli.locking.release import ReleaseWords, release
 
         return release(ReleaseWords(words=tuple(rest), **options), invocation)  # type: ignore[arg-type]
 

@@ -13,8 +13,8 @@ import weakref
 from typing import TYPE_CHECKING
 
 from ticketing.client.clock import MILLISECOND, SECOND
-from ticketing.client.release import ERRAND_NS
 from ticketing.client.requests import UNANSWERED, Errand, Extension
+from ticketing.client.retries import ERRAND_NS
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import EXTENDED
 

@@ -20,7 +20,6 @@ from typing import Any, TypeVar
 from ticketing.client import arguments
 from ticketing.client import tls as tls_modes
 from ticketing.client.acquire import acquire, acquire_told
-from ticketing.client.alarm import NEVER
 from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.bridge import Call, LoopThread, hop, join_ending
@@ -32,6 +31,7 @@ from ticketing.client.requests import Acquire
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import EventKind, OnEvent, Teller
 from ticketing.client.ticket import Ticket
+from ticketing.client.timer import NEVER
 from ticketing.client.tls import TlsMode
 
 T = TypeVar("T")

@@ -13,13 +13,11 @@ import random
 import socket
 from collections.abc import AsyncGenerator
 
-from ticketing.client.alarm import NEVER, Alarm
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.clock import SECOND
 from ticketing.client.connection import Connection
 from ticketing.client.domain import Domains, Verdict
 from ticketing.client.errors import TicketErrorKind
-from ticketing.client.release import ERRAND_NS, Errands, gone_by_ns
 from ticketing.client.requests import (
     LOST,
     NO_SESSION,
@@ -32,9 +30,11 @@ from ticketing.client.requests import (
     Acquire,
     Errand,
 )
+from ticketing.client.retries import ERRAND_NS, Errands, gone_by_ns
 from ticketing.client.session import FLUSH_S, FOLLOWS, LEADS, UNKNOWN, End, Session
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import EventKind
+from ticketing.client.timer import NEVER, Alarm
 from ticketing.client.tls import verified
 from ticketing.protocol.fields import LEASE_MAX, address_problem
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE

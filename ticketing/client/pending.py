@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from ticketing.client.alarm import NEVER
 from ticketing.client.requests import Errand, Extension
+from ticketing.client.timer import NEVER
 from ticketing.protocol.frames import EXTENDED, RELEASED
 
 GAVE_UP_MAX = 65_536

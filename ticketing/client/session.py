@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple, Protocol, cast
 
-from ticketing.client.alarm import NEVER, Alarm
 from ticketing.client.clock import MILLISECOND, SECOND, Clock
 from ticketing.client.pending import ErrandKeeper, Pending
 from ticketing.client.requests import (
@@ -27,6 +26,7 @@ from ticketing.client.requests import (
     Acquire,
     Errand,
 )
+from ticketing.client.timer import NEVER, Alarm
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, escaped

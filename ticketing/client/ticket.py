@@ -15,8 +15,8 @@ from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.clock import SECOND, Clock
 from ticketing.client.errors import TicketError, TicketErrorKind
-from ticketing.client.release import ERRAND_NS, gone_by_ns
 from ticketing.client.requests import UNANSWERED, Errand, Extension
+from ticketing.client.retries import ERRAND_NS, gone_by_ns
 from ticketing.client.telemetry import EventKind
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import EXTENDED, NOT_HELD, RELEASE, RELEASED

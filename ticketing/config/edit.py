@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from ticketing.config.directory.ownership import keep_owner
 from ticketing.config.lines import find_lines
-from ticketing.config.owners import keep_owner
 from ticketing.config.problems import ConfigError, half_way, wrong
 from ticketing.config.reader import read_toml, reason
 

@@ -10,8 +10,8 @@ from typing import Annotated
 import msgspec
 
 from ticketing.config.layout import STATE_FOLDER
-from ticketing.node.first_state import FIRST_TOKEN_MAX
 from ticketing.node.settings import Limits
+from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.raft.types import MIB, MS, RaftSettings
 from ticketing.server.settings import ShellLimits
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container, Iterator
 
-from ticketing.locks.desk import Desk
-from ticketing.locks.held_keys import HeldKeys
+from ticketing.locks.manager.manager import Desk
+from ticketing.locks.table.index import HeldKeys
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings, S
 from ticketing.node.shell import Shell

@@ -1,7 +1,7 @@
 """One node: Raft, the lock state, client sessions and peer links joined, without any I/O of its own.
 
-What this process is and has stands here. What happens between two flushes is `ticketing.node.loop_turn`, who leads is
-followed by `ticketing.node.leading`, what peers say comes by `ticketing.node.peer_traffic`.
+What this process is and has stands here. What happens between two flushes is `ticketing.node.iteration`, who leads is
+followed by `ticketing.node.leader.transitions`, what peers say comes by `ticketing.node.router`.
 """
 
 from __future__ import annotations
@@ -9,29 +9,29 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from ticketing.locks.table import LockTable
-from ticketing.node.checksums import Checksums
+from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.commands import Operations
+from ticketing.node.admin.event_source import Watch
+from ticketing.node.admin.queries import Reports
+from ticketing.node.admin.status import status
 from ticketing.node.clients import Clients
-from ticketing.node.clock_health import ClockHealth
+from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.events import EventLog
-from ticketing.node.first_state import FirstState
-from ticketing.node.lead import Lead
-from ticketing.node.leading import Leading
-from ticketing.node.lock_figures import LockFigures
-from ticketing.node.loop_turn import LoopTurn
-from ticketing.node.membership import Membership
-from ticketing.node.operations import Operations
-from ticketing.node.peer_traffic import PeerTraffic
-from ticketing.node.peers import Peers
-from ticketing.node.reports import Reports
+from ticketing.node.iteration import LoopTurn
+from ticketing.node.leader.state import Lead
+from ticketing.node.leader.stats import LockFigures
+from ticketing.node.leader.transitions import Leading
+from ticketing.node.membership.manager import Membership
+from ticketing.node.peers.links import Peers
+from ticketing.node.peers.rollback_detection import ShownRecord
+from ticketing.node.router import PeerTraffic
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings, Place
 from ticketing.node.shell import Link, Shell
-from ticketing.node.shown import ShownRecord
-from ticketing.node.snapshot_traffic import SnapshotTraffic
-from ticketing.node.state import ReplicatedState, formed_state
-from ticketing.node.status import status
-from ticketing.node.watch import Watch
+from ticketing.node.snapshots.manager import SnapshotTraffic
+from ticketing.node.state.checksums import Checksums
+from ticketing.node.state.initial import FirstState
+from ticketing.node.state.replicated import ReplicatedState, formed_state
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, MS, Base, Member
 
@@ -279,7 +279,7 @@ class Node:
         self.clock.source_says(synchronised, detail)
 
     def status(self) -> dict[str, Any]:
-        """What this node says of itself; see `ticketing.node.status`."""
+        """What this node says of itself; see `ticketing.node.admin.status`."""
         return status(self)
 
     def reload(self, settings: NodeSettings) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.locks.session import DeskSession
+from ticketing.locks.manager.session import DeskSession
 from ticketing.protocol.decoder import RequestDecoder
 from ticketing.protocol.handshake import ServerHandshake
 

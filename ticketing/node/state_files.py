@@ -1,4 +1,4 @@
-"""What the files in `state/` are called; `ticketing.server.files` says what stands in each."""
+"""What the files in `state/` are called; `ticketing.server.state_dir` says what stands in each."""
 
 from __future__ import annotations
 

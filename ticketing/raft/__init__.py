@@ -8,7 +8,6 @@
 - `election`: roles, timers, votes;
 - `follower`: answers to a leader;
 - `lead`: what exists only while leading; `replication`, `progress`, `barriers`, `transfer` are its parts;
-- `invariants`: all that must hold, asserted by tests and the simulator after every event.
 
 Where this departs from Ongaro's thesis, and why:
 

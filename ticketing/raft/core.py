@@ -26,7 +26,6 @@ from ticketing.raft.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from ticketing.raft.plausible import check_message
 from ticketing.raft.progress import ProgressView
 from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
@@ -39,6 +38,7 @@ from ticketing.raft.types import (
     Member,
     RaftSettings,
 )
+from ticketing.raft.validation import check_message
 
 _COMMANDS = EntryKind.COMMANDS
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from ticketing.raft.lead import Lead
+from ticketing.raft.leader import Lead
 from ticketing.raft.messages import (
     PreVoteAnswer,
     PreVoteRequest,

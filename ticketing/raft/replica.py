@@ -15,8 +15,8 @@ from ticketing.raft.messages import (
     WireEntry,
     decode_change,
 )
-from ticketing.raft.plausible import check_configuration
 from ticketing.raft.types import Base, Entry, EntryKind, Member, RaftSettings
+from ticketing.raft.validation import check_configuration
 
 _CONFIGURATION = EntryKind.CONFIGURATION
 

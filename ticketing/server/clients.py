@@ -9,15 +9,15 @@ import time
 from collections.abc import Callable
 
 from ticketing.node.session import ClientSession
-from ticketing.server.admission import Admission, Applicant
-from ticketing.server.connection import OPEN, Connection, State, died_of_silence, prepare_socket
-from ticketing.server.handshakes import TURN_CPU_S
-from ticketing.server.intake import Intake
-from ticketing.server.listening import Acceptor
 from ticketing.server.log import Log
+from ticketing.server.net.admission import Admission, Applicant
+from ticketing.server.net.connection import OPEN, Connection, State, died_of_silence, prepare_socket
+from ticketing.server.net.handshakes import TURN_CPU_S
+from ticketing.server.net.listener import Acceptor
+from ticketing.server.net.read_budget import Intake
+from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_complete, reason_of
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
-from ticketing.server.tls import TlsStream, describe_not_tls, first_record_complete, reason_of
 
 STARTS_PER_TURN = 16
 """TLS handshakes begun in one turn of the loop, as far as `TURN_CPU_S` allows."""

@@ -11,7 +11,7 @@ from ticketing.server.log import Log
 
 STATUS = 1
 _ADMIN = "ticketing.server.admin"
-_READING = frozenset(("ticketing.node.reports", "ticketing.node.status"))
+_READING = frozenset(("ticketing.node.admin.queries", "ticketing.node.admin.status"))
 """What they call changes nothing: a fault there spoils an answer, not the node."""
 
 

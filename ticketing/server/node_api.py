@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from ticketing.node.admin.commands import Operations
+from ticketing.node.admin.queries import Reports
 from ticketing.node.events import EventLog
-from ticketing.node.operations import Operations
-from ticketing.node.reports import Reports
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Link

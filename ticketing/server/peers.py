@@ -10,17 +10,17 @@ import ssl
 from collections.abc import Callable
 from typing import Any
 
-from ticketing.node.peers import PEER
+from ticketing.node.peers.links import PEER
 from ticketing.node.shell import Link
-from ticketing.server.admission import Admission, Applicant
-from ticketing.server.connection import Connection, prepare_socket
-from ticketing.server.handshakes import Handshakes
-from ticketing.server.listening import Acceptor, split_address
 from ticketing.server.log import Log
-from ticketing.server.names import Names
+from ticketing.server.net.admission import Admission, Applicant
+from ticketing.server.net.connection import Connection, prepare_socket
+from ticketing.server.net.handshakes import Handshakes
+from ticketing.server.net.listener import Acceptor, split_address
+from ticketing.server.net.resolver import Names
+from ticketing.server.net.tls import TlsContexts, TlsStream, certifies, reason_of
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
-from ticketing.server.tls import TlsContexts, TlsStream, certifies, reason_of
 
 DIAL_S = 3.0
 """Limit of name, TCP and TLS together."""

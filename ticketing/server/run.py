@@ -21,12 +21,12 @@ import msgspec
 
 from ticketing.native import is_compiled
 from ticketing.server.faults import Faults
-from ticketing.server.files import StateError, StateLock, read_facts
-from ticketing.server.listening import ListenError, is_loopback, split_address
 from ticketing.server.log import Log
+from ticketing.server.net.listener import ListenError, is_loopback, split_address
+from ticketing.server.net.tls import TlsFilesError
 from ticketing.server.service import Listeners, LoadSettings, MakeNode, Service
 from ticketing.server.settings import ServerSettings
-from ticketing.server.tls import TlsFilesError
+from ticketing.server.state_dir import StateError, StateLock, read_facts
 
 FAILURE = 1
 CONFIGURATION = 2

@@ -15,14 +15,21 @@ from ticketing.node.settings import NodeSettings, Place
 from ticketing.node.shell import Shell
 from ticketing.server.chrony import follow
 from ticketing.server.faults import Faults
-from ticketing.server.listening import ListenError, bind_all, close_all, join_address, port_of, split_address
-from ticketing.server.loaded import Loaded, loaded_certificates, loaded_secrets
+from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets
 from ticketing.server.log import Log
+from ticketing.server.net.listener import (
+    ListenError,
+    bind_all,
+    close_all,
+    join_address,
+    port_of,
+    split_address,
+)
+from ticketing.server.net.tls import TlsContexts, TlsFilesError, check_own_certificate, check_successor
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
 from ticketing.server.shell import AsyncioShell, Outcome
 from ticketing.server.signatures import Signatures, signatures
-from ticketing.server.tls import TlsContexts, TlsFilesError, check_own_certificate, check_successor
 
 if TYPE_CHECKING:
     from ticketing.server.admin import AdminPlane

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
-from ticketing.server import files
+from ticketing.server import state_dir as files
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.clock import elapsed_ns
 from ticketing.server.log import Log
+from ticketing.server.loop_stats import LongestTurn
+from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.peers import PeerLinks
 from ticketing.server.settings import ShellLimits
-from ticketing.server.tls import TlsContexts
-from ticketing.server.turns import LongestTurn
 
 if TYPE_CHECKING:
     from ticketing.node.shell import Shell

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ticketing.cli.admin_client import AdminError, Answer
-from ticketing.cli.cluster_status import cluster_status
+from ticketing.admin.client import AdminError, Answer
+from ticketing.admin.health import cluster_status
 
 ORDERS = ("queue", "age", "lease_left", "key")
 """How locks can be listed; the admin plane keeps these orders, nothing is sorted here."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from ticketing.cli.admin_client import AdminAccess
+from ticketing.admin.client import AdminAccess
 from ticketing.tui.board import Board
 from ticketing.tui.reader import Reader
 from ticketing.tui.want import Want

@@ -13,7 +13,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from ticketing.cli.admin_client import ANSWER_BYTES_MAX, AdminError, tls_reason
+from ticketing.admin.client import ANSWER_BYTES_MAX, AdminError, tls_reason
 from ticketing.client.errors import TicketError
 from ticketing.client.tls import context, verified
 from ticketing.config.addresses import is_loopback, parse_address

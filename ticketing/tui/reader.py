@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ticketing.cli.admin_client import AdminAccess, AdminError
+from ticketing.admin.client import AdminAccess, AdminError
 from ticketing.server.settings import REFUSAL_DELAY_S
 from ticketing.tui.model import (
     ChangeRow,

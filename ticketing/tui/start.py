@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from ticketing.cli.admin_client import AdminAccess
+from ticketing.admin.client import AdminAccess
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.text import Glyphs

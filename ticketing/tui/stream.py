@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 import msgspec
 
-from ticketing.cli.admin_client import AdminError
+from ticketing.admin.client import AdminError
 from ticketing.tui.events import Event, told_event
 from ticketing.tui.planes import Planes
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from ticketing.node.asked import CannotError
+from ticketing.node.admin.preconditions import CannotError
 
 TOKEN_LIMIT = 1 << 62
 LIMIT_MAX = 1_000

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from ticketing.node.asked import CannotError
+from ticketing.node.admin.preconditions import CannotError
 from ticketing.server.admin.answers import (
     ID_CHARS_MAX,
     REASON_CHARS_MAX,

@@ -1,6 +1,6 @@
 """Connections of the admin plane: TLS, who makes room for whom, and HTTP handed to aiohttp.
 
-TLS is the shell's own (`ticketing.server.connection`), so that what a stranger can cost is bounded on this port as on
+TLS is the shell's own (`server.net.connection`), so that what a stranger can cost is bounded on this port as on
 the others; what aiohttp sees is a transport of plain bytes. Whoever has shown the token once makes room for nobody:
 strangers come and go among themselves.
 """
@@ -18,11 +18,11 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from ticketing.server.connection import Connection, State, prepare_socket
-from ticketing.server.handshakes import Handshakes
-from ticketing.server.listening import Acceptor, network_of
 from ticketing.server.log import Log
-from ticketing.server.tls import TlsStream, reason_of
+from ticketing.server.net.connection import Connection, State, prepare_socket
+from ticketing.server.net.handshakes import Handshakes
+from ticketing.server.net.listener import Acceptor, network_of
+from ticketing.server.net.tls import TlsStream, reason_of
 
 CONNECTIONS_MAX = 64
 ACCEPTS_PER_TURN = 4

@@ -8,7 +8,7 @@ import secrets
 import msgspec
 from aiohttp import web
 
-from ticketing.node.reports import ORDERS
+from ticketing.node.admin.queries import ORDERS
 from ticketing.server.admin.answers import (
     TOKEN_LIMIT,
     RefusedError,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from ticketing.locks.durations import BOUNDS_S, Durations
+from ticketing.locks.manager.durations import BOUNDS_S, Durations
 from ticketing.server.admin.answers import query_of
 from ticketing.server.node_api import NodeApi
 

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 import msgspec
 from aiohttp import web
 
-from ticketing.node.asked import CannotError
-from ticketing.node.checksums import StateChecksum
+from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.state.checksums import StateChecksum
 from ticketing.server.admin.answers import (
     TOKEN_LIMIT,
     RefusedError,

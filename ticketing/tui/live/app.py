@@ -20,7 +20,7 @@ from textual.binding import Binding, BindingType
 from textual.css.query import NoMatches
 from textual.screen import Screen
 
-from ticketing.cli.admin_client import AdminError
+from ticketing.admin.client import AdminError
 from ticketing.tui.board import Board, is_old
 from ticketing.tui.events import Event
 from ticketing.tui.live.admin_screens import AdminKeyScreen, AdminMainScreen, AdminNodeScreen

@@ -1,0 +1,1 @@
+"""The `ticketing node` commands."""

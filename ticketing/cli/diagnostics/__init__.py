@@ -1,0 +1,1 @@
+"""Checks of a cluster's files and running nodes."""

@@ -1,0 +1,1 @@
+"""Tokens, certificates and CAs in a cluster directory."""

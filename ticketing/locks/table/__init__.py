@@ -1,0 +1,1 @@
+"""The replicated lock table and its snapshots."""

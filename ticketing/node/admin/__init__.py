@@ -1,0 +1,1 @@
+"""The node's side of the admin API: commands, queries, status and events."""

@@ -1,0 +1,1 @@
+"""Bootstrap: how the configured nodes agree to start a new domain."""

@@ -1,0 +1,1 @@
+"""Clock comparison between nodes, and the gate that stops grants when clocks disagree."""

@@ -1,0 +1,1 @@
+"""State that exists only while this node is the leader."""
