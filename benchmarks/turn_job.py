@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TextIO
 
+from ticketing.clock import elapsed_ns
 from ticketing.node.node import Node
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings, Place
@@ -29,7 +30,6 @@ from ticketing.node.shell import Link
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
-from ticketing.server.clock import elapsed_ns
 
 PLACES = tuple(Place(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in "abc")
 LEASE_S = 30

@@ -18,7 +18,7 @@ from ticketing.client import (
     TicketError,
     arguments,
 )
-from ticketing.client.clock import SECOND
+from ticketing.units import SECOND
 
 NAN, INFINITE = math.nan, math.inf
 

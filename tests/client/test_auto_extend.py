@@ -18,9 +18,9 @@ from tests.client.scripted import Server, Time, turns
 from tests.client.test_bridge import Serving
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.client.auto_extend import AutoExtension, extend_at_ns, pause_ns
-from ticketing.client.clock import SECOND
 from ticketing.client.cluster import Cluster
 from ticketing.protocol import frames
+from ticketing.units import SECOND
 
 
 async def acquired(

@@ -14,8 +14,9 @@ from tests.client.scripted import Time, turns
 from tests.client.test_release import held
 from ticketing.client import TicketError
 from ticketing.client.acquire import conservative_end_ns
-from ticketing.client.clock import MILLISECOND, SECOND, sum_clock
+from ticketing.clock import linux_clock
 from ticketing.protocol import frames
+from ticketing.units import MS, SECOND
 
 RATE = Fraction(1, 1000)
 """The greatest rate error of an elapsed clock."""
@@ -37,7 +38,7 @@ def test_the_conservative_end_is_never_after_the_leaders(
     """True times in ns from the first byte on; each clock runs at a rate of its own within its bounds."""
     granted = way + wait
     leaders_end = granted + Fraction(lease * SECOND) / leader
-    waited_ms = int(wait * leader) // MILLISECOND
+    waited_ms = int(wait * leader) // MS
     sent_ns = 1_000_000
     read_ns = sent_ns + int((granted + back) * client)
     end_ns = conservative_end_ns(sent_ns, read_ns, lease, waited_ms)
@@ -258,7 +259,7 @@ def test_the_clock_counts_what_was_slept_and_is_not_ahead_of_a_stop_between_read
             now += stops.pop()
         return value
 
-    clock = sum_clock(monotonic, raw, boottime)
+    clock = linux_clock(monotonic, raw, boottime, strict=False)
     first = clock()
     slept += 5 * SECOND
     second = clock()

@@ -21,10 +21,10 @@ from tests.client.scripted import Asked, Time, turns, until
 from tests.client.test_bridge import Serving
 from tests.client.test_release import held
 from ticketing.client import Ticket, TicketBroker, TicketError, TicketErrorKind, bridge
-from ticketing.client.clock import SECOND
 from ticketing.client.retries import Errands
 from ticketing.client.session import Session
 from ticketing.protocol import frames
+from ticketing.units import SECOND
 
 KEYS = [f"key-{number}" for number in range(6)]
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ticketing.node.clock.gate import ClockHealth
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS
 
 S = 1000 * MS
 

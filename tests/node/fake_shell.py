@@ -15,15 +15,16 @@ import msgspec
 
 from ticketing.node.node import Node
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import Limits, NodeSettings, Place, S
+from ticketing.node.settings import Limits, NodeSettings, Place
 from ticketing.node.shell import Link
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
-from ticketing.raft.types import MS, RaftSettings
+from ticketing.raft.types import RaftSettings
+from ticketing.units import MS, SECOND
 
 LATENCY_NS = 1 * MS
-START_WALL_NS = 1_800_000_000 * S
+START_WALL_NS = 1_800_000_000 * SECOND
 """January 2027."""
 KIND_AT = 4
 """Where a peer frame's kind stands."""
@@ -34,7 +35,7 @@ class World:
     """Time, and what is to happen when."""
 
     def __init__(self) -> None:
-        self.now_ns = 1_000 * S
+        self.now_ns = 1_000 * SECOND
         self.machines: dict[str, Machine] = {}
         """By peer address: who listens there."""
         self._events: list[tuple[int, int, Callable[[], None]]] = []
@@ -54,7 +55,7 @@ class World:
             what()
         self.now_ns = end_ns
 
-    def until(self, true: Callable[[], object], within_ns: int = 30 * S) -> None:
+    def until(self, true: Callable[[], object], within_ns: int = 30 * SECOND) -> None:
         """Runs on until something is true; fails where it does not come true in time."""
         end_ns = self.now_ns + within_ns
         while not true():
@@ -224,8 +225,8 @@ class Machine:
 
     def refuse(self, session: ClientSession, last: bytes) -> None:
         client = self._client(session)
-        self.world.after(S, lambda: client.received(last))
-        self.world.after(S, client.closed_by_server)
+        self.world.after(SECOND, lambda: client.received(last))
+        self.world.after(SECOND, client.closed_by_server)
 
     def admitted(self, session: ClientSession) -> None:
         pass

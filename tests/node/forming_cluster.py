@@ -15,13 +15,13 @@ from ticketing.node.bootstrap.participant import Forming
 from ticketing.node.bootstrap.state import FormingOutput
 from ticketing.node.peers.handshake import LinkFacts, LinkPeer
 from ticketing.node.peers.rollback_detection import Shows
-from ticketing.node.settings import NodeSettings, Place, S
+from ticketing.node.settings import NodeSettings, Place
 from ticketing.node.state.initial import FirstState
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 START_WALL_MS = 1_800_000_000_000
 """January 2027."""
-LEASE_MAX_NS = 250 * S
+LEASE_MAX_NS = 250 * SECOND
 
 
 class Machine:
@@ -144,7 +144,7 @@ class Cluster:
         self, count: int, rng: Random | None = None, *, permit: str = "permit", age_s: int = 60
     ) -> None:
         self.rng = rng or Random(1)
-        self.now_ns = 1000 * S
+        self.now_ns = 1000 * SECOND
         self.places = tuple(
             Place(f"node-{number}", f"h{number}:5225", f"h{number}:6225", f"h{number}:7225")
             for number in range(1, count + 1)
@@ -261,7 +261,7 @@ class Cluster:
                 storing[0].finish_store()
         raise AssertionError("talks without end")
 
-    def tick(self, step_ns: int = S // 2) -> None:
+    def tick(self, step_ns: int = SECOND // 2) -> None:
         self.now_ns += step_ns
         for process in self.processes():
             process.forming.tick(self.now_ns, process.wall_ms)
@@ -269,7 +269,7 @@ class Cluster:
         self.check()
 
     def run(self, seconds: float) -> None:
-        end_ns = self.now_ns + int(seconds * S)
+        end_ns = self.now_ns + int(seconds * SECOND)
         while self.now_ns < end_ns:
             self.tick()
             self.settle()
@@ -341,7 +341,7 @@ class Cluster:
         leading = self.leading_domains()
         assert len(leading) <= 1, leading
         for domain in leading:
-            quarantine_ns = self.formed[domain].quarantine_s * S
+            quarantine_ns = self.formed[domain].quarantine_s * SECOND
             if self.now_ns < self.formed_ns[domain] + quarantine_ns:
                 continue
             self.served_ns[domain] = self.now_ns

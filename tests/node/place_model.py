@@ -14,7 +14,8 @@ from ticketing.node.membership.rejoin import AppliedReport
 from ticketing.node.membership.replacement import Action, Done, ProposeChange, Replacement, Tell, Transfer
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.membership import leaving_joint, problem
-from ticketing.raft.types import MS, Configuration, ConfigurationChange, Member
+from ticketing.raft.types import Configuration, ConfigurationChange, Member
+from ticketing.units import MS
 
 TICK = 50 * MS
 TIMEOUT = 800 * MS

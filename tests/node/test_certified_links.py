@@ -11,8 +11,8 @@ from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from ticketing.node.membership.messages import DialMe, JoinAnswer, Verdict, encode
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import OperatorCommand, S
-from ticketing.raft.types import MS
+from ticketing.node.settings import OperatorCommand
+from ticketing.units import MS, SECOND
 
 Certify = Callable[[Machine, tuple[str, ...]], None]
 
@@ -60,7 +60,7 @@ def test_a_process_with_another_places_certificate_is_turned_away_and_both_say_w
         certify(machine, (machine.place.name,))
     certify(c, ("b",))  # stolen from b, or copied there by mistake
     cluster.start()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert not speaks(a, "c")
     assert not cluster.serving()
     assert a.logged("peer link refused")
@@ -82,7 +82,7 @@ def test_a_place_moves_with_a_certificate_for_its_former_host_too(certify: Certi
     cluster.world.until(lambda: follower.stopped is not None)
     assert follower.stopped is not None
     assert follower.stopped[0] == 12
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert new.up.raft is not None
     assert new.up.raft.configuration.is_voter(new.up.raft.me)
 
@@ -91,7 +91,7 @@ def test_a_place_moves_with_a_certificate_for_its_former_host_too(certify: Certi
     for link in [link for link in new.links if not link.inbound]:
         new.up.peers.close(link, cluster.world.now_ns)
     new.end_turn()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert speaks(cluster.leader, place)
 
 
@@ -167,7 +167,7 @@ def test_a_place_does_not_move_to_a_host_by_that_hosts_word_alone(certify: Certi
     new = moved(cluster, follower.place.name, "new")
     certify(new, ("new",))
     new.start()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert follower.stopped is None
     assert new.up.raft is None
     assert cluster.leader.logged("peer link refused")
@@ -180,7 +180,7 @@ def test_a_process_that_asks_at_an_address_that_is_not_its_own_is_not_taken(cert
     new = moved(cluster, place, "new")
     certify(new, (place,))
     new.start()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert follower.stopped is None
     assert cluster.leader.logged("asks for its place at an address that it has no certificate for")
 
@@ -198,7 +198,7 @@ def test_a_leader_that_has_moved_is_found_by_a_process_that_knows_its_former_add
     certify(new, ("new", place))
     new.start()
     cluster.world.until(lambda: moving.stopped is not None)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     certify(new, ("new",))  # its certificate was signed anew since
     former = cluster.leader
     former.call(lambda: former.up.transfer(place))

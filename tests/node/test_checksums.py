@@ -6,10 +6,9 @@ import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
 from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.settings import S
 from ticketing.node.state.checksums import ASKED_MAX, REACH_NS, StateChecksum
 from ticketing.protocol import frames
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 Told = dict[str, StateChecksum | None]
 
@@ -46,7 +45,7 @@ def grants(cluster: Cluster, count: int) -> None:
 def test_idle_nodes_tell_of_where_they_stand() -> None:
     cluster = formed()
     grants(cluster, 5)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     told = ask(cluster, 0)
     cluster.world.until(lambda: len(told) == 3)
     ((index, checksum),) = {state_of(machine) for machine in cluster.machines}
@@ -76,14 +75,14 @@ def test_an_index_that_does_not_come_is_waited_for_for_a_while_only() -> None:
     assert told == {}
     seen_ns = cluster.world.now_ns
     assert cluster.leader.up.next_deadline_ns() > seen_ns + MS, "who only waits for an index costs nothing"
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert set(told.values()) == {StateChecksum(index, checksum, 0)}
 
 
 def test_a_state_that_is_another_has_another_checksum() -> None:
     cluster = formed()
     grants(cluster, 3)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     odd = cluster.followers[0]
     state = odd.up.state
     assert state is not None

@@ -14,7 +14,8 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import PEERS_MAX, ClockHealth, ClocksApartError, read_together
 from ticketing.node.clock.messages import ClockProbe, ClockReply
 from ticketing.node.clock.samples import READING_ERROR_NS, RHO_PPB, PeerClock
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS
 
 # A peer's wall clock is disciplined, an elapsed clock is not; together they stay within the 1 ms a second
 # of widening.

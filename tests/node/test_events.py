@@ -6,8 +6,9 @@ from typing import Any
 
 from tests.node.fake_shell import OWNER, Cluster, Machine
 from ticketing.node.events import EVENTS_MAX, EventLog
-from ticketing.node.settings import Limits, S
+from ticketing.node.settings import Limits
 from ticketing.protocol import frames
+from ticketing.units import SECOND
 
 
 def log() -> EventLog:
@@ -59,7 +60,7 @@ def formed() -> Cluster:
     cluster = Cluster()
     cluster.start()
     cluster.settle()
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     return cluster
 
 
@@ -73,7 +74,7 @@ def test_a_new_leader_is_an_event_on_every_node() -> None:
     marks = {machine: machine.up.events.newest for machine in cluster.followers}
     old.kill()
     cluster.world.until(lambda: len(cluster.serving()) == 1)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     new = cluster.leader
     for machine, mark in marks.items():
         last = events_of(machine, "leader", mark)[-1]
@@ -87,14 +88,14 @@ def test_a_closed_gate_says_which_node_is_off_and_an_opened_one_that_it_is() -> 
     leader = cluster.leader
     mark = leader.up.events.newest
     for machine in cluster.followers:
-        machine.wall_offset_ns = 2 * S
-    cluster.world.run(3 * S)
+        machine.wall_offset_ns = 2 * SECOND
+    cluster.world.run(3 * SECOND)
     odd = next(machine for machine in cluster.machines if machine.wall_offset_ns == 0)
     closed = next(event for event in events_of(odd, "gate", mark) if event.get("gate") == "closed")
     assert len(closed["outside"]) == 2
     assert "2000" in closed["outside"][0]
-    odd.wall_offset_ns = 2 * S
-    cluster.world.run(3 * S)
+    odd.wall_offset_ns = 2 * SECOND
+    cluster.world.run(3 * SECOND)
     assert events_of(odd, "gate", mark)[-1]["gate"] == "open"
     assert [event["step_ms"] for event in events_of(odd, "gate", mark) if event["what"] == "step"] == [2_000]
     assert odd.up.clock.steps == 1
@@ -105,16 +106,16 @@ def test_a_lost_voter_shows_in_the_redundancy_and_its_successor_in_the_stages_of
     leader, lost = cluster.leader, cluster.followers[0]
     mark = leader.up.events.newest
     lost.kill()
-    cluster.world.run(4 * S)
+    cluster.world.run(4 * SECOND)
     lost.start()
     cluster.world.until(lambda: lost.up.raft is not None)
     lost.pause()  # otherwise it has caught up before anybody looks
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     lost.resume()
     cluster.world.until(
         lambda: lost.up.raft is not None and lost.up.raft.configuration.is_voter(lost.up.raft.me)
     )
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     member = events_of(leader, "member", mark)
     figures = [event["redundancy"] for event in member if event["what"] == "redundancy"]
     assert figures[0] == 0
@@ -130,7 +131,7 @@ def test_what_comes_in_numbers_is_summed_up_once_a_second() -> None:
     client = cluster.connect(leader)
     mark = leader.up.events.newest
     client.send(b"".join(frames.encode_q(9, 9, OWNER + n, b"k%d" % n) for n in range(1, 51)))
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     (event,) = events_of(leader, "lock", mark)
     assert event["counts"] == {"granted": 50}
     assert events_of(leader, "session", mark)[-1]["open"] == 1
@@ -138,9 +139,9 @@ def test_what_comes_in_numbers_is_summed_up_once_a_second() -> None:
 
 def test_a_node_that_nothing_happens_to_says_nothing() -> None:
     cluster = formed()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     marks = [machine.up.events.newest for machine in cluster.machines]
-    cluster.world.run(60 * S)
+    cluster.world.run(60 * SECOND)
     assert [machine.up.events.newest for machine in cluster.machines] == marks
 
 
@@ -152,7 +153,7 @@ def test_refusals_by_a_bound_are_an_overload_with_their_reasons() -> None:
     client = cluster.connect(leader)
     mark = leader.up.events.newest
     client.send(b"".join(frames.encode_q(9, 9, OWNER + n, b"k") for n in range(1, 6)))
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     (event,) = events_of(leader, "overload", mark)
     assert event["counts"] == {"busy_waiters": 3}
 
@@ -162,7 +163,7 @@ def test_a_loop_that_stood_still_is_an_overload() -> None:
     machine = cluster.followers[0]
     mark = machine.up.events.newest
     machine.pause()
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     machine.resume()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert [event["what"] for event in events_of(machine, "overload", mark)] == ["loop"]

@@ -18,9 +18,8 @@ from ticketing.node.bootstrap.messages import (
 )
 from ticketing.node.bootstrap.proposer import ASK_NS
 from ticketing.node.bootstrap.state import LEADERLESS_NS, RELEASE_MS
-from ticketing.node.settings import S
 from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, FirstState
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def started(count: int = 3, *, permit: str = "permit", age_s: int = 60) -> Cluster:
@@ -629,7 +628,7 @@ def test_a_place_under_a_living_leader_does_not_take_part() -> None:
     cluster.start("node-1")
     cluster.connect_all()
     assert form(cluster) is None
-    cluster.run(LEADERLESS_NS // S + 5)
+    cluster.run(LEADERLESS_NS // SECOND + 5)
     assert len(cluster.formed) == 1
     assert "node-2: has a living leader" in "; ".join(cluster.process(1).forming.waiting_for)
 
@@ -686,7 +685,7 @@ def test_a_pause_of_the_process_is_no_time_without_leader() -> None:
     cluster = formed()
     for name in ("node-1", "node-2"):
         cluster.kill(name)
-    cluster.tick(40 * S)
+    cluster.tick(40 * SECOND)
     assert not any("no leader" in note for note in cluster.process(3).notes)
 
 
@@ -696,7 +695,7 @@ def test_an_ask_that_cannot_be_followed_lapses() -> None:
     cluster.run(1)
     assert form(cluster) is None
     assert "operator" in cluster.process(1).forming.state_text
-    cluster.run(ASK_NS // S + 2)
+    cluster.run(ASK_NS // SECOND + 2)
     assert "lapsed" in "; ".join(cluster.process(1).notes)
     assert "node-3: is not connected" in "; ".join(cluster.process(1).notes)
     cluster.connect_all()
@@ -713,7 +712,7 @@ def test_an_operators_half_formed_domain_is_not_completed_when_the_word_is_too_o
         step(cluster, name, "node-1")
     cluster.process(1).finish_store()
     cluster.cut("node-1", "node-3")
-    cluster.run(ASK_NS // S + 2)
+    cluster.run(ASK_NS // SECOND + 2)
     cluster.connect_all()
     cluster.run(5)
     assert not cluster.formed
@@ -751,7 +750,7 @@ def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None
     for link in cluster.links.values():
         link.clear()
     for _ in range(62):
-        cluster.now_ns += S // 2
+        cluster.now_ns += SECOND // 2
         cluster.process(1).forming.tick(cluster.now_ns, cluster.process(1).wall_ms)
     assert cluster.process(1).forming.asks_for_place
     cluster.process(1).forming.rejoined(1, cluster.now_ns)

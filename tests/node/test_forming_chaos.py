@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from tests.node.forming_cluster import Cluster
-from ticketing.node.settings import S
+from ticketing.units import SECOND
 
 Event = Callable[[Cluster, Random], object]
 
@@ -63,7 +63,7 @@ EVENTS: dict[Event, int] = {
     start: 8,
     drift: 1,
     wait_long: 1,
-    lambda cluster, rng: cluster.tick(rng.randrange(S // 20, S)): 10,
+    lambda cluster, rng: cluster.tick(rng.randrange(SECOND // 20, SECOND)): 10,
     lambda cluster, rng: cluster.connect(*any_two(cluster, rng)): 4,
     lambda cluster, rng: cluster.connect_all(): 5,
     lambda cluster, rng: cluster.cut(*any_two(cluster, rng)): 5,
@@ -75,7 +75,7 @@ OPERATOR_EVENTS: dict[Event, int] = {
     wait_long: 4,
     calm_form: 2,
     lambda cluster, rng: form(cluster): 5,
-    lambda cluster, rng: cluster.tick(260 * S): 1,
+    lambda cluster, rng: cluster.tick(260 * SECOND): 1,
 }
 
 

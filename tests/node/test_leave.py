@@ -17,7 +17,8 @@ from ticketing.node.membership.stop_approval import (
     Leaving,
     StopNow,
 )
-from ticketing.raft.types import MS, Configuration, Member
+from ticketing.raft.types import Configuration, Member
+from ticketing.units import MS
 
 TERM = 7
 

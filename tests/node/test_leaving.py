@@ -12,10 +12,11 @@ from ticketing.node.membership.messages import JoinTaken, encode
 from ticketing.node.membership.shutdown import REFILL_NS
 from ticketing.node.membership.stop_approval import STAYED_NS
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import OperatorCommand, Place, S
+from ticketing.node.settings import OperatorCommand, Place
 from ticketing.node.state_files import REPLACE
 from ticketing.protocol import frames
-from ticketing.raft.types import MS, Configuration
+from ticketing.raft.types import Configuration
+from ticketing.units import MS, SECOND
 
 
 def voter(machine: Machine) -> bool:
@@ -59,7 +60,7 @@ def test_an_answer_that_lay_unread_while_the_leader_stood_still_is_no_sign_of_li
     stopping(cluster, leaving)
     cluster.world.run(1_500 * MS)
     leader.resume()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert not ended(leaving)
     assert not leader.logged("leave to stop given")
 
@@ -73,7 +74,7 @@ def test_a_leader_that_stops_gives_its_lead_away_asks_for_leave_and_ends_with_st
     client.send(frames.encode_q(99, 5, OWNER + 2, b"k"))
     cluster.world.run(5 * MS)
     stopping(cluster, leader)
-    cluster.world.until(lambda: leader.node is None, 5 * S)
+    cluster.world.until(lambda: leader.node is None, 5 * SECOND)
     cluster.world.run(5 * MS)
     assert status(leader) == 0
     assert "leave was given" in why(leader)
@@ -98,14 +99,14 @@ def test_two_voters_that_stop_at_once_do_not_hand_the_lead_to_each_other() -> No
     cluster = formed()
     leader, (other, stays) = cluster.leader, cluster.followers
     stopping(cluster, leader, other)
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert cluster.serving() == [stays]
     left = [machine for machine in (leader, other) if machine.node is None]
     assert len(left) == 1  # the second one waits until the place of the first is filled
     left[0].start()
-    cluster.world.until(lambda: voter(left[0]), 20 * S)
+    cluster.world.until(lambda: voter(left[0]), 20 * SECOND)
     second = other if left[0] is leader else leader
-    cluster.world.until(lambda: second.node is None, 10 * S)
+    cluster.world.until(lambda: second.node is None, 10 * SECOND)
     assert "leave was given" in why(second)
 
 
@@ -120,7 +121,7 @@ def test_all_voters_that_are_told_to_start_anew_at_once_go_one_after_the_other(a
         stopping(cluster, machine)
         cluster.world.run(apart_ns)
     for _ in range(20):
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
         for machine in filter(ended, cluster.machines):
             assert "leave was given" in why(machine)
             machine.start()
@@ -134,11 +135,11 @@ def test_the_last_majority_gets_no_leave_and_says_what_stopping_may_have_done() 
     cluster = formed()
     leader, (follower, dead) = cluster.leader, cluster.followers
     dead.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     stopping(cluster, follower)
-    cluster.world.run(24 * S)
+    cluster.world.run(24 * SECOND)
     assert not ended(follower)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert ended(follower)
     assert "may have ended the domain" in why(follower)
     assert not ended(leader)
@@ -149,7 +150,7 @@ def test_a_leave_that_comes_when_its_voter_has_decided_to_stay_is_void() -> None
     cluster = formed()
     leader, (stays, third) = cluster.leader, cluster.followers
     third.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     late: list[bytes] = []
 
     def under_way(place: str, kind: int, payload: bytes) -> bool:
@@ -164,18 +165,18 @@ def test_a_leave_that_comes_when_its_voter_has_decided_to_stay_is_void() -> None
     assert told == [False]
     third.start()
     cluster.world.until(lambda: voter(third))
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     link = next(link for link in leader.links if link.inbound and link.logic.peer.place == stays.place.name)
     leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.LEAVE, late[-1])))
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert leader.logged(f"leave to stop given to {stays.place.name}") == 1
     assert not leader.up.operations.can_stop(third.place.name)["can_stop"]
     cluster.world.run(STAYED_NS)
     assert leader.up.operations.can_stop(third.place.name)["can_stop"]
     third.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     stopping(cluster, stays)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert not ended(stays)
 
 
@@ -214,10 +215,10 @@ def test_a_machine_that_lost_its_power_takes_its_place_again_soon_after_it_is_ba
     follower = cluster.followers[0]
     follower.cut = True
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.cut = False
     follower.start()
-    cluster.world.until(lambda: voter(follower), 8 * S)
+    cluster.world.until(lambda: voter(follower), 8 * SECOND)
 
 
 def test_every_place_can_be_restarted_one_after_the_other_and_locks_outlive_it() -> None:
@@ -226,10 +227,10 @@ def test_every_place_can_be_restarted_one_after_the_other_and_locks_outlive_it()
     token = cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     for machine in cluster.machines:
         stopping(cluster, machine)
-        cluster.world.until(lambda machine=machine: machine.node is None, 10 * S)  # type: ignore[misc]
+        cluster.world.until(lambda machine=machine: machine.node is None, 10 * SECOND)  # type: ignore[misc]
         assert "leave was given" in why(machine)
         machine.start()
-        cluster.world.until(lambda machine=machine: voter(machine), 20 * S)  # type: ignore[misc]
+        cluster.world.until(lambda machine=machine: voter(machine), 20 * SECOND)  # type: ignore[misc]
         cluster.settle()
     for machine in cluster.machines:
         assert machine.up.state is not None
@@ -254,15 +255,15 @@ def test_a_process_that_was_replaced_while_it_stood_still_stops_with_status_12()
     old = cluster.followers[0]
     old.pause()
     old.cut = True
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     # Another process of the same place, somewhere else on the same addresses.
     new = Machine(cluster.world, msgspec.structs.replace(old.settings, permit=""), 77)
     new.start()
-    cluster.world.until(lambda: voter(new), 30 * S)
+    cluster.world.until(lambda: voter(new), 30 * SECOND)
     assert not ended(old)
     old.cut = False
     old.resume()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert ended(old)
     assert status(old) == 12
     assert voter(new)
@@ -273,10 +274,10 @@ def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> Non
     cluster = formed()
     follower = cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.stores_after_ns = 400 * MS
     follower.start()
-    cluster.world.until(lambda: bool(follower.up.membership._joining), 10 * S)
+    cluster.world.until(lambda: bool(follower.up.membership._joining), 10 * SECOND)
     leader = cluster.leader
     assert leader.up.state is not None
     domain = leader.up.state.domain
@@ -293,7 +294,7 @@ def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> Non
     cluster.world.run(300 * MS)
     assert follower.up.raft is None
     assert 'node_id":"4' not in follower.disk["record.json"].decode()
-    cluster.world.until(lambda: voter(follower), 20 * S)
+    cluster.world.until(lambda: voter(follower), 20 * SECOND)
     assert msgspec.json.decode(follower.disk["record.json"])["node_id"] == "4"
 
 
@@ -303,9 +304,9 @@ def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> Non
 def test_a_leader_whose_own_clock_is_outside_gives_its_lead_to_a_voter_inside() -> None:
     cluster = formed()
     leader = cluster.leader
-    cluster.world.run(2 * S)
-    leader.wall_offset_ns = 2 * S
-    cluster.world.until(lambda: cluster.serving() not in ([], [leader]), 10 * S)
+    cluster.world.run(2 * SECOND)
+    leader.wall_offset_ns = 2 * SECOND
+    cluster.world.until(lambda: cluster.serving() not in ([], [leader]), 10 * SECOND)
     cluster.settle()
     client = cluster.connect(cluster.leader)
     assert cluster.ask(client, frames.encode_q(0, 5, OWNER + 1, b"k"), b"GB")[0] == frames.GRANTED_WAITED
@@ -317,17 +318,17 @@ def test_while_the_gate_is_closed_nothing_is_granted_and_releases_go_on() -> Non
     client = cluster.connect(leader)
     token = cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     for number, machine in enumerate(cluster.machines):
-        machine.wall_offset_ns = number * 2 * S
-    cluster.world.run(2 * S)
+        machine.wall_offset_ns = number * 2 * SECOND
+    cluster.world.run(2 * SECOND)
     client = cluster.connect(cluster.leader)
     assert cluster.ask(client, frames.encode_q(0, 5, OWNER + 2, b"x"), b"GBTV")[0] == frames.BUSY
     client.send(frames.encode_q(50, 5, OWNER + 3, b"k"))
     assert cluster.ask(client, frames.encode_release(token, b"k"), b"RN")[0] == frames.RELEASED
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     assert client.said(frames.GRANTED_WAITED) == []
     for machine in cluster.machines:
         machine.wall_offset_ns = 0
-    cluster.world.until(lambda: client.said(frames.GRANTED_WAITED), 5 * S)
+    cluster.world.until(lambda: client.said(frames.GRANTED_WAITED), 5 * SECOND)
 
 
 # --- replacing
@@ -353,8 +354,8 @@ def test_a_leader_that_is_to_be_replaced_gives_its_lead_away_first_and_its_proce
     token = cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     new = replacement_of(cluster, old)
     new.start()
-    cluster.world.until(lambda: voter(new), 20 * S)
-    cluster.world.run(S)
+    cluster.world.until(lambda: voter(new), 20 * SECOND)
+    cluster.world.run(SECOND)
     assert ended(old)
     assert status(old) == 12
     cluster.machines[cluster.machines.index(old)] = new
@@ -370,13 +371,13 @@ def test_a_member_that_did_not_hear_of_its_removal_is_told_when_it_speaks() -> N
     cluster = formed()
     old = cluster.followers[0]
     new = replacement_of(cluster, old)
-    deaf_until_ns = cluster.world.now_ns + 10 * S
+    deaf_until_ns = cluster.world.now_ns + 10 * SECOND
     old.drops = lambda _place, kind, _payload: (
         kind in (PeerKind.MEMBERSHIP, PeerKind.RAFT) and cluster.world.now_ns < deaf_until_ns
     )
     new.start()
-    cluster.world.until(lambda: voter(new), 9 * S)
-    cluster.world.until(lambda: ended(old), 20 * S)
+    cluster.world.until(lambda: voter(new), 9 * SECOND)
+    cluster.world.until(lambda: ended(old), 20 * SECOND)
     assert status(old) == 12
 
 
@@ -384,21 +385,21 @@ def test_a_learner_that_is_given_up_ends_with_a_failure_and_its_next_process_is_
     cluster = formed()
     follower = cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.start()
-    cluster.world.until(lambda: follower.up.raft is not None, 10 * S)
+    cluster.world.until(lambda: follower.up.raft is not None, 10 * SECOND)
     follower.cut = True
     follower.pause()
-    cluster.world.run(14 * S)
+    cluster.world.run(14 * SECOND)
     leader_raft = cluster.leader.up.raft
     assert leader_raft is not None
     assert leader_raft.configuration.learners == ()
     follower.cut = False
     follower.resume()
-    cluster.world.until(lambda: ended(follower), 10 * S)
+    cluster.world.until(lambda: ended(follower), 10 * SECOND)
     assert status(follower) == 1
     follower.start()
-    cluster.world.until(lambda: voter(follower), 20 * S)
+    cluster.world.until(lambda: voter(follower), 20 * SECOND)
 
 
 def test_a_learner_whose_swap_was_never_committed_is_started_again_with_the_operators_command() -> None:
@@ -415,7 +416,7 @@ def test_a_learner_whose_swap_was_never_committed_is_started_again_with_the_oper
     cluster.world.until(lambda: new.up.raft is not None and new.up.raft.configuration.joint)
     leader.kill()
     old.drops = other.drops = lambda *_: False
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     leader.start()
     cluster.world.until(lambda: ended(new))
     assert status(new) == 1
@@ -456,8 +457,8 @@ def test_a_voter_that_is_being_replaced_is_let_go_once_that_is_committed_and_not
     if not leads:
         leader.kill()
     new.drops = other.drops = lambda *_: False
-    cluster.world.until(lambda: cluster.serving() in ([new], [other]), 10 * S)
-    cluster.world.until(lambda: ended(old), 10 * S)
+    cluster.world.until(lambda: cluster.serving() in ([new], [other]), 10 * SECOND)
+    cluster.world.until(lambda: ended(old), 10 * SECOND)
 
 
 def test_the_lead_of_a_place_that_is_to_be_filled_anew_goes_to_nobody_who_wants_to_stop() -> None:
@@ -468,7 +469,7 @@ def test_the_lead_of_a_place_that_is_to_be_filled_anew_goes_to_nobody_who_wants_
     new = replacement_of(cluster, old)
     stopping(cluster, leaving)
     new.start()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert ended(leaving)
     assert "leave was given" in why(leaving)
     assert sum(machine.logged("leading") for machine in cluster.machines) < 5
@@ -491,7 +492,7 @@ def test_a_leader_that_is_to_be_replaced_lets_others_go_where_they_want_to_stop(
     new = replacement_of(cluster, old)
     leads_beside_its_learner(cluster, old, new)
     stopping(cluster, *cluster.followers)
-    cluster.world.until(lambda: any(ended(machine) for machine in cluster.machines), 5 * S)
+    cluster.world.until(lambda: any(ended(machine) for machine in cluster.machines), 5 * SECOND)
     (gone,) = filter(ended, cluster.machines)
     assert "leave was given" in why(gone)
 
@@ -507,7 +508,7 @@ def test_who_may_stay_takes_no_leave_from_a_leader_that_has_to_stop() -> None:
         follower.call(partial(follower.up.operations.leave, None, lambda *outcome: told.append(outcome)))
     cluster.world.run(100 * MS)
     stopping(cluster, leader)
-    cluster.world.run(30 * S)
+    cluster.world.run(30 * SECOND)
     assert [given for given, _ in told] == [False, False]
     assert any("the leader is stopping" in reason for _, reason in told)
     assert "leave was given" in why(leader)
@@ -523,7 +524,7 @@ def test_who_may_stay_keeps_nobody_waiting_who_has_to_stop_together_with_the_lea
     stopping(cluster, told_to)
     cluster.world.run(50 * MS)
     stopping(cluster, leader)
-    cluster.world.until(lambda: ended(told_to), 2 * S)
+    cluster.world.until(lambda: ended(told_to), 2 * SECOND)
     assert "leave was given" in why(told_to)
     assert not ended(asked)
 
@@ -542,11 +543,11 @@ def test_a_replacement_of_a_leader_that_nobody_can_follow_lets_a_lost_place_be_f
     stopping(cluster, other)
     if not taken_in:
         new.start()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     stopping(cluster, old)
     cluster.world.run(old.up.settings.stop_wait_ns - REFILL_NS + 500 * MS)
     lost.start()
-    cluster.world.until(lambda: ended(old) or ended(other), 10 * S)
+    cluster.world.until(lambda: ended(old) or ended(other), 10 * SECOND)
     assert all("without leave" not in why(machine) for machine in (old, other) if ended(machine))
     assert lost.up.raft is not None
     assert lost.up.raft.committed_configuration.is_voter(lost.up.raft.me)

@@ -10,10 +10,9 @@ from tests.node.fake_shell import OWNER, Cluster, Machine, formed
 from tests.node.test_leaving import voter
 from ticketing.node.bootstrap.messages import Formed, decode_forming
 from ticketing.node.peers.framing import PeerKind
-from ticketing.node.settings import S
 from ticketing.protocol import frames
 from ticketing.raft import messages
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def formed_anew() -> tuple[Cluster, str]:
@@ -30,10 +29,10 @@ def formed_anew() -> tuple[Cluster, str]:
         cluster.settle()
     for machine in cluster.machines[2:]:
         machine.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     for machine in cluster.machines[2:]:
         machine.start()
-    cluster.world.run(32 * S)
+    cluster.world.run(32 * SECOND)
     node = survivor.up
     refusal: list[str | None] = []
     client = cluster.connect(survivor)
@@ -63,9 +62,9 @@ def test_links_of_a_survivor_that_break_later_are_made_again() -> None:
 
     def cut_and_heal(machine: Machine) -> None:
         machine.cut = True
-        cluster.world.run(5 * S)
+        cluster.world.run(5 * SECOND)
         machine.cut = False
-        cluster.world.run(8 * S)  # what was dialled in vain is dialled again
+        cluster.world.run(8 * SECOND)  # what was dialled in vain is dialled again
 
     cut_and_heal(cluster.machines[0])
     cluster.settle()
@@ -80,7 +79,7 @@ def test_a_session_of_the_former_domain_is_told_that_there_is_no_membership_or_l
     client = cluster.connect(survivor)
     for machine in cluster.machines[1:]:
         machine.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     client.send(frames.encode_q(5, 5, OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
     assert client.word()[-1] == "V"
@@ -122,15 +121,15 @@ def test_a_domain_formed_by_an_operator_serves_after_the_longest_lease_and_not_b
     cluster = formed()
     for machine in cluster.machines:
         machine.kill()
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     for machine in cluster.machines:
         machine.start()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     first = cluster.machines[0]
     first.call(lambda: first.up.form(first=False, first_token=0))
-    cluster.world.until(lambda: any(machine.up.lead is not None for machine in cluster.machines), 10 * S)
+    cluster.world.until(lambda: any(machine.up.lead is not None for machine in cluster.machines), 10 * SECOND)
     formed_ns = cluster.world.now_ns
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     (leader,) = [machine for machine in cluster.machines if machine.up.lead is not None]
     clients = [cluster.connect(machine) for machine in cluster.machines]
     for client in clients:
@@ -144,16 +143,16 @@ def test_a_domain_formed_by_an_operator_serves_after_the_longest_lease_and_not_b
     # A process that is taken in meanwhile waits as long as the others.
     late = next(machine for machine in cluster.machines if machine is not leader)
     late.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     late.start()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     state = late.up.state
     assert state is not None
-    assert state.in_quarantine(formed_ns + 249 * S)
-    cluster.world.run(formed_ns + 249 * S - cluster.world.now_ns)
+    assert state.in_quarantine(formed_ns + 249 * SECOND)
+    cluster.world.run(formed_ns + 249 * SECOND - cluster.world.now_ns)
     assert cluster.serving() == []
     assert not any(client.said(frames.LEADER) for client in clients)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     cluster.settle()
     survivors = [client for client in clients if client.machine is not late]
     assert all(client.said(frames.LEADER) for client in survivors)
@@ -171,13 +170,13 @@ def test_who_left_a_domain_that_lives_on_comes_back_as_a_new_process(*, redialle
     if redialled:
         for machine in cluster.machines:
             machine.call(partial(machine.up.peers.redial, cluster.world.now_ns))
-            cluster.world.run(2 * S)
+            cluster.world.run(2 * SECOND)
         cluster.settle()
     first, *others = cluster.machines
     for machine in cluster.machines:
         machine.drops = lambda _place, kind, _payload: kind == PeerKind.RAFT
-    cluster.world.run(35 * S)
-    first.stores_after_ns = S // 2
+    cluster.world.run(35 * SECOND)
+    first.stores_after_ns = SECOND // 2
     first.call(lambda: first.up.form(first=False, first_token=0))
     cluster.world.until(
         lambda: first.up.membership.forming is not None and first.up.membership.forming.storing
@@ -185,7 +184,7 @@ def test_who_left_a_domain_that_lives_on_comes_back_as_a_new_process(*, redialle
     former = first.up.member
     for machine in cluster.machines:
         machine.drops = lambda *_: False
-    cluster.world.until(lambda: first.node is None, 60 * S)
+    cluster.world.until(lambda: first.node is None, 60 * SECOND)
     assert first.stopped is not None
     assert first.stopped[0] == 1
     assert cluster.leader in others
@@ -198,12 +197,12 @@ def test_tokens_rise_above_a_domain_that_nobody_recorded_who_forms_the_next_one(
     """Every place was filled anew with an empty folder since: what its process was told is all that is known."""
     cluster = Cluster(permit="")
     cluster.start()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     first, *others = cluster.machines
 
     def form(first_token: int) -> int:
         first.call(lambda: first.up.form(first=True, first_token=first_token))
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
         cluster.settle()
         state = first.up.state
         assert state is not None
@@ -213,17 +212,17 @@ def test_tokens_rise_above_a_domain_that_nobody_recorded_who_forms_the_next_one(
     for machine in cluster.machines:
         machine.kill()
         machine.disk.clear()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         machine.start()
         cluster.world.until(partial(voter, machine))
         cluster.settle()
     for machine in others:
         machine.kill()
         machine.disk.clear()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     for machine in others:
         machine.start()
-    cluster.world.run(32 * S)
+    cluster.world.run(32 * SECOND)
     assert form(0) > former
 
 
@@ -233,10 +232,10 @@ def test_a_standalone_nodes_tokens_rise_however_many_it_gave_and_though_its_cloc
     for _ in range(5):
         assert machine.up.state is not None
         machine.up.state.table.next_token += 1 << 19  # as many grants
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
     last = cluster.ask(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 1, b"k"), b"G")[1]
     machine.kill()
-    machine.wall_offset_ns = -3_600 * S
+    machine.wall_offset_ns = -3_600 * SECOND
     machine.start()
     cluster.settle()
     assert cluster.ask(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 2, b"k"), b"G")[1] > last

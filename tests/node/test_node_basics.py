@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from tests.node.fake_shell import OWNER, Cluster, formed
-from ticketing.node.settings import S
 from ticketing.protocol import frames
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def test_a_cluster_forms_and_the_lowest_place_leads_without_waiting_for_a_timeout() -> None:
@@ -24,7 +23,7 @@ def test_a_free_key_is_granted_and_handed_to_the_head_of_its_queue() -> None:
     first, second = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     grant = cluster.ask(first, frames.encode_q(10, 10, OWNER + 1, b"k"), b"G")
     second.send(frames.encode_q(10, 10, OWNER + 2, b"k"))
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert second.replies == []
     first.send(frames.encode_release(grant[1], b"k"))
     cluster.world.run(20 * MS)
@@ -38,7 +37,7 @@ def test_a_standalone_node_serves() -> None:
     cluster = formed(1)
     client = cluster.connect(cluster.leader)
     assert client.handshake.leader == cluster.leader.place.client
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert cluster.ask(client, frames.encode_acquire(0, 10, OWNER + 1, b"k"), b"A")[2] == OWNER + 1
 
 
@@ -84,4 +83,4 @@ def test_a_killed_leader_is_replaced_in_a_fraction_of_the_timeout_and_leases_go_
     other = cluster.connect(cluster.leader)
     grant = cluster.ask(other, frames.encode_q(30, 10, OWNER + 2, b"k"), b"G")
     assert grant[1] > token
-    assert 10 * S <= cluster.world.now_ns - granted_ns + 10 * MS < 11 * S
+    assert 10 * SECOND <= cluster.world.now_ns - granted_ns + 10 * MS < 11 * SECOND

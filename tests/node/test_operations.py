@@ -9,9 +9,9 @@ import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine
 from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.settings import OperatorCommand, S
+from ticketing.node.settings import OperatorCommand
 from ticketing.protocol import frames
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def formed(count: int = 3) -> Cluster:
@@ -95,7 +95,7 @@ class TestRevoke:
                 b"k", client.token(), command_id="two", who="", why="", told=told.append
             )
         )
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         assert told == [None]
 
 
@@ -182,7 +182,7 @@ class TestReplace:
         cluster = formed()
         lost, other = cluster.followers
         lost.kill()
-        cluster.world.run(3 * S)
+        cluster.world.run(3 * SECOND)
         with pytest.raises(CannotError, match=f"{lost.place.name} is not heard from") as refused:
             replace(cluster, other.place.name)
         assert refused.value.code == "no_replace"
@@ -214,7 +214,7 @@ class TestReplace:
 class TestStopping:
     def test_whether_one_may_stop_is_told_without_its_being_given_leave(self) -> None:
         cluster = formed()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         operations = cluster.leader.up.operations
         for machine in cluster.machines * 2:
             assert operations.can_stop(machine.place.name) == {
@@ -225,10 +225,10 @@ class TestStopping:
 
     def test_the_last_that_must_stay_may_not(self) -> None:
         cluster = formed()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         lost, other = cluster.followers
         lost.kill()
-        cluster.world.run(3 * S)
+        cluster.world.run(3 * SECOND)
         operations = cluster.leader.up.operations
         for machine in (other, cluster.leader):
             answer = operations.can_stop(machine.place.name)
@@ -243,7 +243,7 @@ class TestStopping:
         return told
 
     @pytest.mark.parametrize("who", ["leader", "follower"])
-    @pytest.mark.parametrize("led_for_ns", [0, 2 * S])
+    @pytest.mark.parametrize("led_for_ns", [0, 2 * SECOND])
     def test_a_node_leaves_with_the_leaders_leave(self, who: str, led_for_ns: int) -> None:
         cluster = formed()
         cluster.world.run(led_for_ns)
@@ -256,16 +256,16 @@ class TestStopping:
 
     def test_a_node_that_is_given_no_leave_stays_and_serves_on(self) -> None:
         cluster = formed()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         lost, stays = cluster.followers
         lost.kill()
-        cluster.world.run(3 * S)
+        cluster.world.run(3 * SECOND)
         told = self.leave(stays)
         cluster.world.until(lambda: bool(told))
         ((given, why),) = told
         assert not given
         assert "voters would be left living" in why
-        cluster.world.run(30 * S)
+        cluster.world.run(30 * SECOND)
         assert stays.stopped is None
         assert not stays.up.membership.departure.stopping
         assert not stays.up.clients.stopping
@@ -274,31 +274,31 @@ class TestStopping:
 
     def test_a_leader_that_would_be_given_no_leave_keeps_its_lead(self) -> None:
         cluster = formed()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         leader = cluster.leader
         cluster.followers[0].kill()
-        cluster.world.run(3 * S)
+        cluster.world.run(3 * SECOND)
         term = leader.up.raft.term if leader.up.raft is not None else 0
         told = self.leave(leader)
         cluster.world.run(100 * MS)
         ((given, why),) = told
         assert not given
         assert "voters would be left living" in why
-        cluster.world.run(10 * S)
+        cluster.world.run(10 * SECOND)
         assert cluster.serving() == [leader]
         assert leader.up.raft is not None
         assert leader.up.raft.term == term
 
     def test_a_stop_while_it_waits_for_leave_is_no_second_stop(self) -> None:
         cluster = formed()
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         lost, stops = cluster.followers
         lost.kill()
-        cluster.world.run(3 * S)
+        cluster.world.run(3 * SECOND)
         self.leave(stops)
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
         stops.call(stops.up.begin_stop)
-        cluster.world.run(10 * S)
+        cluster.world.run(10 * SECOND)
         assert stops.stopped is None, "it asks for leave for as long as a signal has it ask"
         cluster.world.until(lambda: stops.stopped is not None)
 

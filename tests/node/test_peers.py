@@ -9,9 +9,8 @@ from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from ticketing.node.membership.messages import JoinAsk, decode_membership
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.peers.links import INBOUND_MAX, UNPROVED_MAX
-from ticketing.node.settings import S
 from ticketing.raft import messages
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def inbound_of(machine: Machine, place: str) -> FakeLink:
@@ -29,7 +28,7 @@ def test_several_frames_that_cannot_be_read_close_the_link_once() -> None:
     link = inbound_of(leader, follower.place.name)
     bad = encode_frame(PeerKind.RAFT, b"\xc1") + encode_frame(PeerKind.MEMBERSHIP, b"\xc1")
     leader.call(lambda: leader.up.link_data(link, bad + bad))
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert leader.logged("a peer's message cannot be read") == 1
     cluster.settle()
     assert all(machine.up.peers.missing() == [] for machine in cluster.machines)
@@ -50,7 +49,7 @@ def test_a_machine_that_lost_its_power_has_no_link_after_a_few_seconds() -> None
     incarnation = follower.up.incarnation
     follower.cut = True
     follower.pause()
-    cluster.world.run(4 * S)
+    cluster.world.run(4 * SECOND)
     assert not leader.up.peers.linked(incarnation)
 
 
@@ -64,7 +63,7 @@ def test_two_links_of_one_process_leave_the_newer_one() -> None:
     follower.up.turn()
     follower.up.peers.close(own, cluster.world.now_ns)
     follower.end_turn()
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert not old.open
     assert inbound_of(leader, follower.place.name).open
 
@@ -128,7 +127,7 @@ def test_a_member_that_lies_loses_its_link_and_stops_nobody() -> None:
         link = inbound_of(leader, follower.place.name)
         frame = encode_frame(PeerKind.RAFT, tag + messages.encode(lie))
         leader.call(lambda link=link, frame=frame: leader.up.link_data(link, frame))  # type: ignore[misc]
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
         assert leader.logged("a peer says what cannot be true") == number
         assert not link.open
         cluster.settle()
@@ -149,7 +148,7 @@ def test_strangers_that_stand_at_the_door_keep_no_peer_out() -> None:
     follower.up.turn()
     follower.up.peers.close(own, cluster.world.now_ns)
     follower.end_turn()
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert leader.logged("too many peer links") == 0
     assert inbound_of(leader, follower.place.name).open
 

@@ -13,9 +13,8 @@ from tests.node.test_leaving import voter
 from tests.node.test_snapshots import SMALL_LOG, hold
 from ticketing.node.membership.address_book import ASKER_NS, DIAL_ME_NS
 from ticketing.node.membership.replacement import Replacement
-from ticketing.node.settings import S
 from ticketing.node.snapshots import stream as snapshots
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 Dialled = Callable[[], int]
 
@@ -43,7 +42,7 @@ def dialled(monkeypatch: pytest.MonkeyPatch) -> Dialled:
 def restart_at(cluster: Cluster, machine: Machine, peer: str, **others: str) -> None:
     """Starts a place anew whose file has another peer address for it, and perhaps for others."""
     machine.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     others[machine.place.name] = peer
     places = [place._replace(peer=others.get(place.name, place.peer)) for place in machine.settings.places]
     machine.settings = msgspec.structs.replace(machine.settings, places=tuple(places))
@@ -59,9 +58,9 @@ def test_a_process_that_is_reached_at_two_addresses_keeps_one_link(dialled: Dial
     restart_at(cluster, machine, "10.0.0.2:6225")
     cluster.world.machines[former] = machine
     cluster.world.until(lambda: voter(machine))
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     dialled()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert dialled() == 0
     assert len(cluster.leader.up.peers.reachable()) == 2
 
@@ -75,7 +74,7 @@ def test_a_process_whose_other_address_is_taken_away_is_not_taken_for_gone(befor
     restart_at(cluster, machine, "10.0.0.2:6225")
     cluster.world.machines[former] = machine
     cluster.world.until(lambda: voter(machine))
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     peers, incarnation = leader.up.peers, machine.up.incarnation
 
     def break_link() -> None:
@@ -85,11 +84,11 @@ def test_a_process_whose_other_address_is_taken_away_is_not_taken_for_gone(befor
 
     while peers._own[incarnation].address == former:
         leader.call(break_link)
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
     del cluster.world.machines[former]
     cluster.world.run(leader.up._housekeeping_ns - cluster.world.now_ns + 50 * MS - int(before_ms * MS))
     leader.call(break_link)
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert peers.is_up(incarnation)
     assert incarnation in leader.up.clock._peers
 
@@ -100,10 +99,10 @@ def test_a_former_address_that_is_pointed_at_the_new_host_costs_a_few_links(dial
     new = moved(cluster, follower.place.name, "new")
     new.start()
     cluster.world.until(lambda: follower.stopped is not None)
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     cluster.world.machines[follower.place.peer] = new
     dialled()
-    cluster.world.run(10 * S)
+    cluster.world.run(10 * SECOND)
     assert dialled() < 10
 
 
@@ -115,7 +114,7 @@ def test_nobody_is_dialled_as_another_place_where_its_own_process_is() -> None:
     restart_at(cluster, wrong, address, **{sound.place.name: "nowhere:6225"})
     cluster.world.machines[address] = sound
     for _ in range(100):
-        cluster.world.run(S // 10)
+        cluster.world.run(SECOND // 10)
         assert cluster.serving() == [leader]
     assert leader.up.peers.is_up(sound.up.incarnation)
 
@@ -127,7 +126,7 @@ def test_an_address_is_dialled_as_a_place_that_has_come_there_though_another_ask
     gone.kill()
     restart_at(cluster, wrong, address, **{gone.place.name: "nowhere:6225"})
     del cluster.world.machines[address]
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     assert leader.up.membership.whereabouts.targets() == {address: wrong.place.name}
     gone.start()
     cluster.world.until(lambda: voter(gone))
@@ -163,6 +162,6 @@ def test_who_asked_to_be_dialled_is_for_as_long_as_nothing_else_tells_where_it_i
     cluster.world.until(lambda: asleep.logged("snapshot installed"))
     assert cluster.world.now_ns - began_ns > ASKER_NS + DIAL_ME_NS
     assert new.logged("sending a snapshot") == 1
-    cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving, S)
-    cluster.world.run(ASKER_NS + S)
+    cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving, SECOND)
+    cluster.world.run(ASKER_NS + SECOND)
     assert asleep.up.membership.whereabouts.targets() == {}

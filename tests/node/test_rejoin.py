@@ -32,7 +32,8 @@ from ticketing.node.membership.rejoin import (
     removed,
 )
 from ticketing.node.settings import NodeSettings, Place
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS
 
 ME = 77
 LIVES = {"node-1": 11, "node-3": 33}

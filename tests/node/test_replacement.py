@@ -10,7 +10,8 @@ from ticketing.node.membership.commit_history import CommitHistory
 from ticketing.node.membership.messages import JoinAnswer, JoinTaken, Verdict
 from ticketing.node.membership.replacement import Done, ProposeChange, Tell, Transfer, not_leading
 from ticketing.node.state.members import MemberRecord
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS
 
 
 def waiting(answer: JoinAnswer | JoinTaken) -> str:

@@ -9,9 +9,8 @@ import pytest
 
 from tests.node.fake_shell import OWNER, START_WALL_NS, Cluster, Machine
 from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.settings import S
 from ticketing.protocol import frames
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 
 def formed(count: int = 3) -> Cluster:
@@ -46,7 +45,7 @@ def keys_of(answer: dict[str, Any]) -> list[str]:
 def test_a_held_lock_is_listed_with_its_facts_on_every_node() -> None:
     cluster = formed()
     hold(cluster, ["좌석/1".encode()])
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     for machine in cluster.machines:
         (lock,) = listed(machine)["locks"]
         leads = machine is cluster.leader
@@ -115,7 +114,7 @@ def test_one_key_is_told_with_its_holders_connections_and_its_queue_in_order() -
     for n in range(1, 6):
         client.send(frames.encode_q(99, 20 + n, OWNER + 10 + n, b"k"))
         cluster.world.run(10 * MS)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     reports = cluster.leader.up.reports
     first = reports.key(b"k", None, 3)
     assert first["lock"]["remotes"] == ["10.0.0.9:4000"]
@@ -162,13 +161,13 @@ def test_without_a_leader_or_without_membership_that_is_said() -> None:
     for machine in cluster.machines:
         if machine is not follower:
             machine.kill()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     with pytest.raises(CannotError) as refused:
         follower.up.reports.members()
     assert refused.value.code == "no_leader"
     lone = Cluster()
     lone.machines[0].start()
-    lone.world.run(S)
+    lone.world.run(SECOND)
     with pytest.raises(CannotError, match="no member"):
         listed(lone.machines[0])
 
@@ -181,7 +180,7 @@ def test_members_are_told_with_the_changes_under_way() -> None:
     assert answer["changes"] == []
     assert answer["highest_node_id"] == "3"
     lost.kill()
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     lost.start()
     seen: list[dict[str, Any]] = []
 
@@ -198,7 +197,7 @@ def test_members_are_told_with_the_changes_under_way() -> None:
 
 def test_clocks_are_told_as_this_node_sees_them_and_of_the_others_what_they_say() -> None:
     cluster = formed()
-    cluster.world.run(3 * S)
+    cluster.world.run(3 * SECOND)
     follower = cluster.followers[0]
     answer = follower.up.reports.clock()
     assert answer["gate"] == "open"
@@ -222,7 +221,7 @@ def test_lists_tell_where_the_holder_is_and_how_long_the_head_of_its_queue_has_w
     hold(cluster, [b"a"])
     waiter = cluster.connect(cluster.leader)
     waiter.send(frames.encode_q(30, 60, OWNER + 100, b"a"))
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     for order in ("queue", "age", "lease_left"):
         (lock,) = cluster.leader.up.reports.first(order, b"", 10)["locks"]
         assert 1_800 <= lock["longest_wait_ms"] <= 2_000

@@ -6,9 +6,9 @@ import pytest
 
 from tests.node.fake_shell import LATENCY_NS, OWNER, Client, Cluster, formed
 from ticketing.native import is_compiled
-from ticketing.node.settings import Limits, S
+from ticketing.node.settings import Limits
 from ticketing.protocol import frames
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 needs_sources = pytest.mark.skipif(is_compiled(), reason="replaces a method to count its calls")
 
@@ -43,7 +43,7 @@ def test_a_process_without_membership_lets_clients_in_and_answers_requests_with_
     cluster.start()
     client = cluster.connect(cluster.machines[0])
     assert client.handshake.leader is None
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert not client.closed  # only in answer to a request
     client.send(frames.encode_hello(b"me") + frames.encode_q(1, 1, OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
@@ -67,7 +67,7 @@ def test_a_wrong_token_is_refused_a_second_later_and_anything_after_it_is_ignore
     client.send(frames.encode_q(1, 1, OWNER + 1, b"k"))
     cluster.world.run(500 * MS)
     assert client.handshake.outcome != "auth_failed"
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert client.handshake.outcome == "auth_failed"
     assert cluster.leader.up.clients.counters["auth_failed"] == 1
     assert cluster.leader.up.clients.opening_count == 0
@@ -367,9 +367,9 @@ def test_requests_held_beyond_the_bound_are_answered_at_once() -> None:
 def test_a_session_to_which_nothing_was_written_for_three_seconds_gets_a_keep_alive() -> None:
     cluster = formed()
     client = cluster.connect(cluster.followers[0])
-    cluster.world.run(3 * S + 200 * MS)
+    cluster.world.run(3 * SECOND + 200 * MS)
     assert client.keepalives == 1
-    cluster.world.run(27 * S)
+    cluster.world.run(27 * SECOND)
     assert 10 <= client.keepalives <= 16
 
 
@@ -380,7 +380,7 @@ def test_a_session_found_dead_has_the_silent_ones_of_its_host_probed_once_in_thr
     dead, dead_too = cluster.connect(leader), cluster.connect(leader)
     silent, elsewhere = cluster.connect(leader), cluster.connect(leader, "10.0.0.8")
     busy = cluster.connect(leader)
-    cluster.world.run(4 * S)
+    cluster.world.run(4 * SECOND)
     before = [client.keepalives for client in (silent, elsewhere, busy)]
     scan = leader.up.clients.tick
     leader.up.clients.tick = lambda now_ns: None  # type: ignore[method-assign]
@@ -398,7 +398,7 @@ def test_many_sessions_that_die_with_their_host_do_not_look_at_each_other_over_a
     cluster = formed()
     leader = cluster.leader
     clients = [leader.connect() for _ in range(300)]
-    cluster.world.run(4 * S)
+    cluster.world.run(4 * SECOND)
     probes = 0
     probe = leader.up.clients.probe
 
@@ -411,7 +411,7 @@ def test_many_sessions_that_die_with_their_host_do_not_look_at_each_other_over_a
     for client in clients[:200]:
         client.close(by_timeout=True)
         cluster.world.run(MS)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert 100 <= probes <= 300
 
 

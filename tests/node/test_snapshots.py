@@ -10,12 +10,12 @@ from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.table import LockTable
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.peers.links import LinkState
-from ticketing.node.settings import S
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainFacts
 from ticketing.protocol import frames
-from ticketing.raft.types import MS, Base, Configuration, Member, RaftSettings
+from ticketing.raft.types import Base, Configuration, Member, RaftSettings
+from ticketing.units import MS, SECOND
 
 SMALL_LOG = RaftSettings(log_keep_bytes=2_000)
 
@@ -38,9 +38,9 @@ def rejoined(machine: Machine) -> bool:
 def restarted(cluster: Cluster, machine: Machine) -> None:
     """Kills a process and starts the next one of its place; until it is a voter."""
     machine.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     machine.start()
-    cluster.world.until(lambda: rejoined(machine), 20 * S)
+    cluster.world.until(lambda: rejoined(machine), 20 * SECOND)
 
 
 def same_state(cluster: Cluster) -> bool:
@@ -54,7 +54,7 @@ def test_a_process_that_starts_again_is_a_voter_within_seconds_and_holds_the_sam
     follower = cluster.followers[0]
     former = follower.up.member
     restarted(cluster, follower)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert follower.up.member.node_id == 4
     assert former not in cluster.leader.up.raft.configuration.members()  # type: ignore[union-attr]
     assert same_state(cluster)
@@ -78,7 +78,7 @@ def test_a_snapshot_whose_link_leads_to_another_process_is_begun_again() -> None
     hold(cluster, range(100))
     leader, (follower, other) = cluster.leader, cluster.followers
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     wrong = True
     dial = leader.dial
 
@@ -87,10 +87,10 @@ def test_a_snapshot_whose_link_leads_to_another_process_is_begun_again() -> None
 
     leader.dial = misled  # type: ignore[method-assign]
     follower.start()
-    cluster.world.run(5 * S)
+    cluster.world.run(5 * SECOND)
     assert not rejoined(follower)
     wrong = False
-    cluster.world.until(lambda: rejoined(follower), 20 * S)
+    cluster.world.until(lambda: rejoined(follower), 20 * SECOND)
 
 
 def test_a_snapshot_that_does_not_move_is_given_up_and_its_link_closed() -> None:
@@ -98,13 +98,13 @@ def test_a_snapshot_that_does_not_move_is_given_up_and_its_link_closed() -> None
     hold(cluster, range(100))
     leader, follower = cluster.leader, cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     leader.buffered = lambda link: 1 << 30 if link.purpose == "snapshot" else 0  # type: ignore[method-assign]
     follower.start()
-    cluster.world.until(lambda: leader.logged("snapshot stalled"), 30 * S)
+    cluster.world.until(lambda: leader.logged("snapshot stalled"), 30 * SECOND)
     del leader.buffered
-    cluster.world.until(lambda: rejoined(follower), 30 * S)
-    cluster.world.run(3 * S)
+    cluster.world.until(lambda: rejoined(follower), 30 * SECOND)
+    cluster.world.run(3 * SECOND)
     assert [link for link in leader.links if link.purpose == "snapshot"] == []
 
 
@@ -133,10 +133,10 @@ def test_a_snapshot_to_a_member_that_has_fallen_silent_is_given_up_for_another_t
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers
     both_want_one(cluster, first=first, second=second)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert sent_to(leader) == first.place.name
     first.cut = True
-    cluster.world.until(lambda: sent_to(leader) == second.place.name, 4 * S)
+    cluster.world.until(lambda: sent_to(leader) == second.place.name, 4 * SECOND)
 
 
 def test_a_member_that_stands_still_now_and_then_gets_its_snapshot_where_nobody_else_waits(
@@ -150,9 +150,9 @@ def test_a_member_that_stands_still_now_and_then_gets_its_snapshot_where_nobody_
     follower.start()
     cluster.world.until(lambda: sent_to(leader) == follower.place.name)
     while not follower.logged("snapshot installed"):
-        cluster.world.run(2 * S)
+        cluster.world.run(2 * SECOND)
         follower.pause()
-        cluster.world.run(snapshots.SILENT_NS + S // 3)
+        cluster.world.run(snapshots.SILENT_NS + SECOND // 3)
         follower.resume()
     assert leader.logged("sending a snapshot") == 1
 
@@ -177,13 +177,15 @@ def test_a_member_that_stands_still_amid_a_snapshots_first_message_counts_leases
     leader._arrives = in_two  # type: ignore[method-assign]
     follower.cut = False
     cluster.world.until(lambda: follower.paused)
-    cluster.world.run(50 * S)
+    cluster.world.run(50 * SECOND)
     follower.resume()
-    cluster.world.until(lambda: same_state(cluster) and bool(follower.logged("snapshot installed")), 5 * S)
+    cluster.world.until(
+        lambda: same_state(cluster) and bool(follower.logged("snapshot installed")), 5 * SECOND
+    )
     assert leader.up.state is not None
     assert follower.up.state is not None
     for key, held in leader.up.state.table.held.items():
-        assert follower.up.state.table.held[key].stamp_ns - held.stamp_ns < 1 * S
+        assert follower.up.state.table.held[key].stamp_ns - held.stamp_ns < 1 * SECOND
 
 
 def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
@@ -199,11 +201,11 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     cluster.world.until(lambda: sent_to(leader) == dead.place.name)
     lagging.cut = False
     cluster.world.until(lambda: leader.up.peers.is_up(lagging.up.incarnation))
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert sent_to(leader) == dead.place.name, "three voters live without it"
     leader.up.settings = msgspec.structs.replace(leader.up.settings, snapshot_bytes_per_s=64 << 20)
     dying.kill()
-    cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * S)
+    cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * SECOND)
     client = cluster.connect(leader)
     cluster.ask(client, frames.encode_q(5, 10, OWNER + 999, b"new"), b"G")
     assert living.node is not None
@@ -219,7 +221,7 @@ def told_to_stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Clu
     lagging.cut = False
     cluster.world.until(lambda: sent_to(leader) == lagging.place.name)
     leaving.call(leaving.up.begin_stop)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     return cluster, leaving, lagging
 
 
@@ -230,7 +232,7 @@ def test_a_voter_that_waits_for_a_snapshot_in_order_to_stop_keeps_its_turn(
     cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
     assert not cluster.leader.up.operations.can_stop(lagging.place.name)["can_stop"]
     lagging.call(lagging.up.begin_stop)
-    cluster.world.run(S)
+    cluster.world.run(SECOND)
     assert lagging.stopped is None
     assert leaving.stopped is not None
 
@@ -243,7 +245,7 @@ def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_major
     leader = cluster.leader
     hold(cluster, range(300, 303))
     assert f"{lagging.place.name} needs a snapshot" in leaving.up.membership.departure.waiting_for
-    cluster.world.until(lambda: leaving.stopped is not None, 20 * S)
+    cluster.world.until(lambda: leaving.stopped is not None, 20 * SECOND)
     assert lagging.logged("snapshot installed")
     assert leader.logged(f"leave to stop given to {leaving.place.name}")
 
@@ -255,7 +257,7 @@ def test_a_snapshot_is_over_when_the_member_follows_though_its_word_of_that_was_
     both_want_one(cluster, first=first, second=second)
     del leader.buffered
     cluster.world.until(lambda: first.logged("snapshot installed"))
-    cluster.world.until(lambda: sent_to(leader) == second.place.name, S)
+    cluster.world.until(lambda: sent_to(leader) == second.place.name, SECOND)
 
 
 def test_a_snapshot_in_slices_of_a_slow_link_is_not_disturbed_by_grants() -> None:
@@ -263,12 +265,12 @@ def test_a_snapshot_in_slices_of_a_slow_link_is_not_disturbed_by_grants() -> Non
     hold(cluster, range(600))
     leader, follower = cluster.leader, cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.start()
-    cluster.world.until(lambda: leader.up.snapshots.sender is not None, 10 * S)
+    cluster.world.until(lambda: leader.up.snapshots.sender is not None, 10 * SECOND)
     hold(cluster, range(600, 700))
-    cluster.world.until(lambda: rejoined(follower), 20 * S)
-    cluster.world.run(S)
+    cluster.world.until(lambda: rejoined(follower), 20 * SECOND)
+    cluster.world.run(SECOND)
     assert same_state(cluster)
 
 
@@ -277,16 +279,16 @@ def test_word_of_an_earlier_snapshot_does_not_end_the_present_one() -> None:
     hold(cluster, range(600))
     leader, follower = cluster.leader, cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.start()
     traffic = leader.up.snapshots
-    cluster.world.until(lambda: traffic.sender is not None and traffic.sender.sent_records > 0, 10 * S)
+    cluster.world.until(lambda: traffic.sender is not None and traffic.sender.sent_records > 0, 10 * SECOND)
     sender = traffic.sender
     word = snapshots.encode(snapshots.Installed(1))
     follower.call(lambda: follower.up.peers.send(leader.up.incarnation, PeerKind.SNAPSHOT, word))
     cluster.world.run(5 * MS)
     assert traffic.sender is sender
-    cluster.world.until(lambda: rejoined(follower), 20 * S)
+    cluster.world.until(lambda: rejoined(follower), 20 * SECOND)
 
 
 def begin(domain_id: str, members: bytes) -> snapshots.Begin:
@@ -359,14 +361,14 @@ def test_a_table_that_takes_long_to_be_put_together_is_taken_up(
     def slow(loader: SnapshotLoader) -> LockTable | None:
         nonlocal began_ns
         began_ns = began_ns or cluster.world.now_ns
-        return finish(loader) if cluster.world.now_ns - began_ns > takes_s * S else None
+        return finish(loader) if cluster.world.now_ns - began_ns > takes_s * SECOND else None
 
     monkeypatch.setattr(SnapshotLoader, "finish_slice", slow)
     cluster = formed(raft=SMALL_LOG)
     hold(cluster, range(200))
     leader, follower = cluster.leader, cluster.followers[0]
     follower.kill()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     follower.start()
     cluster.world.until(lambda: rejoined(follower))
     assert leader.logged("sending a snapshot") == 1

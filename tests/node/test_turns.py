@@ -6,11 +6,12 @@ import pytest
 
 from tests.node.fake_shell import OWNER, Client, Cluster, Machine, formed
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import Limits, S
+from ticketing.node.settings import Limits
 from ticketing.node.state.members import MembersChange
 from ticketing.protocol import frames
 from ticketing.raft import messages
-from ticketing.raft.types import MS, ConfigurationChange, Member, RaftSettings
+from ticketing.raft.types import ConfigurationChange, Member, RaftSettings
+from ticketing.units import MS, SECOND
 
 
 def drop_acks(cluster: Cluster) -> None:
@@ -136,7 +137,7 @@ def test_no_grant_is_proposed_under_a_gate_that_closed_while_the_leader_was_unco
     for machine in cluster.machines:
         machine.pause()
     take_all(cluster)
-    cluster.world.run(5 * S)  # every sample of a clock is too old now
+    cluster.world.run(5 * SECOND)  # every sample of a clock is too old now
     drop = frames.GRANTED_WAITED
     for machine in cluster.machines:
         machine.drops = lambda _place, kind, _payload: kind == PeerKind.CLOCK
@@ -243,7 +244,7 @@ def test_a_proposal_that_raft_does_not_take_is_kept_and_made_later() -> None:
         client.send(frames.encode_q(60, 60, OWNER + n, b"k%d" % n))
         cluster.world.run(MS)
     take_all(cluster)
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert len(client.said(frames.GRANTED_WAITED)) == count
 
 
@@ -265,7 +266,7 @@ def test_an_entry_larger_than_the_room_that_is_left_does_not_end_the_node(less: 
         ConfigurationChange(node.raft.configuration, change.encode()), cluster.world.now_ns
     )
     leader.end_turn()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert len(client.said(frames.GRANTED_WAITED)) == 199
 
 
@@ -308,13 +309,13 @@ def test_a_follower_that_stood_still_counts_leases_from_their_grants() -> None:
     client = cluster.connect(leader)
     stopped.pause()
     cluster.ask(client, frames.encode_q(0, 100, OWNER + 1, b"early"), b"G")
-    cluster.world.run(30 * S)
+    cluster.world.run(30 * SECOND)
     cluster.ask(client, frames.encode_q(0, 100, OWNER + 2, b"later"), b"G")
-    cluster.world.run(30 * S)
+    cluster.world.run(30 * SECOND)
     stopped.resume()
-    cluster.world.run(2 * S)
+    cluster.world.run(2 * SECOND)
     assert leader.up.state is not None
     assert stopped.up.state is not None
     counted, shown = leader.up.state.table.held, stopped.up.state.table.held
     for key in (b"early", b"later"):
-        assert abs(shown[key].stamp_ns - counted[key].stamp_ns) < 1 * S
+        assert abs(shown[key].stamp_ns - counted[key].stamp_ns) < 1 * SECOND

@@ -26,7 +26,7 @@ from ticketing.node.membership import messages as membership_messages
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import FORMAT as LINK_FORMAT
 from ticketing.node.peers.handshake import FORMAT_OLDEST, NONCE_BYTES, LinkFacts, LinkPeer
-from ticketing.node.settings import OperatorCommand, S
+from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.snapshots.stream import FORMAT as STREAM_FORMAT
@@ -34,8 +34,9 @@ from ticketing.node.snapshots.stream import Begin, SnapshotReceiver
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainFacts
 from ticketing.raft import messages as raft_messages
-from ticketing.raft.types import MS, Base, Configuration, EntryKind, Member
+from ticketing.raft.types import Base, Configuration, EntryKind, Member
 from ticketing.server.state_dir import command_content, read_facts
+from ticketing.units import MS, SECOND
 
 FORMATS = Path(__file__).parent / "formats"
 OTHER_LINK_FORMATS = [FORMAT_OLDEST - 1, LINK_FORMAT + 1]
@@ -114,7 +115,7 @@ def test_an_entry_of_another_format_stops_the_node_that_cannot_apply_it(other: i
     assert raft is not None
     leader.call(lambda: raft.propose(bytes((other,)) + encode_commands([])[1:], cluster.world.now_ns))
     with pytest.raises(UnknownEntry):
-        cluster.world.run(S)
+        cluster.world.run(SECOND)
     stopped = [machine.stopped for machine in cluster.machines if machine.stopped is not None]
     ((status, reason),) = stopped
     assert status == 1

@@ -13,7 +13,8 @@ from tests.operations.machines import LIBRARY, UNIT
 from tests.operations.unit import read_unit
 from ticketing.cli.errors import ExitCode
 from ticketing.node.membership.rejoin import FAILED, REMOVED, START_AGAIN
-from ticketing.node.settings import NodeSettings, S
+from ticketing.node.settings import NodeSettings
+from ticketing.units import SECOND
 
 SHIPPED = read_unit(UNIT, "node-1")
 
@@ -41,7 +42,7 @@ def test_the_statuses_are_those_of_the_command_line() -> None:
 
 
 def test_a_node_has_time_to_ask_for_leave() -> None:
-    default_s = NodeSettings(place="a", places=()).stop_wait_ns / S
+    default_s = NodeSettings(place="a", places=()).stop_wait_ns / SECOND
     assert SHIPPED.stop_s >= 2 * default_s
 
 

@@ -11,7 +11,8 @@ from collections.abc import Callable
 
 from tests.raft.network import Network, Process, S
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner
-from ticketing.raft.types import MS, ConfigurationChange, Member, RaftSettings
+from ticketing.raft.types import ConfigurationChange, Member, RaftSettings
+from ticketing.units import MS
 
 SMALL = RaftSettings(
     heartbeat_ns=40 * MS,

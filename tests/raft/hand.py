@@ -24,7 +24,6 @@ from ticketing.raft.messages import (
     encode_change,
 )
 from ticketing.raft.types import (
-    MS,
     Base,
     Configuration,
     ConfigurationChange,
@@ -34,6 +33,7 @@ from ticketing.raft.types import (
     RaftSettings,
     first_base,
 )
+from ticketing.units import MS
 
 A, B, C, D, E = (Member(number, 1000 + number) for number in range(1, 6))
 THREE = Configuration((A, B, C))

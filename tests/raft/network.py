@@ -19,7 +19,6 @@ from ticketing.raft.election import Role
 from ticketing.raft.messages import Message, decode, decode_change, encode
 from ticketing.raft.types import (
     BLANK,
-    MS,
     Base,
     Configuration,
     Entry,
@@ -28,6 +27,7 @@ from ticketing.raft.types import (
     RaftSettings,
     first_base,
 )
+from ticketing.units import MS
 
 S = 1000 * MS
 

@@ -8,7 +8,8 @@ from typing import TypeAlias
 from tests.raft.showing import show_configuration, show_entries, show_progress
 from tests.raft.stage import Letter, Player, Snapshot, Stage
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner
-from ticketing.raft.types import MS, Configuration, ConfigurationChange, RaftSettings
+from ticketing.raft.types import Configuration, ConfigurationChange, RaftSettings
+from ticketing.units import MS
 
 INDENT = "    "
 """Lines that begin like this are transcript, all others are the script's own."""

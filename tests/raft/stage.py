@@ -19,7 +19,6 @@ from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendEntries, Message, WireEntry, decode, encode
 from ticketing.raft.types import (
     BLANK,
-    MS,
     Base,
     Configuration,
     Entry,
@@ -28,6 +27,7 @@ from ticketing.raft.types import (
     RaftSettings,
     first_base,
 )
+from ticketing.units import MS
 
 TURNS_MAX = 200
 """Deliveries in one `stabilise`; past it the members talk in a circle."""

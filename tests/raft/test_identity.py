@@ -3,7 +3,8 @@
 from tests.raft.hand import FIVE, THREE, A, B, C, D, E, Hand, change, commands, leader, only
 from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, VoteRequest
-from ticketing.raft.types import MS, Configuration, Member
+from ticketing.raft.types import Configuration, Member
+from ticketing.units import MS
 
 B_AGAIN = Member(B.node_id, 777)
 A_AGAIN = Member(A.node_id, 777)

@@ -20,7 +20,6 @@ from ticketing.raft.messages import (
 )
 from ticketing.raft.types import (
     BLANK,
-    MS,
     Base,
     Configuration,
     ConfigurationChange,
@@ -28,6 +27,7 @@ from ticketing.raft.types import (
     Member,
     RaftSettings,
 )
+from ticketing.units import MS
 
 
 def others(network: Network, member: Member) -> list[Member]:

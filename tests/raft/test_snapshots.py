@@ -6,7 +6,8 @@ from tests.raft.hand import A, B, C, D, Hand, commands, leader, only
 from tests.raft.taking_in import SIZE, progress, refuse, with_blank_learner, write
 from ticketing.raft.messages import AppendEntries
 from ticketing.raft.progress import Flow
-from ticketing.raft.types import BLANK, MS, Base, Configuration, RaftSettings
+from ticketing.raft.types import BLANK, Base, Configuration, RaftSettings
+from ticketing.units import MS
 
 # --- the leader
 

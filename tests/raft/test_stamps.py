@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from tests.raft.hand import B, C, Hand, commands, leader, only
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply
-from ticketing.raft.types import MS
+from ticketing.units import MS
 
 S = 1000 * MS
 

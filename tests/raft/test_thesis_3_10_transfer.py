@@ -6,7 +6,8 @@ from tests.raft.hand import FIVE, THREE, A, B, C, D, E, Hand, commands, leader, 
 from ticketing.raft.election import Role
 from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import AppendEntries, PreVoteRequest, StaleTerm, TimeoutNow, VoteRequest
-from ticketing.raft.types import MS, Configuration
+from ticketing.raft.types import Configuration
+from ticketing.units import MS
 
 
 def test_a_target_that_is_level_is_told_at_once() -> None:

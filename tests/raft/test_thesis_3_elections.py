@@ -13,7 +13,8 @@ from ticketing.raft.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from ticketing.raft.types import BLANK, MS, Configuration, RaftSettings
+from ticketing.raft.types import BLANK, Configuration, RaftSettings
+from ticketing.units import MS
 
 
 def test_3_3_a_later_term_makes_a_leader_a_follower() -> None:

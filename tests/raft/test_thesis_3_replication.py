@@ -7,7 +7,8 @@ from ticketing.raft.log import ENTRY_OVERHEAD
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, StaleTerm, WireEntry
 from ticketing.raft.progress import Flow
 from ticketing.raft.replica import UnsupportedEntryError
-from ticketing.raft.types import BLANK, MS, Base, Configuration, EntryKind, Member, RaftSettings
+from ticketing.raft.types import BLANK, Base, Configuration, EntryKind, Member, RaftSettings
+from ticketing.units import MS
 
 # --- the follower
 

@@ -14,7 +14,8 @@ from ticketing.raft.messages import (
     VoteRequest,
     decode_change,
 )
-from ticketing.raft.types import MS, Base, Configuration, ConfigurationChange, EntryKind, Member
+from ticketing.raft.types import Base, Configuration, ConfigurationChange, EntryKind, Member
+from ticketing.units import MS
 
 LEARNING = with_learner(THREE, D)
 JOINT = swapping(LEARNING, C, D)

@@ -9,7 +9,8 @@ from ticketing.raft.election import Role
 from ticketing.raft.membership import swapping
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, PreVoteRequest
 from ticketing.raft.progress import Flow
-from ticketing.raft.types import BLANK, MS, Base, ConfigurationChange, RaftSettings
+from ticketing.raft.types import BLANK, Base, ConfigurationChange, RaftSettings
+from ticketing.units import MS
 
 JOINT = swapping(LEARNING, C, D)
 

@@ -3,7 +3,8 @@
 from tests.raft.hand import FIVE, A, B, C, D, Hand, commands, leader, only
 from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, PreVoteRequest
-from ticketing.raft.types import MS, Configuration
+from ticketing.raft.types import Configuration
+from ticketing.units import MS
 
 # --- CheckQuorum
 

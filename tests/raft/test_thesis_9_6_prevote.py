@@ -5,7 +5,7 @@ import pytest
 from tests.raft.hand import A, B, C, Hand, commands, leader, only
 from ticketing.raft.election import Role
 from ticketing.raft.messages import PreVoteAnswer, PreVoteRequest, VoteAnswer, VoteRequest
-from ticketing.raft.types import MS
+from ticketing.units import MS
 
 
 def test_9_6_a_timeout_asks_first_and_changes_no_term() -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.server import clock
+from ticketing import clock
 
 US = 1_000
 MS = 1_000_000
@@ -138,7 +138,6 @@ def test_no_reading_is_newer_than_now_nor_older_than_its_span(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the sum of three clocks is Linux's")
 def test_the_clock_of_this_machine_runs() -> None:
-    assert clock.SOURCE == "CLOCK_MONOTONIC_RAW + suspend time"
     readings = [clock.elapsed_ns() for _ in range(100)]
     assert readings == sorted(readings)
     assert readings[-1] > readings[0]

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.node.settings import NodeSettings, S
+from ticketing.node.settings import NodeSettings
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD
+from ticketing.units import SECOND
 
 yaml: Any = pytest.importorskip("yaml", reason="of the extra `test`: install it anew")
 MANIFEST = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
@@ -39,7 +40,7 @@ def test_the_schema_of_kubernetes_has_nothing_against_it(kind: str, version: str
 
 
 def test_a_pod_is_told_to_stop_with_time_to_ask_for_leave_and_one_at_a_time() -> None:
-    stop_wait_s = NodeSettings(place="a", places=()).stop_wait_ns / S
+    stop_wait_s = NodeSettings(place="a", places=()).stop_wait_ns / SECOND
     assert POD["terminationGracePeriodSeconds"] >= 2 * stop_wait_s
     assert FOUND["PodDisruptionBudget"]["spec"]["maxUnavailable"] == 1
     assert SET["updateStrategy"]["type"] == "RollingUpdate"

@@ -1,4 +1,4 @@
-"""What operators do to a cluster that runs, and to one whose domain was lost (`ticketing.node.admin.commands`, spec 9)."""
+"""Simulated operator commands, on a running cluster and after quorum loss."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 
-from ticketing.client.clock import MILLISECOND, SECOND
 from ticketing.client.cluster import Cluster, refusal_kind
 from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.requests import (
@@ -26,9 +25,10 @@ from ticketing.client.requests import (
 from ticketing.client.telemetry import EventKind, Teller, failure_detail
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import BUSY, GRANTED, GRANTED_WAITED, NOT_LEADING, TIMEOUT
+from ticketing.units import MS, SECOND
 
-RETRY_MIN_NS = 10 * MILLISECOND
-RETRY_MAX_NS = 200 * MILLISECOND
+RETRY_MIN_NS = 10 * MS
+RETRY_MAX_NS = 200 * MS
 WAITING_MAX = 100_000
 """Acquires of one broker without a session."""
 
@@ -41,7 +41,7 @@ def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int
     what a wrong `waited_ms` could add.
     """
     lease_ns = lease_s * SECOND
-    by_request = sent_ns + (lease_ns + waited_ms * MILLISECOND) * 998 // 1000
+    by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000
     by_answer = read_ns + lease_ns * 998 // 1000
     return min(by_request, by_answer)
 

@@ -10,7 +10,6 @@ import math
 import operator
 from datetime import timedelta
 
-from ticketing.client.clock import SECOND
 from ticketing.client.errors import InvalidInputError
 from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
@@ -21,6 +20,7 @@ from ticketing.protocol.fields import (
     address_problem,
     key_problem,
 )
+from ticketing.units import SECOND
 
 Seconds = float | timedelta
 """A number of seconds (int or float) or a `timedelta`."""

@@ -12,17 +12,17 @@ import asyncio
 import weakref
 from typing import TYPE_CHECKING
 
-from ticketing.client.clock import MILLISECOND, SECOND
 from ticketing.client.requests import UNANSWERED, Errand, Extension
 from ticketing.client.retries import ERRAND_NS
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import EXTENDED
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.client.cluster import Cluster
     from ticketing.client.ticket import Ticket
 
-PAUSE_MIN_NS = 100 * MILLISECOND
+PAUSE_MIN_NS = 100 * MS
 
 
 def extend_at_ns(end_ns: int, lease_s: int) -> int:

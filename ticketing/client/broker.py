@@ -23,7 +23,6 @@ from ticketing.client.acquire import acquire, acquire_told
 from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.bridge import Call, LoopThread, hop, join_ending
-from ticketing.client.clock import SECOND, Clock, elapsed_ns
 from ticketing.client.cluster import Cluster
 from ticketing.client.domain import Domains
 from ticketing.client.errors import TicketError, TicketErrorKind
@@ -33,6 +32,8 @@ from ticketing.client.telemetry import EventKind, OnEvent, Teller
 from ticketing.client.ticket import Ticket
 from ticketing.client.timer import NEVER
 from ticketing.client.tls import TlsMode
+from ticketing.clock import Clock, best_effort_elapsed_ns
+from ticketing.units import SECOND
 
 T = TypeVar("T")
 
@@ -55,7 +56,7 @@ class TicketBroker:
         logger: logging.Logger | None = None,
         allow_future_domain: bool = False,
         on_event: OnEvent | None = None,
-        clock: Clock = elapsed_ns,
+        clock: Clock = best_effort_elapsed_ns,
     ) -> None:
         """`addrs` as `host:port`. `token`: one of the servers' `client_tokens`. `tls`: `off`, `system-roots`,
         `insecure-skip-verify` or the path of a CA file. `name`: this program's, shown to operators.

@@ -14,7 +14,6 @@ import socket
 from collections.abc import AsyncGenerator
 
 from ticketing.client.auto_extend import AutoExtension
-from ticketing.client.clock import SECOND
 from ticketing.client.connection import Connection
 from ticketing.client.domain import Domains, Verdict
 from ticketing.client.errors import TicketErrorKind
@@ -39,6 +38,7 @@ from ticketing.client.tls import verified
 from ticketing.protocol.fields import LEASE_MAX, address_problem
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE
 from ticketing.protocol.handshake import PROTOCOL
+from ticketing.units import SECOND
 
 UNLISTED_MAX = 8
 """Addresses that were not configured but named as the leader's."""

@@ -9,13 +9,13 @@ import socket
 import ssl
 from typing import TYPE_CHECKING
 
-from ticketing.client.clock import SECOND
 from ticketing.client.errors import TicketErrorKind
 from ticketing.client.resolve import Resolver, SocketAddress
 from ticketing.client.session import STEP_NS, End, Session
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.protocol.handshake import PROTOCOL
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.client.cluster import Cluster

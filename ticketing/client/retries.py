@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from ticketing.client.clock import SECOND
 from ticketing.client.requests import UNANSWERED, Errand
 from ticketing.client.timer import NEVER, Alarm
 from ticketing.protocol.frames import NOT_HELD, RELEASE
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.client.cluster import Cluster

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple, Protocol, cast
 
-from ticketing.client.clock import MILLISECOND, SECOND, Clock
 from ticketing.client.pending import ErrandKeeper, Pending
 from ticketing.client.requests import (
     ABANDONED,
@@ -27,6 +26,7 @@ from ticketing.client.requests import (
     Errand,
 )
 from ticketing.client.timer import NEVER, Alarm
+from ticketing.clock import Clock
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, escaped
@@ -47,6 +47,7 @@ from ticketing.protocol.frames import (
     encode_hello,
 )
 from ticketing.protocol.handshake import PROTOCOL, READY, Banner, ClientHandshake
+from ticketing.units import MS, SECOND
 
 STEP_NS = 3 * SECOND
 """For each of connecting, TLS, banner and first line."""
@@ -60,7 +61,7 @@ TRY_NS = 3 * SECOND // 2
 """One try of a release or an extension."""
 CANCEL_NS = 3 * SECOND
 """An unanswered cancel closes its session after this."""
-QUEUE_LOOK_NS = 50 * MILLISECOND
+QUEUE_LOOK_NS = 50 * MS
 """What waits for room in a full write buffer is looked through no more often."""
 FLUSH_S = 1.0
 """What is written may take so long when a session is closed in order."""
@@ -393,7 +394,7 @@ class Session(asyncio.BufferedProtocol):
             request.owner = owner
             request.state = ABANDONED
         elif (opcode == GRANTED_WAITED) is not self.extended or (
-            waited_ms * MILLISECOND * 1000 > (now - request.sent_ns) * 1003 + 2000 * MILLISECOND
+            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
         ):
             self.close(PROTOCOL, f"malformed answer: a grant that waited {waited_ms} ms")
             return

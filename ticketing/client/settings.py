@@ -10,8 +10,8 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ticketing.client.clock import Clock, elapsed_ns
 from ticketing.client.telemetry import Teller
+from ticketing.clock import Clock, best_effort_elapsed_ns
 from ticketing.protocol.fields import hello_text
 
 _LOGGER = logging.getLogger("ticketing.client")
@@ -26,7 +26,7 @@ class Settings:
     tls: ssl.SSLContext | None = None
     name: str = ""
     logger: logging.Logger = _LOGGER
-    clock: Clock = elapsed_ns
+    clock: Clock = best_effort_elapsed_ns
     teller: Teller | None = None
 
     def hello(self) -> bytes:

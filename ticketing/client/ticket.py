@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 from ticketing.client import arguments
 from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
-from ticketing.client.clock import SECOND, Clock
 from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.requests import UNANSWERED, Errand, Extension
 from ticketing.client.retries import ERRAND_NS, gone_by_ns
 from ticketing.client.telemetry import EventKind
+from ticketing.clock import Clock
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import EXTENDED, NOT_HELD, RELEASE, RELEASED
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.client.broker import TicketBroker

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from ticketing.client.clock import SECOND, Clock
+from ticketing.clock import Clock
+from ticketing.units import SECOND
 
 NEVER = 1 << 62
 """Later than any reading of the clock."""

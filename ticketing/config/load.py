@@ -15,10 +15,11 @@ from ticketing.config.places import check_places, listen_addresses
 from ticketing.config.problems import Problem
 from ticketing.config.reader import TomlFile, read_toml, reason
 from ticketing.config.shared import cluster_digest
-from ticketing.node.settings import Limits, NodeSettings, Place, S
-from ticketing.raft.types import MS, RaftSettings
+from ticketing.node.settings import Limits, NodeSettings, Place
+from ticketing.raft.types import RaftSettings
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
 from ticketing.server.signatures import signatures
+from ticketing.units import MS, SECOND
 
 SECRET_CHARS_MIN = 16
 """A peer secret or admin token that is shorter can be guessed from a recorded handshake."""
@@ -74,7 +75,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         rejoin=model.node.rejoin if rejoin is None else rejoin,
         legacy_resend=model.node.legacy_resend,
         delta_ns=model.cluster.delta_ms * MS,
-        stop_wait_ns=model.node.stop_wait_s * S,
+        stop_wait_ns=model.node.stop_wait_s * SECOND,
         raft=_raft(model),
         limits=Limits(**{name: getattr(model.limits, name) for name in Limits.__struct_fields__}),
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,

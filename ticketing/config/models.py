@@ -12,8 +12,9 @@ import msgspec
 from ticketing.config.layout import STATE_FOLDER
 from ticketing.node.settings import Limits
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
-from ticketing.raft.types import MIB, MS, RaftSettings
+from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.settings import ShellLimits
+from ticketing.units import MS
 
 _RAFT = RaftSettings()
 _LIMITS = Limits()

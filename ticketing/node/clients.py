@@ -12,7 +12,7 @@ from collections.abc import Container, Iterator
 from ticketing.locks.manager.manager import Desk
 from ticketing.locks.table.index import HeldKeys
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings, S
+from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Request
@@ -25,12 +25,13 @@ from ticketing.protocol.handshake import (
     first_line,
     new_nonce,
 )
+from ticketing.units import SECOND
 
-KEEPALIVE_NS = 3 * S
+KEEPALIVE_NS = 3 * SECOND
 """A session to which nothing was written for this long gets a `\\n` (spec 3)."""
 SCAN_TICKS = 10
 """Every session is looked at for its keep-alive once in so many ticks of the node's housekeeping."""
-SCAN_NS = S // 2
+SCAN_NS = SECOND // 2
 """So a session that is passed over now is looked at again this much later."""
 HELD_SLICE = 1_000
 """Held requests that reach the desk in one turn."""

@@ -17,7 +17,8 @@ from ticketing.node.leader.state import RETRY_NS
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.core import Output, Raft
-from ticketing.raft.types import MS, Entry, EntryKind
+from ticketing.raft.types import Entry, EntryKind
+from ticketing.units import MS
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node

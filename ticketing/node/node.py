@@ -33,7 +33,8 @@ from ticketing.node.state.checksums import Checksums
 from ticketing.node.state.initial import FirstState
 from ticketing.node.state.replicated import ReplicatedState, formed_state
 from ticketing.raft.core import Raft
-from ticketing.raft.types import BLANK, MS, Base, Member
+from ticketing.raft.types import BLANK, Base, Member
+from ticketing.units import MS
 
 TICK_NS = 50 * MS
 DISMANTLE_SLICE = 2_000

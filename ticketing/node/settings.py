@@ -6,10 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.raft.types import MIB, MS, RaftSettings
-
-S = 1_000_000_000
-"""Nanoseconds in a second."""
+from ticketing.raft.types import MIB, RaftSettings
+from ticketing.units import MS, SECOND
 
 
 class Place(NamedTuple):
@@ -75,7 +73,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     legacy_resend: bool = False
     delta_ns: int = 500 * MS
     """Δ: the greatest difference between two nodes' wall clocks that still lets locks be granted (spec 8)."""
-    stop_wait_ns: int = 25 * S
+    stop_wait_ns: int = 25 * SECOND
     raft: RaftSettings = RaftSettings()
     limits: Limits = Limits()
     snapshot_bytes_per_s: int = 64 * MIB

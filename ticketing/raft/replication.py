@@ -14,7 +14,8 @@ from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, W
 from ticketing.raft.progress import Flow, Progress, ProgressView
 from ticketing.raft.quorum import EVERYTHING, reached_by_both
 from ticketing.raft.replica import Replica
-from ticketing.raft.types import MS, Base, Member
+from ticketing.raft.types import Base, Member
+from ticketing.units import MS
 
 MARK_EVERY_NS = 25 * MS
 MARKS_MAX = 64

@@ -7,8 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-MS = 1_000_000
-"""Nanoseconds in a millisecond. All times in this package are integer nanoseconds of an elapsed clock."""
+from ticketing.units import MS
 
 MIB = 1 << 20
 

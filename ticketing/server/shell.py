@@ -10,23 +10,23 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from ticketing.clock import elapsed_ns
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
 from ticketing.server import state_dir as files
 from ticketing.server.clients import ClientConnection, ClientConnections
-from ticketing.server.clock import elapsed_ns
 from ticketing.server.log import Log
 from ticketing.server.loop_stats import LongestTurn
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.peers import PeerLinks
 from ticketing.server.settings import ShellLimits
+from ticketing.units import MS
 
 if TYPE_CHECKING:
     from ticketing.node.shell import Shell
 
 NEVER_NS = 1 << 63
-MS = 1_000_000
 TIMER_MAX_MS = 60_000
 """A tick that comes early is harmless; a timer for ever is not to be had on every loop."""
 

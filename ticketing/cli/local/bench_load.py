@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from ticketing.client import TicketBroker, TicketError
+from ticketing.units import MS
 
 LEASE_S = 60
 WAIT_S = 30
-_MS = 1_000_000
 _LEAST_NS = 125_000
 """The first bound of the histogram; each next one is the double."""
 
@@ -112,7 +112,7 @@ def percentiles(values: Sequence[int]) -> dict[str, float] | None:
     ordered = sorted(values)
 
     def at(share: float) -> float:
-        return round(ordered[max(0, math.ceil(share * len(ordered)) - 1)] / _MS, 3)
+        return round(ordered[max(0, math.ceil(share * len(ordered)) - 1)] / MS, 3)
 
     return {"p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999), "max": at(1)}
 
@@ -126,6 +126,6 @@ def histogram(values: Sequence[int]) -> list[dict[str, float]]:
         step = max(0, (value // _LEAST_NS).bit_length())
         counts[step] = counts.get(step, 0) + 1
     return [
-        {"below_ms": (_LEAST_NS << step) / _MS, "count": counts.get(step, 0)}
+        {"below_ms": (_LEAST_NS << step) / MS, "count": counts.get(step, 0)}
         for step in range(min(counts), max(counts) + 1)
     ]

@@ -32,6 +32,7 @@ from ticketing.locks.manager.wait_queue import Waiter, Waiters
 from ticketing.locks.table.record import Held
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.protocol import frames
+from ticketing.units import MS
 
 DEAD_SKIPPED_MAX = 1_000
 """Waiters that are no head (session over, wait over, cancelled) passed over from one slice to the next, in
@@ -44,7 +45,6 @@ CANCELLED_PER_SLICE = 2_000
 """Waiters of cancelled owners that leave from one slice to the next."""
 
 WAITED_MS_MAX = 0xFFFF_FFFF
-_MS = 1_000_000
 
 
 class Turns(Proposals):
@@ -221,7 +221,7 @@ class Turns(Proposals):
     def _note_hold(self, held: Held, now_ns: int) -> None:
         """Elapsed time where the stamp is the grant's; after an extension what the wall clock says, for people."""
         if held.renewal:
-            self.holds.add((self.wall_ms - held.granted_wall_ms) * _MS)
+            self.holds.add((self.wall_ms - held.granted_wall_ms) * MS)
         else:
             self.holds.add(now_ns - held.stamp_ns)
 
@@ -507,7 +507,7 @@ class Turns(Proposals):
         elif waiter.op == frames.ACQUIRE:
             self._send(session, frames.encode_granted(token, waiter.owner, key))
         else:
-            waited_ms = min(max(waited_ns // _MS, 0), WAITED_MS_MAX)
+            waited_ms = min(max(waited_ns // MS, 0), WAITED_MS_MAX)
             self._send(session, frames.encode_granted_waited(token, waiter.owner, waited_ms, key))
 
     def _answer_ended(self, ask: Ask, outcome: int) -> None:

@@ -18,7 +18,8 @@ from ticketing.node.membership.liveness import redundancy
 from ticketing.node.membership.messages import TEXT_MAX
 from ticketing.node.membership.stop_approval import FIRST_SECOND_NS
 from ticketing.node.state.checksums import Told
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node

@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from ticketing.node.admin.status import clock, clock_gate, leader_facts, redundancy, role
 from ticketing.node.clock.gate import read_together
-from ticketing.node.settings import S
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
 
 LOOK_NS = 200 * MS
-SUM_NS = 1 * S
+SUM_NS = 1 * SECOND
 """How often what comes in numbers (requests, sessions, refusals) is summed up."""
 
 _DONE = ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free")

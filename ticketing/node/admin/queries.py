@@ -14,8 +14,8 @@ from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import need_lead, need_state
 from ticketing.node.admin.status import clock, consensus
 from ticketing.node.clock.gate import read_together
-from ticketing.node.settings import S
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.leader.state import Lead
@@ -195,7 +195,9 @@ class Reports:
             "waiting": None if desk is None else desk.waiting,
             "keys_waited_for": None if desk is None else desk.keys_waited_for,
             "longest_queue": None if desk is None else desk.longest_queue,
-            "longest_wait_s": None if desk is None else desk.longest_wait_ns(node.shell.elapsed_ns()) / S,
+            "longest_wait_s": None
+            if desk is None
+            else desk.longest_wait_ns(node.shell.elapsed_ns()) / SECOND,
         }
 
     # --- clocks
@@ -252,7 +254,7 @@ def _lock(node: Node, held: Held, lead: Lead | None) -> dict[str, Any]:
         "owner": str(held.owner),
         "name": held.name,
         "lease_s": held.lease,
-        "lease_left_ms": max(0, held.stamp_ns + held.lease * S - node.shell.elapsed_ns()) // MS,
+        "lease_left_ms": max(0, held.stamp_ns + held.lease * SECOND - node.shell.elapsed_ns()) // MS,
         "renewal": held.renewal,
         "granted_at_ms": held.granted_wall_ms,
         "waiting": None if lead is None else lead.desk.waiting_for(held.key),

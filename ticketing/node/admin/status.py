@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any
 from ticketing.locks.manager.durations import BOUNDS_S
 from ticketing.node.clock.gate import ClockView, read_together
 from ticketing.node.membership.liveness import spare
-from ticketing.node.settings import S
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.types import MS, Configuration, Member
+from ticketing.raft.types import Configuration, Member
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
 
 STATUS_FORMAT = 1
 WAIT_BOUNDS_MS = [bound_s * 1_000 for bound_s in BOUNDS_S]
-HEARD_NS = 1 * S
+HEARD_NS = 1 * SECOND
 """A voter that was not heard for longer does not count as living in `redundancy`."""
 
 
@@ -65,8 +65,8 @@ def status(node: Node) -> dict[str, Any]:
         facts["raft"] = consensus(node, raft, now_ns)
         facts["leader"] = leader_facts(node)
         facts["locks"] = {"held": len(state.table.held), "next_token": str(state.table.next_token)}
-        left_ns = state.domain.quarantine_s * S - (now_ns - state.quarantine_stamp_ns)
-        facts["serves_in_s"] = round(left_ns / S, 1) if state.in_quarantine(now_ns) else 0
+        left_ns = state.domain.quarantine_s * SECOND - (now_ns - state.quarantine_stamp_ns)
+        facts["serves_in_s"] = round(left_ns / SECOND, 1) if state.in_quarantine(now_ns) else 0
         if node.lead is not None:
             desk = node.lead.desk
             facts["locks"] |= {
@@ -204,7 +204,7 @@ def _clock_of(place: str, view: ClockView) -> dict[str, Any]:
         "verdict": view.verdict,
         "difference_ms": _ms(view.difference_ns),
         "error_ms": _ms(view.error_ns),
-        "age_s": None if view.age_ns is None else round(view.age_ns / S, 2),
+        "age_s": None if view.age_ns is None else round(view.age_ns / SECOND, 2),
         "round_trip_ms": _ms(view.round_trip_ns),
         "rate_ppm": None if view.rate_ppb is None else round(view.rate_ppb / 1000, 3),
         "rate_error_ppm": None if view.rate_error_ppb is None else round(view.rate_error_ppb / 1000, 3),

@@ -46,7 +46,7 @@ from ticketing.node.state.initial import (
     first_token,
     permit_is_fresh,
 )
-from ticketing.raft.types import MS
+from ticketing.units import MS
 
 
 class Forming:

@@ -16,7 +16,6 @@ from ticketing.node.bootstrap.messages import (
 )
 from ticketing.node.bootstrap.state import RESEND_NS, FormingProcess
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.settings import S
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
@@ -26,8 +25,9 @@ from ticketing.node.state.initial import (
     new_domain_id,
     permit_is_fresh,
 )
+from ticketing.units import SECOND
 
-ASK_NS = 600 * S
+ASK_NS = 600 * SECOND
 """An operator's `form` that could not be followed for this long lapses: what was confirmed may be true no
 more.
 """
@@ -162,7 +162,7 @@ class Proposer:
         if attempt is not None and attempt.until_ns is not None and now_ns > attempt.until_ns:
             attempt = None
             self._process.note(
-                f"half formed for {ASK_NS // S} s, given up: what the operator confirmed may be true no more"
+                f"half formed for {ASK_NS // SECOND} s, given up: what the operator confirmed may be true no more"
             )
         if (
             attempt is not None
@@ -195,7 +195,7 @@ class Proposer:
             missing = "; ".join(self.waiting_for())
             self.ask = None
             self._process.note(
-                f"the operator's `form` has lapsed after {ASK_NS // S} s; missing was: {missing}"
+                f"the operator's `form` has lapsed after {ASK_NS // SECOND} s; missing was: {missing}"
             )
 
     def _drive(self, attempt: Attempt, now_ns: int) -> None:

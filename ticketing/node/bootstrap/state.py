@@ -8,9 +8,9 @@ from typing import NamedTuple, Protocol
 
 from ticketing.node.bootstrap.messages import FormingMessage
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.settings import NodeSettings, S
+from ticketing.node.settings import NodeSettings
 from ticketing.node.state.initial import FirstState
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
 """2026-01-01: no domain of this program is dated before it."""
@@ -18,7 +18,7 @@ RELEASE_MS = 1_767_225_600_000
 RESEND_NS = 500 * MS
 """What got no answer is said again after this long."""
 
-LEADERLESS_NS = 30 * S
+LEADERLESS_NS = 30 * SECOND
 """A member that has heard of no leader for this long says so, and may leave its domain for a new one."""
 
 
@@ -140,7 +140,9 @@ class FormingProcess:
             if self.host.leader_alive():
                 found.append("has a living leader")
             elif self.member and self.leaderless_ns < LEADERLESS_NS:
-                found.append(f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // S} s")
+                found.append(
+                    f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s"
+                )
         elif self.member:
             found.append("is a member of a domain")
         elif not self.permit:
@@ -191,7 +193,7 @@ class FormingProcess:
 
         One turn of the loop may hand in readings that are a little older than the last one.
         """
-        gap_ns = min(max(now_ns - self._observed_ns, 0), S)
+        gap_ns = min(max(now_ns - self._observed_ns, 0), SECOND)
         self._observed_ns = max(now_ns, self._observed_ns)
         if not self.member or self.host.leader_alive():
             self.leaderless_ns = 0
@@ -209,7 +211,7 @@ class FormingProcess:
         domain = recorded.domain if recorded is not None else self.host.domain()
         return (
             f"{'recorded' if half else 'a member of'} domain {domain} and heard of no leader for "
-            f"{LEADERLESS_NS // S} s; once every old process has stopped, `ticketing form` starts over"
+            f"{LEADERLESS_NS // SECOND} s; once every old process has stopped, `ticketing form` starts over"
         )
 
     def note(self, text: str) -> None:

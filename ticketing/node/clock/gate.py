@@ -23,10 +23,10 @@ import msgspec
 
 from ticketing.node.clock.messages import ClockProbe, ClockReply
 from ticketing.node.clock.samples import READING_ERROR_NS, SAMPLE_VALID_NS, PeerClock
-from ticketing.node.settings import S
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS, SECOND
 
-PROBE_EVERY_NS = 1 * S
+PROBE_EVERY_NS = 1 * SECOND
 PROBE_AGAIN_NS = 250 * MS
 """Wait after a sample that was thrown away or did not come, while there is no valid one."""
 

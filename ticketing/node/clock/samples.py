@@ -16,8 +16,7 @@ from collections import deque
 from typing import NamedTuple
 
 from ticketing.node.clock.messages import ClockReply
-from ticketing.node.settings import S
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 PPB = 1_000_000_000
 """Rates are relative and in parts per billion."""
@@ -25,7 +24,7 @@ PPB = 1_000_000_000
 RHO_PPB = 1_000_000
 """rho = 0.1 %: the greatest rate error of an elapsed clock (spec, Words)."""
 
-SAMPLE_VALID_NS = 3 * S
+SAMPLE_VALID_NS = 3 * SECOND
 DRIFT_PPB = 1_000_000
 """A sample widens by 1 ms a second."""
 
@@ -41,7 +40,7 @@ late, never taken back), so a difference is reckoned too great by what was found
 the wall clock was read later. Either is less than this, and they lie on opposite sides.
 """
 
-RATE_WINDOW_NS = 60 * S
+RATE_WINDOW_NS = 60 * SECOND
 _RATE_SAMPLES_MAX = 64
 _TIME_MAX = 1 << 63
 

@@ -12,7 +12,7 @@ from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Raft
-from ticketing.raft.types import MS
+from ticketing.units import MS
 
 WALL_PER_MS = 1_000_000
 

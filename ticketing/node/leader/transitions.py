@@ -8,17 +8,17 @@ from ticketing.locks.manager.manager import Desk
 from ticketing.locks.manager.session import DeskSession
 from ticketing.node.clock.gate import read_together
 from ticketing.node.leader.state import Lead
-from ticketing.node.settings import S
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Member
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
 
 _LEADER = Role.LEADER
 
-LEAD_MOVES_NS = 2 * S
+LEAD_MOVES_NS = 2 * SECOND
 """How soon a leader whose own clock is outside tries again to give its lead away."""
 STEP_DOWN_SLICE = 2_000
 """Keys and waiters dealt with in the turn in which their leader's lead is over; the others follow in slices."""

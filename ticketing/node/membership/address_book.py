@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 from ticketing.node.membership.messages import DialMe, JoinAsk, encode
 from ticketing.node.membership.rejoin import LeaderAt
 from ticketing.node.peers.framing import PeerKind
-from ticketing.node.settings import S
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
 
 ASKERS_MAX = 8
-ASKER_NS = 10 * S
+ASKER_NS = 10 * SECOND
 """How long the address of a process that asked for a place, or to be dialled, is dialled in vain after its last ask."""
-DIAL_ME_NS = 1 * S
+DIAL_ME_NS = 1 * SECOND
 
 
 class Whereabouts:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from ticketing.raft.types import MS
+from ticketing.units import MS
 
 _SAMPLE_EVERY_NS = 25 * MS
 _SAMPLE_LATE_NS = 200 * MS

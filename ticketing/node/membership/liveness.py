@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from ticketing.node.settings import S
 from ticketing.node.state.members import Members
 from ticketing.raft.types import Configuration, Member
+from ticketing.units import SECOND
 
-SILENT_NS = 1 * S
+SILENT_NS = 1 * SECOND
 
 
 class MemberFacts(NamedTuple):
@@ -105,7 +105,7 @@ class ClusterFacts(NamedTuple):
         if facts is None:
             return "nothing is known of it"
         link = "a link is up" if facts.linked else "no link"
-        return f"{link}, heard {(now_ns - facts.heard_ns) / S:.1f} s ago"
+        return f"{link}, heard {(now_ns - facts.heard_ns) / SECOND:.1f} s ago"
 
 
 def spare(voters: Iterable[Member], living: Callable[[Member], bool]) -> int:

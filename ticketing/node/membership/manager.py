@@ -44,14 +44,15 @@ from ticketing.node.membership.replacement import not_leading
 from ticketing.node.membership.shutdown import Departure
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkFailure, LinkPeer, Refusal
-from ticketing.node.settings import OperatorCommand, S
+from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link
 from ticketing.node.state.initial import TOKENS_PER_S, FirstState, standalone_first_state
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.node.state.replicated import DomainFacts, ReplicatedState
 from ticketing.node.state_files import FLOOR, RECORD, REPLACE
 from ticketing.raft.election import Role
-from ticketing.raft.types import BLANK, MS, Member
+from ticketing.raft.types import BLANK, Member
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
@@ -340,7 +341,7 @@ class Membership:
 
     def _tell_removed(self, member: Member, place: str, now_ns: int) -> None:
         last_ns = self._told_ns.get(member.incarnation)
-        if last_ns is not None and now_ns - last_ns < S:
+        if last_ns is not None and now_ns - last_ns < SECOND:
             return
         self._told_ns[member.incarnation] = now_ns
         while len(self._told_ns) > TOLD_MAX:
@@ -509,7 +510,11 @@ class Membership:
             progress = raft.progress(member)
             if not node.peers.is_up(member.incarnation) or progress is None or progress.rolled_back:
                 continue
-            if now_ns - progress.heard_ns > S or member in leaving or self.departure.leaves(member, now_ns):
+            if (
+                now_ns - progress.heard_ns > SECOND
+                or member in leaving
+                or self.departure.leaves(member, now_ns)
+            ):
                 continue
             best = raft.progress(target) if target is not None else None
             if best is None or progress.match > best.match:

@@ -19,15 +19,16 @@ from ticketing.node.membership.messages import (
     JoinTaken,
     Verdict,
 )
-from ticketing.node.settings import NodeSettings, Place, S
+from ticketing.node.settings import NodeSettings, Place
 from ticketing.node.state.members import Members
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS, SECOND
 
-ASK_EVERY_NS = 1 * S
+ASK_EVERY_NS = 1 * SECOND
 NEXT_PLACE_NS = 200 * MS
 """How soon the next place is asked after one has answered that it does not lead."""
-DENIED_AGAIN_NS = 5 * S
-REPORT_EVERY_NS = 1 * S
+DENIED_AGAIN_NS = 5 * SECOND
+REPORT_EVERY_NS = 1 * SECOND
 
 REMOVED = 12
 """Exit status of a process that is not to be started again (command line: exit codes)."""

@@ -26,15 +26,15 @@ from ticketing.node.membership.messages import (
     JoinTaken,
     Verdict,
 )
-from ticketing.node.settings import S
 from ticketing.node.state.members import MemberRecord, MembersChange
 from ticketing.raft.membership import swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
+from ticketing.units import SECOND
 
-LEARNER_SILENT_NS = 10 * S
-ASK_FRESH_NS = 3 * S
+LEARNER_SILENT_NS = 10 * SECOND
+ASK_FRESH_NS = 3 * SECOND
 """An ask not repeated for this long is over; asking processes repeat theirs every second."""
-TRANSFER_AGAIN_NS = 2 * S
+TRANSFER_AGAIN_NS = 2 * SECOND
 
 
 class ProposeChange(NamedTuple):
@@ -350,7 +350,7 @@ class Replacement:
         if seen.given_up:
             return "it could not catch up within the bound of the log kept for it"
         if silent_ns >= LEARNER_SILENT_NS:
-            return f"it was not heard from for {LEARNER_SILENT_NS // S} s"
+            return f"it was not heard from for {LEARNER_SILENT_NS // SECOND} s"
         if place in self._asking and facts.gone(learner, now_ns):
             return "its process is gone and another one asks for the place"
         old = facts.members.voter_of(place, facts.configuration)
@@ -404,7 +404,7 @@ class Replacement:
             return None
         return (
             f"its present voter {old.member} is not gone: {facts.seen(old.member, now_ns)} "
-            f"(its place is taken when no link is up and it was silent for {SILENT_NS // S} s)"
+            f"(its place is taken when no link is up and it was silent for {SILENT_NS // SECOND} s)"
         )
 
     def _waits_for(self, asking: _Asking, facts: ClusterFacts, now_ns: int) -> str:

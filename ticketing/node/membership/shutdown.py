@@ -12,20 +12,20 @@ from ticketing.node.membership.rejoin import FAILED, REMOVED, START_AGAIN
 from ticketing.node.membership.stop_approval import AskLeave, GiveLeadAway, Leaving, StayOn, StopNow
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.settings import S
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Member
+from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
 
-LEAVE_WITHIN_NS = 5 * S
+LEAVE_WITHIN_NS = 5 * SECOND
 """How long an operator's `leave` waits for the leader's. It spans the second in which a new leader gives none."""
-REFILL_NS = 10 * S
+REFILL_NS = 10 * SECOND
 """In so long a place is filled again by a process that is started anew, others before it in the line included."""
 LEAVERS_MAX = 64
-LEAVER_NS = 3 * S
+LEAVER_NS = 3 * SECOND
 """How long a process that said that it wants to stop is given no lead."""
 
 

@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 from ticketing.node.membership.liveness import ClusterFacts
 from ticketing.node.membership.messages import LONG_TEXT_MAX, LeaveAnswer, LeaveAsk
-from ticketing.node.settings import S
-from ticketing.raft.types import MS, Member
+from ticketing.raft.types import Member
+from ticketing.units import MS, SECOND
 
-FIRST_SECOND_NS = 1 * S
+FIRST_SECOND_NS = 1 * SECOND
 ASK_EVERY_NS = 500 * MS
-GIVE_LEAD_EVERY_NS = 1 * S
+GIVE_LEAD_EVERY_NS = 1 * SECOND
 LEADER_STOPS = "the leader is stopping itself"
-STAYED_NS = 5 * S
+STAYED_NS = 5 * SECOND
 """Whoever has its leave ends at once. One that was asked something so much later, and answers, has not got it or has
 decided to stay.
 """

@@ -24,18 +24,17 @@ from ticketing.node.peers.handshake import (
     PeerHandshake,
     Refusal,
 )
-from ticketing.node.settings import S
 from ticketing.node.shell import Link, Shell
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
-HANDSHAKE_NS = 5 * S
+HANDSHAKE_NS = 5 * SECOND
 REDIAL_MIN_NS = 100 * MS
-REDIAL_MAX_NS = 1 * S
-SILENT_NS = 3 * S
+REDIAL_MAX_NS = 1 * SECOND
+SILENT_NS = 3 * SECOND
 """A link whose other end was not heard for this long is dialled anew: after a cut, TCP itself would wait longer."""
-ONE_WAY_NS = 1 * S
+ONE_WAY_NS = 1 * SECOND
 """A peer that we have reached for so long and that has no link to us may not know where we are."""
-DESERTED_NS = 12 * S
+DESERTED_NS = 12 * SECOND
 """A snapshot's link on which nothing came for this long is closed, any other accepted one after `SILENT_NS`
 (every process probes clocks once a second). This end never speaks on it, so TCP would never
 find out that the other end is gone, and a process that ended would count as linked for ever."""
@@ -549,5 +548,5 @@ class Peers:
             elif now_ns - state.heard_ns > (SILENT_NS if state.peer.purpose == PEER else DESERTED_NS):
                 self._close(link, now_ns)
         for incarnation in [known for known in self.heard_ns if not self.linked(known)]:
-            if now_ns - self.heard_ns[incarnation] > 10 * S:
+            if now_ns - self.heard_ns[incarnation] > 10 * SECOND:
                 del self.heard_ns[incarnation]

@@ -12,11 +12,11 @@ from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 from ticketing.locks.table.table import LockTable
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import S
 from ticketing.node.shell import Link, Shell
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainFacts, ReplicatedState
 from ticketing.raft.types import Base, Member
+from ticketing.units import SECOND
 
 FORMAT = 1
 SLICE_RECORDS = 500
@@ -24,11 +24,11 @@ SLICE_RECORDS = 500
 SLICES_A_STEP = 4
 BUFFERED_MAX = 512 * 1024
 """Bytes handed to the link's transport and not taken by the kernel, past which slices wait."""
-STALLED_NS = 10 * S
+STALLED_NS = 10 * SECOND
 """A stream on which nothing moved for this long is given up."""
-TAKES_UP_NS = 60 * S
+TAKES_UP_NS = 60 * SECOND
 """As long may a member take, once all is sent, to say that it is in place: a large table is put together in slices."""
-SILENT_NS = 3 * S
+SILENT_NS = 3 * SECOND
 """One to a member that has not answered its leader for this long is given up for another that waits for its own."""
 
 
@@ -120,7 +120,7 @@ class SnapshotSender:
         if link is None or self.all_sent:
             return False
         burst = self._bytes_per_s // 20
-        gained = (now_ns - self._allowed_ns) * self._bytes_per_s // S
+        gained = (now_ns - self._allowed_ns) * self._bytes_per_s // SECOND
         self._allowance = min(self._allowance + gained, burst)
         self._allowed_ns = now_ns
         for _ in range(SLICES_A_STEP):

@@ -12,13 +12,12 @@ from typing import NamedTuple
 
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.settings import S
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.raft.types import MS
+from ticketing.units import MS, SECOND
 
 ASKED_MAX = 4
 """At a time; each may keep a copy of what changes meanwhile."""
-REACH_NS = 3 * S
+REACH_NS = 3 * SECOND
 """How long it is waited for the index."""
 SLICE = 500
 SLICE_NS = 2 * MS

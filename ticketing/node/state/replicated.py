@@ -9,11 +9,11 @@ import msgspec
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import LockCommand
 from ticketing.locks.table.table import LockTable
-from ticketing.node.settings import S
 from ticketing.node.state.initial import FirstState
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member
+from ticketing.units import SECOND
 
 _COMMANDS = EntryKind.COMMANDS
 _CONFIGURATION = EntryKind.CONFIGURATION
@@ -73,7 +73,7 @@ class ReplicatedState:
     def in_quarantine(self, now_ns: int) -> bool:
         """Whether the domain is too young to serve: leases of an earlier one could still run (spec 9, Forming)."""
         quarantine_s = self.domain.quarantine_s
-        return quarantine_s > 0 and now_ns - self.quarantine_stamp_ns < quarantine_s * S
+        return quarantine_s > 0 and now_ns - self.quarantine_stamp_ns < quarantine_s * SECOND
 
     def apply(self, entry: Entry) -> tuple[list[LockCommand], list[int]] | None:
         """Applies one committed entry. For lock commands: they and their outcomes, in order.
