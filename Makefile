@@ -21,7 +21,7 @@ test: $(STAMP)
 test-slow: $(STAMP)
 	$(PYTEST) -m 'not ($(QUICK))'
 
-# The Rust library, where Cargo is installed. See docs/rust.md. CONFORMANCE=no leaves the list to `make test`, which
+# The Rust library, where Cargo is installed. See docs/guides/rust.md. CONFORMANCE=no leaves the list to `make test`, which
 # plays it against every library whose driver is built.
 CONFORMANCE ?= yes
 test-rust: $(STAMP)
@@ -41,7 +41,7 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# A whole cluster in one thread; SEEDS runs from FIRST on. See docs/simulation.md. What was run is noted in RECORD:
+# A whole cluster in one thread; SEEDS runs from FIRST on. See docs/internals/simulation.md. What was run is noted in RECORD:
 # an interrupted run goes on where it was, and with other sources all is run again.
 SEEDS ?= 1000
 FIRST ?= 0
@@ -89,7 +89,7 @@ bench-compiled: compiled
 mutants: $(STAMP)
 	$(BIN)/python -m tests.mutants
 
-# A real cluster in network namespaces, and everything that can go wrong with it (root; see docs/chaos.md).
+# A real cluster in network namespaces, and everything that can go wrong with it (root; see docs/internals/chaos.md).
 MINUTES ?= 60
 SEED ?= 1
 NODES ?= 5

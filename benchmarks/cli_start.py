@@ -20,7 +20,7 @@ from pathlib import Path
 from benchmarks.figures import percentile, table
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.client import TicketBroker
-from ticketing.config.client_file import Access, read_client_file
+from ticketing.inputs.client_file import Access, read_client_file
 
 GOAL = 1.3
 ROUND_TRIPS = 50

@@ -27,7 +27,7 @@ from benchmarks.cluster import BenchCluster
 from benchmarks.figures import table
 from benchmarks.rawclient import connect_to_leader, frames, owner
 from ticketing.admin.client import AdminAccess, ask_all
-from ticketing.config.client_file import read_admin_file
+from ticketing.inputs.client_file import read_admin_file
 from ticketing.protocol.decoder import Reply
 
 LEASE_S = 250

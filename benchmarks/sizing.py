@@ -1,4 +1,5 @@
-"""What a node needs for each lock, waiter and session: memory, CPU and descriptors (the table in docs/operations.md).
+"""What a node needs for each lock, waiter and session: memory, CPU and descriptors (the table in
+docs/operations/runbook.md).
 
 Three nodes on this machine. Told is by how much the resident memory of the leader and of a follower grew, divided by
 how many there are; the CPU time of all three processes for each one made, many at a time; and the descriptors of the

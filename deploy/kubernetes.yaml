@@ -116,7 +116,7 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 3
           resources:
-            # No CPU limit: a throttled loop misses heartbeats. Memory: see the sizing table of docs/operations.md.
+            # No CPU limit: a throttled loop misses heartbeats. Memory: see the sizing table of docs/operations/runbook.md.
             requests: {cpu: "1", memory: 512Mi}
             limits: {memory: 2Gi}
       volumes:

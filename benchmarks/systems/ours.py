@@ -20,7 +20,7 @@ from benchmarks.systems.processes import (
 )
 from benchmarks.systems.system import System
 from ticketing.config.directory.create import make_cluster, write_cluster
-from ticketing.config.layout import CLUSTER_FOLDER, NODE_FILE
+from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import Place
 from ticketing.protocol.fields import split_address
 

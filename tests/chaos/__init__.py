@@ -1,6 +1,7 @@
 """Faults on real processes: whole clusters in network namespaces, a nemesis, many clients, and judges (issue 8).
 
-`python -m tests.chaos --seed 7 --minutes 5 --nodes 5`; what it does and what it promises is in `docs/chaos.md`.
+`python -m tests.chaos --seed 7 --minutes 5 --nodes 5`; what it does and what it promises is in
+`docs/internals/chaos.md`.
 
 | module | what it is |
 | --- | --- |

@@ -15,7 +15,7 @@ import aiohttp
 from tests.chaos.machines import Machine
 from tests.chaos.network import Network
 from tests.e2e.cluster import COMMAND, Ended, environment
-from ticketing.config.client_file import read_admin_file
+from ticketing.inputs.client_file import read_admin_file
 
 OPERATOR = "ops"
 LOOK_EVERY_S = 0.4

@@ -22,8 +22,8 @@ import psycopg
 from tests.chaos.ledger import sell
 from tests.chaos.record import Recorder
 from ticketing.client import Event, EventKind, IndeterminateCancelledError, Ticket, TicketBroker, TicketError
-from ticketing.config.client_file import read_client_file
 from ticketing.fencing import StaleTokenError
+from ticketing.inputs.client_file import read_client_file
 
 WORKERS = 16
 HOT_KEYS = 8

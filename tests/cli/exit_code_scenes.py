@@ -1,4 +1,5 @@
-"""For each command and exit code of docs/cli.md: how it comes to that. `test_exit_codes` runs them, in both forms."""
+"""For each command and exit code of docs/reference/cli.md: how it comes to that. `test_exit_codes` runs them,
+in both forms."""
 
 from __future__ import annotations
 
@@ -112,7 +113,7 @@ JSON_KEYS: dict[str, set[str]] = {
     "cert remove-ca": {"authorities", "changed", "nodes"},
     "bench": {"clients", "keys", "pairs", "pairs_per_s", "acquire_ms", "histogram", "failures"},
 }
-"""The keys of `-o json` that docs/cli.md promises."""
+"""The keys of `-o json` that docs/reference/cli.md promises."""
 
 
 def scene(command: str, *codes: int) -> Callable[[Arrange], Arrange]:

@@ -13,7 +13,7 @@ from tests.cli.planes import Planes, error, lock
 from ticketing.cli.app import COMMANDS, app
 from ticketing.cli.commands.complete import complete
 from ticketing.cli.commands.completion import SCRIPTS
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 
 class Cluster:

@@ -15,9 +15,9 @@ from ticketing.admin.client import AdminError, Answer
 from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import Finding
 from ticketing.cli.diagnostics.port_probe import Knock, knock
-from ticketing.config.client_file import Access
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
+from ticketing.inputs.client_file import Access
 
 NOW_MS = 1_796_000_000_000
 

@@ -1,4 +1,5 @@
-"""Every command, in both forms, ends with each exit code that docs/cli.md gives it, and with its output as promised.
+"""Every command, in both forms, ends with each exit code that docs/reference/cli.md gives it, and with its
+output as promised.
 
 The document's table is what is tested: a command or a code in it without a scene fails here, and so does a command
 that the table has not.
@@ -45,8 +46,8 @@ REPORTING = {
 
 
 def documented() -> dict[str, tuple[str, ...]]:
-    """The table "Which command ends with which" of docs/cli.md."""
-    text = (PROJECT / "docs" / "cli.md").read_text()
+    """The table "Which command ends with which" of docs/reference/cli.md."""
+    text = (PROJECT / "docs" / "reference/cli.md").read_text()
     table = text.split("### Which command ends with which")[1].split("\n\n")[1]
     found: dict[str, tuple[str, ...]] = {}
     for row in table.splitlines()[2:]:

@@ -14,7 +14,7 @@ from ticketing.cli.locking import acquire as acquiring
 from ticketing.cli.locking.holder import holder_of
 from ticketing.cli.locking.obtain import Ask
 from ticketing.cli.watch import watch
-from ticketing.config.client_file import Typed, find_access
+from ticketing.inputs.client_file import Typed, find_access
 
 TOKEN = 1883295816089600
 LIST = """\

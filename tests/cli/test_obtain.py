@@ -13,8 +13,8 @@ from tests.cli.planes import Planes
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.client import IndeterminateCancelledError, TicketError
-from ticketing.config.client_file import Access
 from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.inputs.client_file import Access
 
 ACCESS = Access(("127.0.0.1:5225",), "", "off", None)
 

@@ -11,7 +11,6 @@ import pytest
 
 from tests.cli.conftest import Tell
 from tests.cli.planes import Asked, Planes, Reply, error, member
-from ticketing.config.client_file import read_admin_file, read_client_file
 from ticketing.config.credentials.certificate_files import node_certificate, read_certificates
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.replacement import (
@@ -22,7 +21,8 @@ from ticketing.config.directory.replacement import (
     settle,
 )
 from ticketing.config.load import load_node
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import OperatorCommand
 
 COMMAND = OperatorCommand(command_id="c1", who="me@here", why="disk broken")

@@ -14,9 +14,9 @@ from tests.cli.hosts import PLACES, Hosts
 from tests.cli.planes import TOKEN, Planes
 from ticketing.admin import client as admin_client
 from ticketing.cli.diagnostics.port_probe import Knock
-from ticketing.config.client_file import read_admin_file
 from ticketing.config.credentials.certificate_files import load_certificates, signed_by
 from ticketing.config.load import load_node
+from ticketing.inputs.client_file import read_admin_file
 from ticketing.server.fingerprints import fingerprint
 
 MakeHosts = Callable[..., Hosts]

@@ -12,12 +12,12 @@ import pytest
 from tests.cli.conftest import Tell
 from ticketing.cli.diagnostics.port_probe import Knock
 from ticketing.cli.diagnostics.reload import Reloaded
-from ticketing.config.client_file import read_client_file
 from ticketing.config.credentials.certificate_files import read_certificates
 from ticketing.config.credentials.secret_files import fingerprint, read_secrets
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.config.load import load_node
+from ticketing.inputs.client_file import read_client_file
 
 
 @pytest.fixture

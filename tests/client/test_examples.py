@@ -1,4 +1,4 @@
-"""The examples of docs/client.md, and those of the published documents, run as they stand."""
+"""The examples of docs/guides/python.md, and those of the published documents, run as they stand."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.client.locking import LockServer
 from tests.client.scripted import turns
 from tests.client.test_bridge import Serving
 
-PAGE = Path(__file__).parents[2] / "docs" / "client.md"
+PAGE = Path(__file__).parents[2] / "docs" / "guides/python.md"
 
 
 def sections() -> dict[str, list[str]]:

@@ -22,8 +22,8 @@ from tests.e2e.cluster import Cluster, run_ticketing
 from tests.e2e.waiting import until_told
 from ticketing.cli.app import app
 from ticketing.cli.errors import ExitCode
-from ticketing.config.client_models import AdminFile, ClientFile
 from ticketing.config.models import NodeFile
+from ticketing.inputs.client_models import AdminFile, ClientFile
 
 PACKAGES = ("ticketing", "ticketing.client", "ticketing.fencing", "saro_ticketing")
 MODULES = (

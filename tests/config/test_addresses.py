@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ticketing.config.addresses import (
+from ticketing.inputs.addresses import (
     Address,
     canonical_host,
     is_loopback,

@@ -6,7 +6,7 @@ import pytest
 
 from ticketing.config.check import check_path, node_values
 from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 
 
 @pytest.fixture

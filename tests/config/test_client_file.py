@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.config.client_file import (
+from ticketing.inputs.client_file import (
     Typed,
     find_access,
     find_admin,
     read_admin_file,
     read_client_file,
 )
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 
 CLIENT = 'addrs = ["10.0.0.1:5225"]\ntoken = "from-the-file"\n'
 ADMIN = 'token = "an-admin"\n[[nodes]]\nname = "node-1"\nadmin = "10.0.0.1:7225"\n'

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.config.client_file import read_admin_file, read_client_file
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.config.load import load_node
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.problems import ConfigError
 
 HOSTS = ("a.example", "b.example", "c.example")
 

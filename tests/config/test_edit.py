@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ticketing.config.edit import set_values, with_value
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 
 FILE = """\
 # kept

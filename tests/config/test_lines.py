@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from ticketing.config.lines import find_lines, line_of
+from ticketing.inputs.lines import find_lines, line_of
 
 TEXT = '''\
 # a comment = 1

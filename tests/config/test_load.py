@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 
 SECRETS = """
 [secrets]

@@ -8,7 +8,7 @@ import pytest
 
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.find import choose_node, place_name
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import StateLock
 
 

@@ -21,7 +21,7 @@ from ticketing.config.directory.ownership import give_all_to_owner, give_folder_
 from ticketing.config.directory.replacement import prepare, settle
 from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import load_node
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import OperatorCommand
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be two users")

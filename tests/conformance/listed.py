@@ -1,11 +1,11 @@
-"""The list of docs/conformance.md. `python -m tests.conformance.listed` writes it anew from the scenarios."""
+"""The list of docs/internals/conformance.md. `python -m tests.conformance.listed` writes it anew from the scenarios."""
 
 from __future__ import annotations
 
 from tests.conformance.library import PROJECT
 from tests.conformance.scenarios import SCENARIOS, SUBJECTS
 
-PAGE = PROJECT / "docs" / "conformance.md"
+PAGE = PROJECT / "docs" / "internals/conformance.md"
 BEGIN = "<!-- the list: written by `python -m tests.conformance.listed` -->\n"
 
 

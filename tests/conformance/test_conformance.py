@@ -1,4 +1,5 @@
-"""The conformance list, played against each client library. See README.md, and docs/conformance.md for the list."""
+"""The conformance list, played against each client library. See README.md, and docs/internals/conformance.md
+for the list."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/conformance.md names every scenario, and no other."""
+"""docs/internals/conformance.md names every scenario, and no other."""
 
 from __future__ import annotations
 

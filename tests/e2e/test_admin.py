@@ -1,4 +1,4 @@
-"""The admin plane of a cluster of real processes (docs/admin.md)."""
+"""The admin plane of a cluster of real processes (docs/reference/admin-api.md)."""
 
 from __future__ import annotations
 

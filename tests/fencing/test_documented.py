@@ -1,4 +1,4 @@
-"""The examples of docs/fencing.md run as they stand; its statements are those of the code."""
+"""The examples of docs/guides/fencing.md run as they stand; its statements are those of the code."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.fencing.postgres import USER, Postgres
 from ticketing.fencing import marks_schema
 from ticketing.fencing.marks import TABLE, advance_statement
 
-PAGE = (Path(__file__).parents[2] / "docs" / "fencing.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "guides/fencing.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 WORKED, DRIVERS = BLOCKS[0], BLOCKS[1:]
 

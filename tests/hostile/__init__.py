@@ -1,1 +1,1 @@
-"""Hostile clients, peers and operators against running nodes (docs/hostile.md)."""
+"""Hostile clients, peers and operators against running nodes (docs/operations/security.md)."""

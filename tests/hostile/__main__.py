@@ -1,4 +1,4 @@
-"""Carries out all hostile cases and prints the table of docs/hostile.md.
+"""Carries out all hostile cases and prints the table of docs/operations/security.md.
 
     python -m tests.hostile [--long] [--flavour TEXT]
 

@@ -2,7 +2,7 @@
 
 Memory is what the process's resident set may rise above what it was before the case, in MiB, at its peak. Most cases
 have the general bound; the others say why they have another. A bound is what the design allows, and above all that was
-measured on a calm machine and on a busy one (docs/hostile.md).
+measured on a calm machine and on a busy one (docs/operations/security.md).
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class Mutation(NamedTuple):
     why: str
     """What is wrong with it."""
     rule: str
-    """What should show it: rules of `docs/simulation.md`, or assertions of the code itself. For people."""
+    """What should show it: rules of `docs/internals/simulation.md`, or assertions of the code itself. For people."""
 
 
 MUTATIONS: tuple[Mutation, ...] = (

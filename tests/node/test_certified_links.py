@@ -1,4 +1,4 @@
-"""With TLS: whose certificate is good for which place (spec 9, Peer link; docs/operations.md, Certificates)."""
+"""With TLS: whose certificate is good for which place (spec 9, Peer link; docs/operations/runbook.md, Certificates)."""
 
 from __future__ import annotations
 

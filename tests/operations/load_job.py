@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.config.client_file import read_client_file
+from ticketing.inputs.client_file import read_client_file
 
 WORKERS = 4
 KEYS = ("stock/1", "stock/2")

@@ -1,4 +1,4 @@
-"""The commands of docs/operations.md, section by section, as they stand there."""
+"""The commands of docs/operations/runbook.md, section by section, as they stand there."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-RUNBOOK = Path(__file__).parents[2] / "docs" / "operations.md"
+RUNBOOK = Path(__file__).parents[2] / "docs" / "operations/runbook.md"
 
 _PROMPT = re.compile(r"^(?P<host>[a-z][a-z.]*)[$#] (?P<command>.*)$")
 

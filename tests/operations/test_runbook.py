@@ -1,4 +1,5 @@
-"""A newcomer follows docs/operations.md on three hosts with TLS, and one more, while programs use the cluster."""
+"""A newcomer follows docs/operations/runbook.md on three hosts with TLS, and one more, while programs use the
+cluster."""
 
 from __future__ import annotations
 

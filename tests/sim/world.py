@@ -28,7 +28,7 @@ class Violation(AssertionError):  # noqa: N818 - what the simulator looks for, n
     def __init__(self, rule: str, detail: str) -> None:
         super().__init__(f"{rule}: {detail}")
         self.rule = rule
-        """The invariant's name, as `docs/simulation.md` lists it."""
+        """The invariant's name, as `docs/internals/simulation.md` lists it."""
 
 
 class World:

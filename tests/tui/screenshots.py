@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.local.dev_load import Load
-from ticketing.config.client_file import read_client_file
+from ticketing.inputs.client_file import read_client_file
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.text import UNICODE

@@ -20,7 +20,7 @@ import pytest
 from tests.tui.watching import watch
 from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.config.client_file import read_client_file
+from ticketing.inputs.client_file import read_client_file
 from ticketing.tui.live.rows import Rows
 
 pytestmark = pytest.mark.process

@@ -1,4 +1,4 @@
-"""Calls to the nodes' admin planes (docs/admin.md). The standard library alone: commands start fast."""
+"""Calls to the nodes' admin planes (docs/reference/admin-api.md). The standard library alone: commands start fast."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from ticketing.admin.models import sound
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.config.addresses import parse_address
+from ticketing.inputs.addresses import parse_address
 
 ANSWER_BYTES_MAX = 16 << 20
 """A page of a list is far smaller; what is larger is not an admin plane."""

@@ -1,4 +1,6 @@
-"""What the nodes' own statuses (docs/admin.md) say of the cluster as a whole: facts and faults, no printing."""
+"""What the nodes' own statuses (docs/reference/admin-api.md) say of the cluster as a whole: facts and faults,
+no printing.
+"""
 
 from __future__ import annotations
 

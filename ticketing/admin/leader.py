@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 
 from ticketing.admin.client import TIMEOUT_S, AdminAccess, AdminError, Answer, all_failed, call, failed
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.config.addresses import is_loopback, parse_address
+from ticketing.inputs.addresses import is_loopback, parse_address
 
 WITHIN_S = 10.0
 """A cluster that has no leader for longer is not just electing one."""

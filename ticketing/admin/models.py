@@ -1,4 +1,4 @@
-"""The shapes of docs/admin.md, made sure of where an answer comes in.
+"""The shapes of docs/reference/admin-api.md, made sure of where an answer comes in.
 
 What is no table or no list of tables where one has to be counts as not told. So whatever a node of another version, or
 something else on its port, may answer, everything behind this can go by the shapes.

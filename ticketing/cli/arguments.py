@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ticketing.cli.errors import usage_error, warn
 from ticketing.cli.output import FORMATS
-from ticketing.config.client_file import Access, Typed, find_access
+from ticketing.inputs.client_file import Access, Typed, find_access
 from ticketing.protocol.fields import TOKEN_MAX, key_problem
 
 

@@ -7,7 +7,7 @@ import os
 import sys
 from enum import IntEnum
 
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.problems import ConfigError
 
 
 class ExitCode(IntEnum):

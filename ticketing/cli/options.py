@@ -11,7 +11,7 @@ import typer
 from ticketing.admin.client import AdminAccess
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.errors import warn
-from ticketing.config.client_file import Typed, find_admin
+from ticketing.inputs.client_file import Typed, find_admin
 
 Output = Annotated[str, typer.Option("--output", "-o", metavar="FORMAT", help="text or json.")]
 

@@ -1,4 +1,4 @@
-"""The client library: `TicketBroker`, `Ticket`, `TicketError`. Standard library only; see `docs/client.md`."""
+"""The client library: `TicketBroker`, `Ticket`, `TicketError`. Standard library only; see `docs/guides/python.md`."""
 
 from ticketing.client.alias import refuse_published
 from ticketing.client.broker import TicketBroker

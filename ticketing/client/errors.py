@@ -9,7 +9,7 @@ from enum import StrEnum
 class TicketErrorKind(StrEnum):
     """What a caller can act on. Equal to its text: `error.kind == "timeout"`.
 
-    `docs/client.md` has the table of what the caller may assume with each.
+    `docs/guides/python.md` has the table of what the caller may assume with each.
     """
 
     TIMEOUT = "timeout"

@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.config.client_file import read_admin_file, read_client_file
 from ticketing.config.directory.find import node_files
-from ticketing.config.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.problems import ConfigError, Problem, wrong
-from ticketing.config.reader import TomlFile, read_toml
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
+from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.reader import TomlFile, read_toml
 
 SECRET_KEYS = frozenset(("client_tokens", "peer_secrets", "admin_token", "admin_tokens", "token"))
 

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from ticketing.config.directory.ownership import keep_owner
-from ticketing.config.lines import find_lines
-from ticketing.config.problems import ConfigError, half_way, wrong
-from ticketing.config.reader import read_toml, reason
+from ticketing.inputs.lines import find_lines
+from ticketing.inputs.problems import ConfigError, half_way, wrong
+from ticketing.inputs.reader import read_toml, reason
 
 Scalar = str | int | bool
 _PART = re.compile(r"([^.\[\]]+)(?:\[(\d+)\])?")

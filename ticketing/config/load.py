@@ -8,13 +8,13 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
-from ticketing.config.addresses import is_loopback, parse_address
-from ticketing.config.layout import NODE_FILE
 from ticketing.config.models import NodeFile
 from ticketing.config.places import check_places, listen_addresses
-from ticketing.config.problems import Problem
-from ticketing.config.reader import TomlFile, read_toml, reason
 from ticketing.config.shared import cluster_digest
+from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.problems import Problem
+from ticketing.inputs.reader import TomlFile, read_toml, reason
 from ticketing.node.settings import Limits, NodeSettings, Place
 from ticketing.raft.types import RaftSettings
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.config.layout import STATE_FOLDER
+from ticketing.inputs.layout import STATE_FOLDER
 from ticketing.node.settings import Limits
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.raft.types import MIB, RaftSettings

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from ticketing.config.addresses import (
+from ticketing.config.models import ClusterTable, NodeFile, PlaceTable
+from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
     PEER_OFFSET,
     PORT_MAX,
@@ -14,8 +15,7 @@ from ticketing.config.addresses import (
     parse_address,
     same_place,
 )
-from ticketing.config.models import ClusterTable, NodeFile, PlaceTable
-from ticketing.config.reader import TomlFile
+from ticketing.inputs.reader import TomlFile
 from ticketing.node.settings import Place
 
 NODE_COUNTS = (1, 3, 5)

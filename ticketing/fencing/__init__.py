@@ -1,4 +1,5 @@
-"""Fencing at the database: the lock orders turns, the database refuses stale writes (spec 11, `docs/fencing.md`).
+"""Fencing at the database: the lock orders turns, the database refuses stale writes (spec 11,
+`docs/guides/fencing.md`).
 
 The mark of a key is compared and advanced in the transaction of the business write: `advance_mark` first, then the
 write, one commit. The ticket is released only when the commit or the rollback is known.

@@ -1,4 +1,5 @@
-"""What has happened on this node, for whoever follows it: one bounded list that all readers share (docs/admin.md).
+"""What has happened on this node, for whoever follows it: one bounded list that all readers share
+(docs/reference/admin-api.md).
 
 A reader remembers the number of the event that it read last and asks for what came after it. Nobody is waited for:
 what falls out of the list before a slow reader has come by is lost to that reader, and it is told how much.

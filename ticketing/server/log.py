@@ -116,7 +116,7 @@ class Log:
 
 
 def _json_value(value: object) -> object:
-    """64-bit numbers are strings (`docs/admin.md`); what JSON does not know is text."""
+    """64-bit numbers are strings (`docs/reference/admin-api.md`); what JSON does not know is text."""
     if value is None or isinstance(value, bool | float | str):
         return value
     if isinstance(value, int):

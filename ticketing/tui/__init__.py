@@ -1,1 +1,3 @@
-"""`ticketing top`: the live dashboard, a reader of the nodes' admin planes (docs/admin.md, docs/dashboard.md)."""
+"""`ticketing top`: the live dashboard, a reader of the nodes' admin planes (docs/reference/admin-api.md,
+docs/guides/dashboard.md).
+"""

@@ -1,4 +1,4 @@
-"""What the dashboard shows, as plain values made from the admin plane's JSON (docs/admin.md).
+"""What the dashboard shows, as plain values made from the admin plane's JSON (docs/reference/admin-api.md).
 
 A node may be older or newer than this program: every key may be missing, null or of another kind, and is then unknown
 (None). A reading is never refused for one odd value.

@@ -16,7 +16,7 @@ from yarl import URL
 from ticketing.admin.client import ANSWER_BYTES_MAX, AdminError, tls_reason
 from ticketing.client.errors import TicketError
 from ticketing.client.tls import context, verified
-from ticketing.config.addresses import is_loopback, parse_address
+from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.tui.quiet import QUIET
 
 TIMEOUT_S = 3.0

@@ -1,4 +1,4 @@
-"""One refresh as a JSON-ready object (`ticketing top -o json`); its keys stand in docs/dashboard.md."""
+"""One refresh as a JSON-ready object (`ticketing top -o json`); its keys stand in docs/guides/dashboard.md."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 PAGE_MAX = 1_000
-"""Rows of one answer (docs/admin.md); what lies behind is reached by a filter or the next page."""
+"""Rows of one answer (docs/reference/admin-api.md); what lies behind is reached by a filter or the next page."""
 
 PAGE_LEAST = 50
 

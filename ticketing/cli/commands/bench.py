@@ -14,7 +14,7 @@ from ticketing.cli.local.bench_load import Load, Result, report, run_load
 from ticketing.cli.locking.obtain import REACH_S, open_broker, reach
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, invocation_of, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.client_file import Access, Typed, read_client_file
+from ticketing.inputs.client_file import Access, Typed, read_client_file
 from ticketing.protocol.fields import LEASE_MAX
 
 CLIENTS_MAX = 100_000

@@ -17,7 +17,7 @@ from ticketing.cli.options import Node, Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.credentials.secret_files import nodes_of
 from ticketing.config.directory.find import place_name
-from ticketing.config.problems import ConfigError, half_way
+from ticketing.inputs.problems import ConfigError, half_way
 
 if TYPE_CHECKING:
     from ticketing.config.credentials.certificate_files import Shown

@@ -16,7 +16,7 @@ from ticketing.cli.errors import ExitCode, warn
 from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 app = new_app()
 

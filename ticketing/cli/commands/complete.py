@@ -16,8 +16,8 @@ from urllib.parse import quote
 
 from ticketing.admin.client import AdminAccess, AdminError, call
 from ticketing.admin.leader import key_path
-from ticketing.config.client_file import TLS_WORDS, Typed, find_admin
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.client_file import TLS_WORDS, Typed, find_admin
+from ticketing.inputs.problems import ConfigError
 
 WITHIN_S = 0.6
 KEYS_MAX = 100

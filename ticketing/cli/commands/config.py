@@ -13,7 +13,7 @@ from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.check import Checked, check_path, node_values
-from ticketing.config.client_file import Typed, find_access
+from ticketing.inputs.client_file import Typed, find_access
 
 app = new_app(no_args_is_help=True)
 

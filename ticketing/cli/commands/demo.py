@@ -16,8 +16,8 @@ from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.cli.options import example, new_app
 from ticketing.cli.output import write_line
 from ticketing.client import Ticket, TicketBroker
-from ticketing.config.client_file import Access, read_client_file
 from ticketing.fencing import StaleTokenError, advance_mark, create_marks
+from ticketing.inputs.client_file import Access, read_client_file
 
 KEY = "event/7/seat/A-12"
 LEASE_S = 30

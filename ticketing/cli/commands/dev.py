@@ -15,10 +15,10 @@ from ticketing.cli.errors import ExitCode, say, usage_error
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.addresses import PORT_MAX
-from ticketing.config.client_file import read_client_file
 from ticketing.config.places import count_fault
-from ticketing.config.problems import wrong
+from ticketing.inputs.addresses import PORT_MAX
+from ticketing.inputs.client_file import read_client_file
+from ticketing.inputs.problems import wrong
 
 app = new_app()
 

@@ -17,11 +17,11 @@ from ticketing.cli.diagnostics.replicas import replicas
 from ticketing.cli.errors import ExitCode, say
 from ticketing.cli.options import AdminConfig, Config, Output, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.config.client_file import Access, AdminFacts, Typed, find_access, find_admin
 from ticketing.config.directory.find import node_files
-from ticketing.config.layout import NODE_FILE
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.client_file import Access, AdminFacts, Typed, find_access, find_admin
+from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.problems import ConfigError
 
 app = new_app()
 

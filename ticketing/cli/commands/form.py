@@ -15,7 +15,7 @@ from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 
 WITHIN_S = 60.0

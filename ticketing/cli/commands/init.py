@@ -12,9 +12,9 @@ from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
-from ticketing.config.layout import ADMIN_FILE, AUTHORITY_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
+from ticketing.inputs.layout import ADMIN_FILE, AUTHORITY_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 
 app = new_app()

@@ -25,7 +25,7 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.output import shown, write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 ORDERS = {"key": "key", "age": "age", "lease": "lease_left", "queue": "queue"}
 """As they are named here, and by the admin plane."""

@@ -13,7 +13,7 @@ from ticketing.cli.cells import failures_left
 from ticketing.cli.errors import ExitCode, warn
 from ticketing.cli.options import AdminConfig, Config, Output, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 app = new_app()
 

@@ -24,7 +24,6 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.client.tls import context
-from ticketing.config.client_file import Access, read_admin_file, read_client_file
 from ticketing.config.credentials.secret_files import (
     KINDS,
     NodeSecrets,
@@ -36,10 +35,11 @@ from ticketing.config.credentials.secret_files import (
     write_changes,
 )
 from ticketing.config.edit import replace_file, set_values
-from ticketing.config.layout import ADMIN_FILE, CLIENT_FILE
 from ticketing.config.load import LoadedNode
-from ticketing.config.problems import ConfigError
-from ticketing.config.reader import read_secret_file, read_toml
+from ticketing.inputs.client_file import Access, read_admin_file, read_client_file
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
+from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.reader import read_secret_file, read_toml
 
 app = new_app(no_args_is_help=True)
 

@@ -14,7 +14,7 @@ from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.options import AdminConfig, Config, Output, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
 ROWS_MAX = 1_000

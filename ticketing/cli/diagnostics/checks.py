@@ -16,12 +16,12 @@ from ticketing.admin.health import cluster_status, unfit_certificate
 from ticketing.cli.diagnostics.port_probe import Knock, knock
 from ticketing.client.errors import TicketError
 from ticketing.client.tls import context
-from ticketing.config.addresses import is_name, parse_address
 from ticketing.config.check import check_path
-from ticketing.config.client_file import Access, AdminFacts
 from ticketing.config.credentials.secret_files import fingerprint
 from ticketing.config.load import LoadedNode
-from ticketing.config.problems import ConfigError
+from ticketing.inputs.addresses import is_name, parse_address
+from ticketing.inputs.client_file import Access, AdminFacts
+from ticketing.inputs.problems import ConfigError
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 

@@ -8,7 +8,7 @@ import time
 from typing import NamedTuple
 
 from ticketing.admin.client import tls_reason
-from ticketing.config.addresses import parse_address
+from ticketing.inputs.addresses import parse_address
 from ticketing.protocol.handshake import READY, ClientHandshake
 
 KNOCK_S = 3.0

@@ -21,7 +21,7 @@ from typing import Any
 from ticketing.admin.client import AdminAccess, ask_all
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.config.directory.create import Cluster, make_cluster, write_cluster
-from ticketing.config.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.node.settings import Place
 from ticketing.server.state_dir import running_pid
 

@@ -10,7 +10,7 @@ from random import Random
 from types import TracebackType
 
 from ticketing.client import TicketBroker, TicketError
-from ticketing.config.client_file import Access
+from ticketing.inputs.client_file import Access
 
 SHOPS = 3
 BUYERS = 12

@@ -13,8 +13,8 @@ from typing import Any
 from ticketing.cli.errors import CommandFailed, warn
 from ticketing.config.directory.ownership import give_to_owner, is_strangers, strangers_warning
 from ticketing.config.directory.replacement import default_folder
-from ticketing.config.layout import NODE_FILE, STATE_FOLDER
 from ticketing.config.load import load_node
+from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.server.state_dir import running_pid
 
 LOG = "node.log"

@@ -14,7 +14,7 @@ from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import shown, write_json, write_line
 from ticketing.client import Ticket
-from ticketing.config.client_file import Access, Typed
+from ticketing.inputs.client_file import Access, Typed
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 
 if TYPE_CHECKING:

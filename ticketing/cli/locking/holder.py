@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.config.client_file import Access
+from ticketing.inputs.client_file import Access
 
 WITHIN_S = 1.0
 
@@ -16,9 +16,9 @@ def holder_of(access: Access, key: str) -> str:
     from ticketing.admin.leader import Leader, key_path
     from ticketing.cli.cells import cell, seconds, text
     from ticketing.cli.errors import CommandFailed
-    from ticketing.config.client_file import read_admin_file
-    from ticketing.config.layout import ADMIN_FILE
-    from ticketing.config.problems import ConfigError
+    from ticketing.inputs.client_file import read_admin_file
+    from ticketing.inputs.layout import ADMIN_FILE
+    from ticketing.inputs.problems import ConfigError
 
     file = access.file.parent / ADMIN_FILE
     try:

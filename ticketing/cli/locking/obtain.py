@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.output import shown
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.config.client_file import Access
+from ticketing.inputs.client_file import Access
 
 REACH_S = 5.0
 """However short the wait: a cluster that may still answer gets this long to be reached, since that is no waiting for

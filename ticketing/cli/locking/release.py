@@ -10,7 +10,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.obtain import REACH_S, failure, open_broker, reach
 from ticketing.cli.output import shown, write_json, write_line
 from ticketing.client import TicketError
-from ticketing.config.client_file import Access, Typed
+from ticketing.inputs.client_file import Access, Typed
 
 
 class ReleaseWords(NamedTuple):

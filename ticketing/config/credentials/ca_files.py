@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives import serialization
 from ticketing.config.credentials.certificate_files import load_certificates, signed_by, signing_authority
 from ticketing.config.credentials.issuing import make_authority
 from ticketing.config.edit import replace_file, replace_files
-from ticketing.config.layout import AUTHORITY_FOLDER
 from ticketing.config.load import LoadedNode
-from ticketing.config.problems import wrong
+from ticketing.inputs.layout import AUTHORITY_FOLDER
+from ticketing.inputs.problems import wrong
 from ticketing.server.fingerprints import fingerprint
 
 NEXT_CERTIFICATE, NEXT_KEY = "next.pem", "next.key"

@@ -11,14 +11,14 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
-from ticketing.config.addresses import parse_address
 from ticketing.config.credentials.issuing import Pem, make_node_certificate
 from ticketing.config.directory.create import certificate_hosts
 from ticketing.config.edit import replace_file
-from ticketing.config.layout import AUTHORITY_FOLDER
 from ticketing.config.load import LoadedNode
-from ticketing.config.problems import ConfigError, wrong
-from ticketing.config.reader import reason
+from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.layout import AUTHORITY_FOLDER
+from ticketing.inputs.problems import ConfigError, wrong
+from ticketing.inputs.reader import reason
 from ticketing.server.net.tls import certifies
 
 SOON_DAYS = 30

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from ticketing.config.directory.find import node_files
 from ticketing.config.edit import edited, replace_file
-from ticketing.config.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.problems import ConfigError, Problem, half_way, wrong
+from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
+from ticketing.inputs.problems import ConfigError, Problem, half_way, wrong
 from ticketing.server.fingerprints import fingerprint
 
 __all__ = [

@@ -13,7 +13,9 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.config.addresses import (
+from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
+from ticketing.config.places import count_fault
+from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
     CLIENT_PORT,
     PEER_OFFSET,
@@ -25,8 +27,7 @@ from ticketing.config.addresses import (
     is_wildcard,
     parse_address,
 )
-from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
-from ticketing.config.layout import (
+from ticketing.inputs.layout import (
     ADMIN_FILE,
     AUTHORITY_FOLDER,
     CLIENT_FILE,
@@ -34,9 +35,8 @@ from ticketing.config.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.config.places import count_fault
-from ticketing.config.problems import ConfigError, Problem, wrong
-from ticketing.config.reader import reason
+from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.reader import reason
 from ticketing.node.settings import Place
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.node.state_files import PERMIT

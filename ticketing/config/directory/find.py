@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.config.layout import CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.config.problems import ConfigError, Problem, wrong
-from ticketing.config.reader import read_toml
+from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.reader import read_toml
 from ticketing.server.state_dir import running_pid
 
 

@@ -8,8 +8,8 @@ import pwd
 import stat
 from pathlib import Path
 
-from ticketing.config.problems import wrong
-from ticketing.config.reader import reason
+from ticketing.inputs.problems import wrong
+from ticketing.inputs.reader import reason
 
 
 def keep_owner(descriptor: int, path: Path) -> None:

@@ -13,7 +13,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.config.addresses import (
+from ticketing.config.directory.create import certificate_hosts, make_folder, write_secret
+from ticketing.config.directory.find import node_files
+from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner
+from ticketing.config.edit import Scalar, edited, replace_files, set_values
+from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.addresses import (
     Address,
     canonical_host,
     is_loopback,
@@ -21,12 +26,8 @@ from ticketing.config.addresses import (
     is_wildcard,
     parse_address,
 )
-from ticketing.config.client_file import read_admin_file, read_client_file
-from ticketing.config.directory.create import certificate_hosts, make_folder, write_secret
-from ticketing.config.directory.find import node_files
-from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner
-from ticketing.config.edit import Scalar, edited, replace_files, set_values
-from ticketing.config.layout import (
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.layout import (
     ADMIN_FILE,
     CLIENT_FILE,
     FORMER_FOLDER,
@@ -35,9 +36,8 @@ from ticketing.config.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.problems import ConfigError, Problem, wrong
-from ticketing.config.reader import reason
+from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.reader import reason
 from ticketing.node.settings import OperatorCommand, Place
 from ticketing.node.state_files import RECORD
 

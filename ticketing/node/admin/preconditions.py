@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class CannotError(Exception):
-    """Not here, or not now. `code` is for programs and one of those of docs/admin.md."""
+    """Not here, or not now. `code` is for programs and one of those of docs/reference/admin-api.md."""
 
     def __init__(self, code: str, message: str, *, node: dict[str, Any] | None = None) -> None:
         super().__init__(message)

@@ -1,4 +1,5 @@
-"""What operators read: pages of locks, one key with its queue, members and their changes, clocks (docs/admin.md).
+"""What operators read: pages of locks, one key with its queue, members and their changes, clocks
+(docs/reference/admin-api.md).
 
 Everything is ready for JSON, 64-bit numbers as strings. Whoever holds a key is known on every node, queues to the
 leader alone. Nothing here sorts the table or walks it in one piece.

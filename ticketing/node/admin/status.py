@@ -26,7 +26,7 @@ HEARD_NS = 1 * SECOND
 
 
 def status(node: Node) -> dict[str, Any]:
-    """Everything at once; the keys are documented in `docs/admin.md`."""
+    """Everything at once; the keys are documented in `docs/reference/admin-api.md`."""
     now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
     facts: dict[str, Any] = {
         "format": STATUS_FORMAT,

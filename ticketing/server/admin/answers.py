@@ -1,4 +1,4 @@
-"""Requests in and answers out: JSON bodies, query strings, errors as `docs/admin.md` has them."""
+"""Requests in and answers out: JSON bodies, query strings, errors as `docs/reference/admin-api.md` has them."""
 
 from __future__ import annotations
 

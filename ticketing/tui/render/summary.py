@@ -11,7 +11,8 @@ from ticketing.tui.render.text import Cell, Glyphs, Line, Tone, safe
 
 SEPARATOR = "  "
 LOOKED_AT = 2_000
-"""With a filter a node looks at so many at the head of an order (docs/admin.md); by key at all of them."""
+"""With a filter a node looks at so many at the head of an order (docs/reference/admin-api.md); by key at all
+of them."""
 
 
 @dataclass(frozen=True, slots=True)

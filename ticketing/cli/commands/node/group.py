@@ -24,7 +24,7 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.cli.watch import interval
-from ticketing.config.client_file import Typed
+from ticketing.inputs.client_file import Typed
 
 app = new_app(no_args_is_help=True)
 

@@ -20,7 +20,6 @@ from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.processes import LOG, last_lines, running_here, start_detached
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.addresses import is_loopback, parse_address
 from ticketing.config.directory.replacement import (
     Prepared,
     announce_move,
@@ -30,8 +29,9 @@ from ticketing.config.directory.replacement import (
     read_command,
     settle,
 )
-from ticketing.config.layout import NODE_FILE
 from ticketing.config.load import load_node
+from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.layout import NODE_FILE
 from ticketing.node.settings import OperatorCommand, Place
 
 ENDED_S = 10.0

@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.config.addresses import CLIENT_PORT, is_wildcard, parse_address
-from ticketing.config.client_models import AdminFile, ClientFile
-from ticketing.config.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
-from ticketing.config.problems import ConfigError, Problem
-from ticketing.config.reader import TomlFile, read_secret_file, read_toml
+from ticketing.inputs.addresses import CLIENT_PORT, is_wildcard, parse_address
+from ticketing.inputs.client_models import AdminFile, ClientFile
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.inputs.problems import ConfigError, Problem
+from ticketing.inputs.reader import TomlFile, read_secret_file, read_toml
 
 TLS_WORDS = ("off", "system-roots", "insecure-skip-verify")
 """Everything else is the path of a CA file."""

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args, get_origin, get_type_hints
 
-from ticketing.config.lines import find_lines, line_of
-from ticketing.config.problems import ConfigError, Problem
+from ticketing.inputs.lines import find_lines, line_of
+from ticketing.inputs.problems import ConfigError, Problem
 
 if TYPE_CHECKING:
     import msgspec
