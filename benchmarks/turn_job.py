@@ -25,13 +25,13 @@ from typing import TextIO
 from ticketing.clock import elapsed_ns
 from ticketing.node.node import Node
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Link
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
 
-PLACES = tuple(Place(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in "abc")
+PLACES = tuple(NodeSpec(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in "abc")
 LEASE_S = 30
 WAIT_S = 255
 MS = 1_000_000
@@ -84,7 +84,7 @@ class Client:
 class Process:
     """One node and its shell (`ticketing.node.shell.Shell`)."""
 
-    def __init__(self, world: World, place: Place, places: tuple[Place, ...]) -> None:
+    def __init__(self, world: World, place: NodeSpec, places: tuple[NodeSpec, ...]) -> None:
         self.elapsed_ns = elapsed_ns
         self.wall_ns = time.time_ns
         self.random_bytes = os.urandom
@@ -215,7 +215,7 @@ class World:
     def leader(self) -> Process | None:
         for process in self.processes.values():
             lead = process.node.lead
-            if lead is not None and lead.serving and lead.desk.gate_open:
+            if lead is not None and lead.serving and lead.lock_manager.gate_open:
                 return process
         return None
 

@@ -21,7 +21,7 @@ from benchmarks.systems.processes import (
 from benchmarks.systems.system import System
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 from ticketing.protocol.fields import split_address
 
 PEER_PORT, ADMIN_PORT, CLIENT_PORT = 6225, 7225, 5225
@@ -129,10 +129,10 @@ class ThreeNodesCompiled(ThreeNodes):
     sources = COMPILED
 
 
-def _on_loopback(nodes: int) -> list[Place]:
+def _on_loopback(nodes: int) -> list[NodeSpec]:
     ports = free_ports(3 * nodes)
     return [
-        Place(
+        NodeSpec(
             name=f"node-{number + 1}",
             client=f"{HOST}:{ports[3 * number]}",
             peer=f"{HOST}:{ports[3 * number + 1]}" if nodes > 1 else "",
@@ -142,9 +142,9 @@ def _on_loopback(nodes: int) -> list[Place]:
     ]
 
 
-def _on_hosts(hosts: Sequence[str]) -> list[Place]:
+def _on_hosts(hosts: Sequence[str]) -> list[NodeSpec]:
     return [
-        Place(
+        NodeSpec(
             name=f"node-{number}",
             client=f"{host}:{CLIENT_PORT}",
             peer=f"{host}:{PEER_PORT}",

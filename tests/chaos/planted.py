@@ -33,9 +33,9 @@ OWN = (
     Mutation(
         "end-too-late",
         "ticketing/client/acquire.py",
-        "by_request = sent_ns + (lease_ns + waited_ms * MILLISECOND) * 998 // 1000\n"
+        "by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000\n"
         "    by_answer = read_ns + lease_ns * 998 // 1000",
-        "by_request = sent_ns + (lease_ns + waited_ms * MILLISECOND) * 15 // 10\n"
+        "by_request = sent_ns + (lease_ns + waited_ms * MS) * 15 // 10\n"
         "    by_answer = read_ns + lease_ns * 15 // 10",
         "the library believes in its lease for half as long again",
         "one holder",

@@ -154,7 +154,7 @@ class Program:
         await self._release(*ticket)
 
     async def _long(self, rng: Random) -> None:
-        """Held for most of its lease."""
+        """LockRecord for most of its lease."""
         lease = rng.randint(1, 5)
         ticket = await self._acquire(_key(rng), rng.randint(2, 8), lease)
         if ticket is not None:

@@ -13,15 +13,15 @@ from tests.cli.planes import Planes, error, lock
 from ticketing.cli.app import COMMANDS, app
 from ticketing.cli.commands.complete import complete
 from ticketing.cli.commands.completion import SCRIPTS
-from ticketing.inputs.client_file import Typed
+from ticketing.inputs.client_file import ConnectionFlags
 
 
 class Cluster:
     """Knows some keys, and how it was found."""
 
-    found: Typed
+    found: ConnectionFlags
 
-    def __init__(self, typed: Typed) -> None:
+    def __init__(self, typed: ConnectionFlags) -> None:
         type(self).found = typed
 
     def places(self) -> list[str]:

@@ -14,7 +14,7 @@ from ticketing.cli.locking import acquire as acquiring
 from ticketing.cli.locking.holder import holder_of
 from ticketing.cli.locking.obtain import Ask
 from ticketing.cli.watch import watch
-from ticketing.inputs.client_file import Typed, find_access
+from ticketing.inputs.client_file import ConnectionFlags, find_access
 
 TOKEN = 1883295816089600
 LIST = """\
@@ -317,7 +317,7 @@ BY_WHOM = "k is held by shop host-a 41 (token 1883295816089600, 12.3 s of its le
 @pytest.mark.parametrize("wait_s", [0, 5])
 def test_a_lock_that_was_not_had_names_its_holder(planes: Planes, wait_s: int) -> None:
     planes.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 2, "next": None})
-    access = find_access(Typed(), {}, Path.cwd())
+    access = find_access(ConnectionFlags(), {}, Path.cwd())
     ask = Ask(key="k", wait_s=wait_s, lease_s=1, budget_s=0)
     failed = acquiring._with_holder(CommandFailed(FREE, 3), access, ask)
     assert failed.code == 3
@@ -327,14 +327,14 @@ def test_a_lock_that_was_not_had_names_its_holder(planes: Planes, wait_s: int) -
 
 
 def test_where_the_holder_is_not_known_nothing_is_made_up(planes: Planes) -> None:
-    access = find_access(Typed(), {}, Path.cwd())
+    access = find_access(ConnectionFlags(), {}, Path.cwd())
     assert holder_of(access, "k") == ""  # nothing is served there
     planes.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 0, "next": None})
     assert holder_of(access, "k") == ""
     planes.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0, "next": None})
     assert holder_of(access, "k") != ""
     asked = len(planes.asked)
-    elsewhere = find_access(Typed(addrs=["other:1"]), {}, Path.cwd())
+    elsewhere = find_access(ConnectionFlags(addrs=["other:1"]), {}, Path.cwd())
     assert holder_of(elsewhere, "k") == ""
     Path("admin.toml").write_text("nonsense")
     assert holder_of(access, "k") == ""

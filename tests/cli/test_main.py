@@ -17,7 +17,7 @@ from ticketing.cli.local.processes import running_here, start_detached
 from ticketing.cli.main import main
 from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 
 SECRET = "a-secret-that-nobody-may-see"
 
@@ -293,7 +293,7 @@ def test_a_node_that_is_slow_to_start_is_not_said_to_have_ended(
 ) -> None:
     monkeypatch.setattr("ticketing.cli.local.processes.START_S", 0.0)
     client, admin = free_ports(2)
-    place = Place("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
+    place = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
     write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")
     with pytest.raises(
         CommandFailed, match=r"does not listen yet after 0 s; its process (\d+) goes on"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.inputs.client_file import (
-    Typed,
+    ConnectionFlags,
     find_access,
     find_admin,
     read_admin_file,
@@ -31,23 +31,23 @@ def addr(number: int) -> str:
 def test_the_first_file_that_is_there_is_taken(tmp_path: Path) -> None:
     environment = {"HOME": str(tmp_path / "home")}
     own = put(tmp_path / "home/.config/ticketing/client.toml", addr(3))
-    assert find_access(Typed(), environment, tmp_path).file == own
+    assert find_access(ConnectionFlags(), environment, tmp_path).file == own
     beside = put(tmp_path / "ticketing-cluster/client.toml", addr(2))
-    assert find_access(Typed(), environment, tmp_path).file == beside
+    assert find_access(ConnectionFlags(), environment, tmp_path).file == beside
     here = put(tmp_path / "client.toml", addr(1))
-    assert find_access(Typed(), environment, tmp_path).file == here
+    assert find_access(ConnectionFlags(), environment, tmp_path).file == here
     named = put(tmp_path / "other/client.toml", addr(4))
     environment["TICKETING_CONFIG"] = str(tmp_path / "other")
-    assert find_access(Typed(), environment, tmp_path).addrs == ("10.0.0.4:5225",)
+    assert find_access(ConnectionFlags(), environment, tmp_path).addrs == ("10.0.0.4:5225",)
     typed = put(tmp_path / "typed.toml", addr(5))
-    assert find_access(Typed(config=str(typed)), environment, tmp_path).addrs == ("10.0.0.5:5225",)
-    assert find_access(Typed(config=str(typed)), environment, tmp_path).file != named
+    assert find_access(ConnectionFlags(config=str(typed)), environment, tmp_path).addrs == ("10.0.0.5:5225",)
+    assert find_access(ConnectionFlags(config=str(typed)), environment, tmp_path).file != named
 
 
 def test_the_users_folder_follows_xdg(tmp_path: Path) -> None:
     own = put(tmp_path / "xdg/ticketing/client.toml", addr(1))
     environment = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path / "xdg")}
-    assert find_access(Typed(), environment, tmp_path / "nowhere").file == own
+    assert find_access(ConnectionFlags(), environment, tmp_path / "nowhere").file == own
 
 
 def test_flags_beat_the_environment_and_that_beats_the_file(tmp_path: Path) -> None:
@@ -59,16 +59,16 @@ def test_flags_beat_the_environment_and_that_beats_the_file(tmp_path: Path) -> N
         "TICKETING_TOKEN": "from-the-environment",
         "TICKETING_TLS": "system-roots",
     }
-    typed = Typed(addrs=["[::1]:1,[::2]:2"], token_file="token", tls="ca.pem")
+    typed = ConnectionFlags(addrs=["[::1]:1,[::2]:2"], token_file="token", tls="ca.pem")
     flags = find_access(typed, environment, tmp_path)
     assert flags.addrs == ("[::1]:1", "[::2]:2")
     assert flags.token == "from-a-file-of-its-own"
     assert flags.tls == str(tmp_path / "ca.pem")
     assert dict(flags.sources) == {"addrs": "--addr", "token": "--token-file", "tls": "--tls"}
-    variables = find_access(Typed(), environment, tmp_path)
+    variables = find_access(ConnectionFlags(), environment, tmp_path)
     assert variables.addrs == ("10.0.0.2:5225", "10.0.0.3:5225")
     assert (variables.token, variables.tls) == ("from-the-environment", "system-roots")
-    file = find_access(Typed(), {}, tmp_path)
+    file = find_access(ConnectionFlags(), {}, tmp_path)
     assert (file.addrs, file.token, file.tls) == (("10.0.0.1:5225",), "from-the-file", "off")
     assert {source for _, source in file.sources} == {str(tmp_path / "client.toml")}
 
@@ -76,37 +76,37 @@ def test_flags_beat_the_environment_and_that_beats_the_file(tmp_path: Path) -> N
 def test_an_empty_variable_is_none(tmp_path: Path) -> None:
     put(tmp_path / "client.toml", CLIENT)
     names = ("TICKETING_ADDRS", "TICKETING_TOKEN", "TICKETING_TLS", "TICKETING_CONFIG")
-    access = find_access(Typed(), dict.fromkeys(names, ""), tmp_path)
-    assert access == find_access(Typed(), {}, tmp_path)
+    access = find_access(ConnectionFlags(), dict.fromkeys(names, ""), tmp_path)
+    assert access == find_access(ConnectionFlags(), {}, tmp_path)
     assert access.token_from == str(tmp_path / "client.toml")
 
 
 def test_each_value_is_found_on_its_own(tmp_path: Path) -> None:
     put(tmp_path / "client.toml", CLIENT)
-    access = find_access(Typed(addrs=["10.0.0.9"]), {}, tmp_path)
+    access = find_access(ConnectionFlags(addrs=["10.0.0.9"]), {}, tmp_path)
     assert (access.addrs, access.token) == (("10.0.0.9:5225",), "from-the-file")
 
 
 def test_without_any_file_addresses_are_enough(tmp_path: Path) -> None:
-    access = find_access(Typed(), {"TICKETING_ADDRS": "127.0.0.1:5225"}, tmp_path)
+    access = find_access(ConnectionFlags(), {"TICKETING_ADDRS": "127.0.0.1:5225"}, tmp_path)
     assert (access.addrs, access.token, access.tls, access.file) == (("127.0.0.1:5225",), "", "off", None)
 
 
 def test_where_nothing_is_found_it_is_told_where_was_looked_and_what_to_do(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as error:
-        find_access(Typed(), {"HOME": "/home/me"}, tmp_path)
+        find_access(ConnectionFlags(), {"HOME": "/home/me"}, tmp_path)
     for place in ("client.toml", "ticketing-cluster/client.toml", "/home/me/.config/ticketing/client.toml"):
         assert place in str(error.value)
     assert "ticketing init" in error.value.hint
     with pytest.raises(ConfigError, match="no such file"):
-        find_access(Typed(config="nowhere.toml"), {}, tmp_path)
+        find_access(ConnectionFlags(config="nowhere.toml"), {}, tmp_path)
 
 
 def test_a_file_that_is_not_there_is_told_with_who_names_it(tmp_path: Path) -> None:
     gone = tmp_path / "gone.toml"
     for typed, environment, name in (
-        (Typed(config="gone.toml"), {"TICKETING_CONFIG": "other.toml"}, "--config"),
-        (Typed(), {"TICKETING_CONFIG": str(gone)}, "TICKETING_CONFIG"),
+        (ConnectionFlags(config="gone.toml"), {"TICKETING_CONFIG": "other.toml"}, "--config"),
+        (ConnectionFlags(), {"TICKETING_CONFIG": str(gone)}, "TICKETING_CONFIG"),
     ):
         with pytest.raises(ConfigError) as error:
             find_access(typed, environment, tmp_path)
@@ -119,7 +119,7 @@ def test_a_file_that_is_not_there_is_told_with_who_names_it(tmp_path: Path) -> N
 
 
 def test_every_wrong_flag_is_told_at_once(tmp_path: Path) -> None:
-    typed = Typed(addrs=["0.0.0.0:1", "a:x"], token_file="none", tls="of")
+    typed = ConnectionFlags(addrs=["0.0.0.0:1", "a:x"], token_file="none", tls="of")
     with pytest.raises(ConfigError) as error:
         find_access(typed, {}, tmp_path)
     told = [problem.key for problem in error.value.problems]
@@ -153,12 +153,12 @@ def test_a_file_with_a_token_that_others_may_read_is_warned_of(tmp_path: Path) -
 def test_the_admin_file_is_looked_for_beside_the_clients(tmp_path: Path) -> None:
     put(tmp_path / "ticketing-cluster/client.toml", CLIENT)
     with pytest.raises(ConfigError, match="no such file"):
-        find_admin(Typed(), {}, tmp_path)
+        find_admin(ConnectionFlags(), {}, tmp_path)
     put(tmp_path / "ticketing-cluster/admin.toml", ADMIN)
-    facts = find_admin(Typed(), {}, tmp_path)
+    facts = find_admin(ConnectionFlags(), {}, tmp_path)
     assert (facts.nodes, facts.token, facts.tls) == ((("node-1", "10.0.0.1:7225"),), "an-admin", "off")
     other = put(tmp_path / "other.toml", ADMIN.replace("node-1", "node-9"))
-    assert find_admin(Typed(admin_config=str(other)), {}, tmp_path).nodes[0][0] == "node-9"
+    assert find_admin(ConnectionFlags(admin_config=str(other)), {}, tmp_path).nodes[0][0] == "node-9"
 
 
 def test_an_admin_file_without_nodes_or_with_a_bad_address_is_refused(tmp_path: Path) -> None:

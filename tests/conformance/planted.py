@@ -78,7 +78,7 @@ PLANTED = (
     Planted(
         "waited-unchecked",
         "ticketing/client/session.py",
-        "            waited_ms * MILLISECOND * 1000 > (now - request.sent_ns) * 1003 + 2000 * MILLISECOND\n",
+        "            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS\n",
         "            False\n",
         "a grant may have waited longer than it can have",
     ),
@@ -152,8 +152,8 @@ PLANTED = (
     Planted(
         "waited-counts-twice",
         "ticketing/client/acquire.py",
-        "waited_ms * MILLISECOND) * 998 // 1000",
-        "waited_ms * MILLISECOND * 2) * 998 // 1000",
+        "waited_ms * MS) * 998 // 1000",
+        "waited_ms * MS * 2) * 998 // 1000",
         "what was waited counts twice",
     ),
     Planted(
@@ -175,7 +175,7 @@ PLANTED = (
     Planted(
         "no-pause-between-vs",
         "ticketing/client/acquire.py",
-        "RETRY_MIN_NS = 10 * MILLISECOND",
+        "RETRY_MIN_NS = 10 * MS",
         "RETRY_MIN_NS = 0",
         "no pause between the Vs",
     ),

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
-from ticketing.locks.commands import Cancel, Extend, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend
 from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 from ticketing.locks.table.table import LockTable
@@ -213,7 +213,7 @@ def _examples() -> dict[str, list[bytes]]:
     welcome = acceptor.feed(hello)
     proof = dialler.feed(welcome)
     table = LockTable(1 << 40)
-    table.apply([Turn(b"k", 0, 1 << 63, 5, 1_000, "name")], 5)
+    table.apply([ChangeOwner(b"k", 0, 1 << 63, 5, 1_000, "name")], 5)
     reader = table.begin_snapshot()
     domain = DomainFacts("00000000000000aa", 1 << 40, 0, 0, 0)
     begin = snapshots.Begin(snapshots.FORMAT, domain, BLANK, Members().encode(), 1, 1, reader.header())
@@ -249,7 +249,7 @@ def _examples() -> dict[str, list[bytes]]:
         "snapshot_messages": [snapshots.encode(begin), snapshots.encode(snapshots.Slice(records))],
         "member_records": [Members([MemberRecord("a", 1, 7, "h:1", "h:2", "h:3")]).encode()],
         "lock_entries": [
-            encode_commands([Turn(b"k", 0, 1 << 63, 5, 1_000, "name"), Cancel((1 << 63,))]),
+            encode_commands([ChangeOwner(b"k", 0, 1 << 63, 5, 1_000, "name"), Cancel((1 << 63,))]),
             encode_commands([Extend(b"k", 5, 9)]),
         ],
         "lock_slices": [records],

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ticketing.locks.commands import LockCommand
-from ticketing.locks.manager.manager import Desk, DeskLimits
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.manager import LockManager, ManagerLimits
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
@@ -31,7 +31,7 @@ OWNER = 1 << 63
 """Owners in tests are OWNER + a small number."""
 
 
-class Client(DeskSession):
+class Client(ManagerSession):
     """A session that remembers what it was told."""
 
     __slots__ = ("replies", "title")
@@ -51,7 +51,7 @@ class Bench:
 
     def __init__(
         self,
-        limits: DeskLimits | None = None,
+        limits: ManagerLimits | None = None,
         *,
         legacy: bool = False,
         table: LockTable | None = None,
@@ -59,16 +59,16 @@ class Bench:
         gate: bool = True,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
-        self.desk = Desk(self.table, limits, legacy_resend=legacy, term=3)
+        self.lock_manager = LockManager(self.table, limits, legacy_resend=legacy, term=3)
         self.now = 100 * S
         self.log: list[list[LockCommand]] = []
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
-        self.desk.open()
-        self.desk.room = room
-        self.desk.reserved_room = room
-        self.desk.gate_open = gate
-        self.desk.wall_ms = 1_700_000_000_000
+        self.lock_manager.open()
+        self.lock_manager.room = room
+        self.lock_manager.reserved_room = room
+        self.lock_manager.gate_open = gate
+        self.lock_manager.wall_ms = 1_700_000_000_000
 
     # --- requests, numbered for short
 
@@ -82,20 +82,20 @@ class Bench:
         lease: int = 20,
         op: int = frames.ACQUIRE,
     ) -> None:
-        self.desk.acquire(client, op, wait, lease, OWNER + owner, key, self.now)
+        self.lock_manager.acquire(client, op, wait, lease, OWNER + owner, key, self.now)
 
     def release(self, client: Client, token: int, key: bytes = b"k") -> None:
-        self.desk.release(client, token, key, self.now)
+        self.lock_manager.release(client, token, key, self.now)
 
     def extend(self, client: Client, token: int, lease: int = 20, key: bytes = b"k") -> None:
-        self.desk.extend(client, token, lease, key, self.now)
+        self.lock_manager.extend(client, token, lease, key, self.now)
 
     def cancel(self, client: Client, owner: int, key: bytes = b"k") -> None:
-        self.desk.cancel(client, OWNER + owner, key, self.now)
+        self.lock_manager.cancel(client, OWNER + owner, key, self.now)
 
     def end(self, client: Client) -> None:
         """The session is over, before what stands in its `out` was written."""
-        self.desk.session_ended(client, self.now)
+        self.lock_manager.session_ended(client, self.now)
         client.out.clear()
 
     def leave(self, client: Client) -> None:
@@ -107,7 +107,7 @@ class Bench:
 
     def propose(self) -> None:
         """Takes what is pending as one entry."""
-        commands = self.desk.take_pending(self.now)
+        commands = self.lock_manager.take_pending(self.now)
         if commands:
             self.log.append(commands)
 
@@ -116,17 +116,17 @@ class Bench:
         for _ in range(entries):
             commands = self.log.pop(0)
             outcomes = self.table.apply(commands, self.now)
-            self.desk.applied(commands, outcomes, self.now, mine=True)
+            self.lock_manager.applied(commands, outcomes, self.now, mine=True)
 
     def barrier(self) -> None:
         """One barrier, from its beginning to its end."""
         self._barriers += 1
-        self.desk.barrier_begun(self._barriers)
-        self.desk.barrier_passed(self._barriers, self.now)
+        self.lock_manager.barrier_begun(self._barriers)
+        self.lock_manager.barrier_passed(self._barriers, self.now)
 
     def write(self) -> None:
         """Hands every answer to its client."""
-        for session in self.desk.dirty:
+        for session in self.lock_manager.dirty:
             assert isinstance(session, Client)
             session.queued = False
             decoder = ReplyDecoder()
@@ -135,25 +135,25 @@ class Bench:
             if not session.ended:
                 session.replies.extend(replies)
             session.out.clear()
-        self.desk.dirty.clear()
+        self.lock_manager.dirty.clear()
 
     def wait(self, seconds: float) -> None:
         self.now += round(seconds * S)
 
     def run(self) -> None:
         """All that time and earlier slices have left to do."""
-        self.desk.run_due(self.now)
+        self.lock_manager.run_due(self.now)
         for _ in range(1_000):
-            if not self.desk.more:
+            if not self.lock_manager.more:
                 return
-            self.desk.run_due(self.now)
+            self.lock_manager.run_due(self.now)
         raise AssertionError("work without an end")
 
     def turn(self) -> None:
         """A whole turn with everything committed at once; what follows from it too."""
         self.run()
         self.propose()
-        while self.log or self.desk.barrier_wanted:
+        while self.log or self.lock_manager.barrier_wanted:
             while self.log:
                 self.commit()
                 self.propose()
@@ -171,10 +171,10 @@ class Bench:
     # --- what came of it
 
     def more(self) -> bool:
-        return self.desk.more
+        return self.lock_manager.more
 
     def barrier_wanted(self) -> bool:
-        return self.desk.barrier_wanted
+        return self.lock_manager.barrier_wanted
 
     def said(self, client: Client) -> list[str]:
         """What the client was told since the last look: letter and the owner's or token's number."""

@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from hypothesis import strategies as st
 
-from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
-from ticketing.locks.table.record import SECOND_NS, Held
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.locks.table.record import SECOND_NS, LockRecord
 from ticketing.locks.table.table import LockTable
 
 FIRST_TOKEN = 1 << 50
@@ -69,18 +69,18 @@ class TwinTable:
         present = holder["token"] if holder else 0
         expect = present if move.aim == 0 else (0 if move.aim == 1 else move.aim)
         if move.kind == "grant":
-            return Turn(
+            return ChangeOwner(
                 move.key, expect, move.owner, move.lease, 1_000 + move.lease, f"client {move.owner % 3}"
             )
         if move.kind == "free":
-            return Turn(move.key, expect)
+            return ChangeOwner(move.key, expect)
         if move.kind == "extend":
             return Extend(move.key, expect, move.lease)
         if move.kind == "expire":
-            return Turn(move.key, expect, move.owner, move.lease, renewal=move.lease % 3)
+            return ChangeOwner(move.key, expect, move.owner, move.lease, renewal=move.lease % 3)
         if move.kind == "cancel":
             return Cancel((move.owner, move.owner ^ 1))
-        return Revoke(f"id {move.owner % 5}", Turn(move.key, expect), "operator", "because")
+        return Revoke(f"id {move.owner % 5}", ChangeOwner(move.key, expect), "operator", "because")
 
     def apply(self, command: LockCommand) -> int:
         """One outcome, as `LockTable.apply` gives them."""
@@ -123,7 +123,7 @@ class TwinTable:
         return token
 
 
-def in_token_order(table: LockTable) -> list[Held]:
+def in_token_order(table: LockTable) -> list[LockRecord]:
     """All ownerships, found by walking the links forward; checks that walking backward finds the same."""
     forward, held = [], table.held.tokens.newer
     while held is not table.held.tokens:
@@ -138,7 +138,7 @@ def in_token_order(table: LockTable) -> list[Held]:
     return forward
 
 
-def plain(held: Held) -> dict[str, Any]:
+def plain(held: LockRecord) -> dict[str, Any]:
     """The replicated fields of one ownership."""
     fields = ("key", "token", "renewal", "owner", "name", "lease", "granted_wall_ms")
     return {field: getattr(held, field) for field in fields}
@@ -151,7 +151,7 @@ def check_orders(table: LockTable) -> None:
     assert all(table.held[held.key] is held for held in by_token)
     tokens = [held.token for held in by_token]
     assert tokens == sorted(set(tokens))
-    due: list[Held] = []
+    due: list[LockRecord] = []
     for lease, end in enumerate(table.due):
         held, stamp_ns = end.due_next, end.stamp_ns
         while held is not end:
@@ -173,6 +173,6 @@ def check_orders(table: LockTable) -> None:
 def filled(count: int, *, lease: int = 60, stamp_ns: int = 0) -> LockTable:
     """A table with `count` keys held, `key-000000` and on."""
     table = LockTable(FIRST_TOKEN)
-    turns = [Turn(b"key-%06d" % number, 0, (1 << 63) | number, lease) for number in range(count)]
+    turns = [ChangeOwner(b"key-%06d" % number, 0, (1 << 63) | number, lease) for number in range(count)]
     table.apply(turns, stamp_ns)
     return table

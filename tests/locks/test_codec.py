@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, UnknownEntry, decode_commands, encode_commands, size_of
-from ticketing.locks.commands import FORMAT, Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, LockCommand, Revoke
 
 NUMBERS = st.integers(0, (1 << 64) - 1)
 TOKENS = st.integers(0, (1 << 62) - 1)
@@ -14,7 +14,7 @@ LEASES = st.integers(0, 250)
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=64)
 KEYS = st.binary(max_size=128)
 TURNS = st.builds(
-    Turn,
+    ChangeOwner,
     key=KEYS,
     expect=TOKENS,
     owner=NUMBERS,
@@ -30,7 +30,7 @@ COMMANDS = st.one_of(
     st.builds(Revoke, command_id=TEXTS, turn=TURNS, who=TEXTS, why=TEXTS),
 )
 
-TURN = Turn(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
+TURN = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
 
 
 @given(st.lists(COMMANDS, max_size=8))
@@ -51,10 +51,17 @@ def test_size_of_never_tells_less_than_an_entry_takes(commands: list[LockCommand
 @pytest.mark.parametrize(
     "command",
     [
-        Turn(b"k" * 128, (1 << 62) - 1, (1 << 64) - 1, 250, (1 << 62) - 1, "\U0001f3ab" * 16, (1 << 62) - 1),
+        ChangeOwner(
+            b"k" * 128, (1 << 62) - 1, (1 << 64) - 1, 250, (1 << 62) - 1, "\U0001f3ab" * 16, (1 << 62) - 1
+        ),
         Extend(b"k" * 128, (1 << 62) - 1, 250),
         Cancel(((1 << 64) - 1,) * 1_000),
-        Revoke("i" * 64, Turn(b"k", 1 << 61, 1 << 63, 250, 1 << 61, "n" * 64, 1 << 61), "w" * 64, "y" * 400),
+        Revoke(
+            "i" * 64,
+            ChangeOwner(b"k", 1 << 61, 1 << 63, 250, 1 << 61, "n" * 64, 1 << 61),
+            "w" * 64,
+            "y" * 400,
+        ),
     ],
     ids=["turn", "extend", "cancel", "revoke"],
 )
@@ -103,10 +110,10 @@ def test_an_entry_of_unknown_kind_or_format_is_refused(data: bytes) -> None:
 def test_format_1_is_pinned() -> None:
     # Nodes of two versions share a log: other bytes need another format number.
     commands: list[LockCommand] = [
-        Turn(b"k", 7, 1 << 63, 60, 1_000, "me", 2),
+        ChangeOwner(b"k", 7, 1 << 63, 60, 1_000, "me", 2),
         Extend(b"k", 7, 9),
         Cancel((1 << 63,)),
-        Revoke("id", Turn(b"k", 7), "who", "why"),
+        Revoke("id", ChangeOwner(b"k", 7), "who", "why"),
     ]
     assert encode_commands(commands).hex() == (
         "0194"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.locks.desk_bench import FIRST_TOKEN, MS, OWNER, Bench, clients
-from ticketing.locks.commands import Turn
+from ticketing.locks.commands import ChangeOwner
 from ticketing.protocol import frames
 
 
@@ -18,7 +18,7 @@ def test_a_free_key_is_granted_when_its_entry_is_applied_and_not_before() -> Non
     bench.commit()
     assert bench.said(a) == ["A1"]
     assert bench.holder == 1
-    assert bench.desk.keys_in_flight_or_waited_for == 0
+    assert bench.lock_manager.keys_in_flight_or_waited_for == 0
 
 
 def test_a_release_hands_the_key_to_the_head_of_the_queue_with_one_entry() -> None:
@@ -27,11 +27,11 @@ def test_a_release_hands_the_key_to_the_head_of_the_queue_with_one_entry() -> No
     token = bench.hold(a, 1)
     bench.ask(b, 2)
     bench.ask(c, 3)
-    assert not bench.desk.has_pending
+    assert not bench.lock_manager.has_pending
     bench.release(a, token)
     bench.propose()
     (turn,) = bench.in_flight
-    assert isinstance(turn, Turn)
+    assert isinstance(turn, ChangeOwner)
     assert (turn.expect, turn.owner, turn.name) == (token, OWNER + 2, "client b")
     bench.commit()
     assert (bench.said(a), bench.said(b), bench.said(c)) == ([f"R{token}"], ["A2"], [])
@@ -58,7 +58,7 @@ def test_a_wait_that_runs_out_is_answered_and_leaves_the_queue() -> None:
     token = bench.hold(a, 1, lease=100)
     bench.ask(b, 2, wait=2)
     bench.ask(c, 3, wait=5)
-    assert bench.desk.next_deadline_ns == bench.now + 2_000 * MS
+    assert bench.lock_manager.next_deadline_ns == bench.now + 2_000 * MS
     bench.wait(2)
     bench.run()
     assert bench.said(b) == ["T2"]
@@ -74,15 +74,15 @@ def test_a_lease_that_runs_out_hands_the_key_on() -> None:
     bench.ask(b, 2)
     bench.wait(2.999)
     bench.run()
-    assert not bench.desk.has_pending
+    assert not bench.lock_manager.has_pending
     bench.wait(0.001)
-    assert bench.desk.next_deadline_ns == bench.now
+    assert bench.lock_manager.next_deadline_ns == bench.now
     bench.turn()
     assert bench.said(b) == ["A2"]
     bench.release(a, token)
     bench.turn()
     assert bench.said(a) == [f"N{token}"]
-    assert bench.desk.counters["expired"] == 1
+    assert bench.lock_manager.counters["expired"] == 1
 
 
 def test_an_expiry_in_flight_is_not_proposed_twice_and_does_not_keep_the_desk_awake() -> None:
@@ -94,8 +94,8 @@ def test_an_expiry_in_flight_is_not_proposed_twice_and_does_not_keep_the_desk_aw
     bench.propose()
     bench.run()
     assert len(bench.in_flight) == 1
-    assert not bench.desk.has_pending
-    due_ns = bench.desk.next_deadline_ns
+    assert not bench.lock_manager.has_pending
+    due_ns = bench.lock_manager.next_deadline_ns
     assert due_ns is not None
     assert due_ns > bench.now
 
@@ -104,12 +104,12 @@ def test_no_lease_expires_while_the_leaders_clock_rate_is_proved_wrong() -> None
     bench = Bench()
     (a,) = clients("a")
     bench.hold(a, 1, lease=1)
-    bench.desk.rate_ok = False
+    bench.lock_manager.rate_ok = False
     bench.wait(5)
     bench.turn()
     assert bench.holder == 1
-    assert bench.desk.next_deadline_ns is None
-    bench.desk.rate_ok = True
+    assert bench.lock_manager.next_deadline_ns is None
+    bench.lock_manager.rate_ok = True
     bench.turn()
     assert bench.holder == 0
 
@@ -156,7 +156,7 @@ def test_out_of_range_is_refused_for_itself_alone(wait: int, lease: int, owner: 
     bench.ask(b, 2, wait=255, lease=250)
     bench.turn()
     assert (bench.said(a)[0][0], bench.said(b)) == ("B", ["A2"])
-    assert bench.desk.counters["busy_range"] == 1
+    assert bench.lock_manager.counters["busy_range"] == 1
 
 
 def test_stepping_down_answers_what_was_never_proposed_and_names_who_cannot_be_answered() -> None:
@@ -169,11 +169,11 @@ def test_stepping_down_answers_what_was_never_proposed_and_names_who_cannot_be_a
     bench.propose()
     bench.ask(e, 5, b"third", op=frames.Q)  # emitted, not taken: never proposed
     bench.release(a, token)
-    bench.desk.step_down(bench.now)
-    assert bench.desk.stranded == [a, d]
+    bench.lock_manager.step_down(bench.now)
+    assert bench.lock_manager.stranded == [a, d]
     assert (bench.said(b), bench.said(c), bench.said(d), bench.said(e)) == (["B2"], ["V3"], [], ["V5"])
-    assert not bench.desk.has_pending
-    assert bench.desk.waiting == 0
+    assert not bench.lock_manager.has_pending
+    assert bench.lock_manager.waiting == 0
 
 
 def test_a_barrier_that_is_begun_twice_before_it_was_sent_serves_all_who_asked_by_then() -> None:
@@ -181,12 +181,12 @@ def test_a_barrier_that_is_begun_twice_before_it_was_sent_serves_all_who_asked_b
     bench = Bench()
     a, b, c = clients("abc")
     bench.release(a, 5)
-    bench.desk.barrier_begun(1)
+    bench.lock_manager.barrier_begun(1)
     bench.release(b, 6)
-    bench.desk.barrier_begun(1)
+    bench.lock_manager.barrier_begun(1)
     bench.release(c, 7)
-    bench.desk.barrier_begun(2)
-    bench.desk.barrier_passed(1, bench.now)
+    bench.lock_manager.barrier_begun(2)
+    bench.lock_manager.barrier_passed(1, bench.now)
     assert [bench.said(client) for client in (a, b, c)] == [["N5"], ["N6"], []]
-    bench.desk.barrier_passed(2, bench.now)
+    bench.lock_manager.barrier_passed(2, bench.now)
     assert bench.said(c) == ["N7"]

@@ -8,8 +8,8 @@ import pytest
 
 from tests.locks.cells import CELLS, Cell
 from tests.locks.desk_bench import OWNER, Bench, Client
-from ticketing.locks.commands import Cancel, Extend, Turn
-from ticketing.locks.manager.manager import DeskLimits
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend
+from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.locks.table.table import LockTable
 
 OTHER_TOKEN = 7
@@ -26,23 +26,23 @@ class Scene:
         legacy = words == "resend"
         state = rest if legacy else state
         base, *notes = state.split(", ")
-        limits = DeskLimits(waiters_per_key=0) if "at a bound" in notes else None
+        limits = ManagerLimits(waiters_per_key=0) if "at a bound" in notes else None
         table = LockTable(1_000)
         if base == "held from an earlier term":
-            table.apply([Turn(b"k", 0, OWNER + 1, 20)], 0)
+            table.apply([ChangeOwner(b"k", 0, OWNER + 1, 20)], 0)
         self.bench = Bench(limits, legacy=legacy, table=table)
         self.bench.now = 15_000_000_000  # before the end of the lease that the earlier term left
         self._base(base, waited="waited" in notes)
         if "closed" in notes:
-            self.bench.desk.gate_open = False
+            self.bench.lock_manager.gate_open = False
         if "no room" in notes:
-            self.bench.desk.room = self.bench.desk.reserved_room = 0
+            self.bench.lock_manager.room = self.bench.lock_manager.reserved_room = 0
         if "no room for grants" in notes:
-            self.bench.desk.room = 0
+            self.bench.lock_manager.room = 0
         if "waited" in notes and base != "held":
             self.bench.ask(self.h, 2)
         self.bench.write()
-        self.bench.desk.probes.clear()
+        self.bench.lock_manager.probes.clear()
 
     def _base(self, base: str, *, waited: bool) -> None:
         bench, a, h = self.bench, self.a, self.h
@@ -121,12 +121,12 @@ class Scene:
         bench.run()
         bench.propose()
         words = [self._command(command) for entry in bench.log[before:] for command in entry]
-        if bench.desk.barrier_wanted:
+        if bench.lock_manager.barrier_wanted:
             words.append("barrier")
         return ", ".join(words)
 
     def _command(self, command: object) -> str:
-        if isinstance(command, Turn):
+        if isinstance(command, ChangeOwner):
             expect = "a" if command.expect else "0"
             return f"turn {expect}>{NAMES[command.owner - OWNER] if command.owner else '-'}"
         return {Extend: "extend", Cancel: "cancel"}[type(command)]  # type: ignore[index]
@@ -147,7 +147,7 @@ def test_cell(cell: Cell) -> None:
     at_once = scene.told(scene.me)
     assert at_once == cell.at_once
     assert scene.proposed() == cell.proposed
-    probed = [f"probe {session}" for session in bench.desk.probes]
+    probed = [f"probe {session}" for session in bench.lock_manager.probes]
     bench.turn()
     after = " ".join(filter(None, (at_once, scene.told(scene.me))))
     assert after == cell.me
@@ -159,7 +159,7 @@ def test_cell(cell: Cell) -> None:
         # Its own grant, not the one that was in flight: that one was released, for nobody was left to be
         # told.
         assert bench.table.next_token == token_before + 2
-        assert bench.desk.counters["undeliverable"] == 1
+        assert bench.lock_manager.counters["undeliverable"] == 1
 
 
 def test_no_cell_is_listed_twice() -> None:

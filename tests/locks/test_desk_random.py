@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.locks.desk_bench import NAMES, OWNER, ROOM, Bench, Client
 from tests.locks.desk_twin import Acquire, Told, Twin
-from ticketing.locks.commands import Cancel, Extend, LockCommand, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
 from ticketing.locks.manager.keystate import GRANT, UNMARKED
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
@@ -68,7 +68,7 @@ class Pair:
 
     def step(self, name: str) -> None:
         twin, bench = self.twin, self.bench
-        bench.desk.room, bench.desk.reserved_room = ROOMS[twin.room]
+        bench.lock_manager.room, bench.lock_manager.reserved_room = ROOMS[twin.room]
         twin.now = bench.now
         getattr(self, f"do_{name}")()
         twin.now = bench.now
@@ -81,7 +81,7 @@ class Pair:
         assert sorted(told) == sorted(self.twin.told), name
         self.twin.told.clear()
         proposed = [facts(command) for command in self.fresh]
-        proposed += [facts(command) for command in self.bench.desk.pending]
+        proposed += [facts(command) for command in self.bench.lock_manager.pending]
         untaken = [command.facts() for command in self.twin.pending]
         assert sorted(map(str, proposed)) == sorted(map(str, [*self.taken, *untaken])), name
         self.fresh = []
@@ -113,7 +113,7 @@ class Pair:
         client, owner, key = self.some_client(), self.some_owner(), self.draw.choice(self.keys)
         op, lease = self.draw.choice("AQ"), self.draw.choice((2, 2, 9))
         now = self.bench.now
-        self.bench.desk.acquire(client, OPS[op], wait, lease, owner, key, now)
+        self.bench.lock_manager.acquire(client, OPS[op], wait, lease, owner, key, now)
         self.twin.acquire(Acquire(self.twins[client.title], op, wait, lease, owner, key, now))
 
     def do_acquire(self) -> None:
@@ -131,13 +131,13 @@ class Pair:
     def do_release(self) -> None:
         client, key = self.some_client(), self.draw.choice(self.keys)
         token = self.some_token(key)
-        self.bench.desk.release(client, token, key, self.bench.now)
+        self.bench.lock_manager.release(client, token, key, self.bench.now)
         self.twin.release(self.twins[client.title], token, key)
 
     def do_extend(self) -> None:
         client, key = self.some_client(), self.draw.choice(self.keys)
         token, lease = self.some_token(key), self.draw.choice((1, 4))
-        self.bench.desk.extend(client, token, lease, key, self.bench.now)
+        self.bench.lock_manager.extend(client, token, lease, key, self.bench.now)
         self.twin.extend(self.twins[client.title], token, lease, key)
 
     def do_cancel(self) -> None:
@@ -146,7 +146,7 @@ class Pair:
             waiter = self.draw.choice(self.twin.waiting)
             owner, key = waiter.owner, waiter.key
             client = next((c for c in self.clients if c.title == waiter.session.title), client)
-        self.bench.desk.cancel(client, owner, key, self.bench.now)
+        self.bench.lock_manager.cancel(client, owner, key, self.bench.now)
         self.twin.cancel(self.twins[client.title], owner, key)
 
     def do_end(self) -> None:
@@ -171,7 +171,7 @@ class Pair:
         self.twin.propose()
         self.taken += self.twin.emitted[before:]
         self.twin.emitted.clear()
-        commands = self.bench.desk.take_pending(self.bench.now)
+        commands = self.bench.lock_manager.take_pending(self.bench.now)
         if commands:
             self.bench.log.append(commands)
             self.fresh += commands
@@ -195,23 +195,23 @@ class Pair:
         self.twin.write()
 
     def do_barrier_begun(self) -> None:
-        if self.bench.desk.barrier_wanted:
+        if self.bench.lock_manager.barrier_wanted:
             self.serial += 1
             self.barriers.append(self.serial)
-            self.bench.desk.barrier_begun(self.serial)
+            self.bench.lock_manager.barrier_begun(self.serial)
             self.twin.barrier_begun()
 
     def do_barrier_passed(self) -> None:
         if self.barriers:
-            self.bench.desk.barrier_passed(self.barriers.pop(0), self.bench.now)
+            self.bench.lock_manager.barrier_passed(self.barriers.pop(0), self.bench.now)
             self.twin.barrier_passed()
 
     def do_gate(self) -> None:
-        self.twin.gate = self.bench.desk.gate_open = not self.twin.gate
+        self.twin.gate = self.bench.lock_manager.gate_open = not self.twin.gate
 
     def do_room(self) -> None:
         self.twin.room = self.draw.choice(("full", "full", "ends", "none"))
-        self.bench.desk.room, self.bench.desk.reserved_room = ROOMS[self.twin.room]
+        self.bench.lock_manager.room, self.bench.lock_manager.reserved_room = ROOMS[self.twin.room]
 
     def do_wait(self) -> None:
         self.bench.wait(self.draw.choice((0.2, 0.7, 1.0, 3.0)))
@@ -221,7 +221,7 @@ class Pair:
     def finish(self) -> None:
         """Everybody leaves and every lease ends: nothing may be left of it."""
         self.twin.room = "full"
-        self.twin.gate = self.bench.desk.gate_open = True
+        self.twin.gate = self.bench.lock_manager.gate_open = True
         while self.clients:
             self.step("end")
             self.clients.pop()
@@ -234,8 +234,8 @@ class Pair:
         leftovers(self.bench)
 
     def step_down(self) -> None:
-        self.bench.desk.step_down(self.bench.now)
-        unanswerable = self.bench.desk.stranded
+        self.bench.lock_manager.step_down(self.bench.now)
+        unanswerable = self.bench.lock_manager.stranded
         assert len(unanswerable) == len(set(unanswerable))
         titles = sorted(session.title for session in unanswerable if isinstance(session, Client))
         assert titles == self.twin.step_down()
@@ -244,7 +244,7 @@ class Pair:
 
 
 def facts(command: LockCommand) -> tuple[Any, ...]:
-    if isinstance(command, Turn):
+    if isinstance(command, ChangeOwner):
         return (
             "turn",
             command.key,
@@ -262,7 +262,7 @@ def facts(command: LockCommand) -> tuple[Any, ...]:
 
 def check(bench: Bench) -> None:
     """Invariants of the desk's own records, after every step."""
-    desk = bench.desk
+    desk = bench.lock_manager
     waiters = desk._waiters
     counted = 0
     for key, state in desk._states.items():
@@ -302,7 +302,7 @@ def _queue(state: Any) -> list[Any]:
 
 
 def leftovers(bench: Bench) -> None:
-    desk = bench.desk
+    desk = bench.lock_manager
     waiters = desk._waiters
     assert not bench.table.held
     assert not desk._states

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.locks.desk_bench import MS, OWNER, ROOM, Bench, Client, clients
-from ticketing.locks.commands import Turn
+from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.manager.keystate import Ask
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
@@ -15,7 +15,9 @@ from ticketing.protocol import frames
 
 def turns(bench: Bench) -> list[tuple[int, int]]:
     """(expect, the next one's number) of what waits to be taken."""
-    return [(c.expect, max(0, c.owner - OWNER)) for c in bench.desk.pending if isinstance(c, Turn)]
+    return [
+        (c.expect, max(0, c.owner - OWNER)) for c in bench.lock_manager.pending if isinstance(c, ChangeOwner)
+    ]
 
 
 @pytest.mark.parametrize("op", [frames.ACQUIRE, frames.Q])
@@ -32,7 +34,7 @@ def test_an_answer_that_was_not_written_when_the_session_ends_is_taken_back_in_t
     assert turns(bench) == [(1_000, 2)]
     bench.turn()
     assert bench.said(b) == ["A2"]
-    assert bench.desk.counters["undeliverable"] == 1
+    assert bench.lock_manager.counters["undeliverable"] == 1
 
 
 def test_an_answer_that_was_handed_to_the_transport_stands() -> None:
@@ -65,13 +67,13 @@ def test_a_grant_in_flight_whose_session_ended_is_released_when_it_is_applied_be
 
 def test_what_an_earlier_term_granted_is_never_released_for_want_of_a_session() -> None:
     table = LockTable(1_000)
-    table.apply([Turn(b"k", 0, OWNER + 1, 20)], 90_000 * MS)
+    table.apply([ChangeOwner(b"k", 0, OWNER + 1, 20)], 90_000 * MS)
     bench = Bench(table=table)
     (a,) = clients("a")
     # The former desk of this process had answered in the same turn; its frame still stands there.
     a.out.append(frames.encode_granted(1_000, OWNER + 1, b"k"))
     bench.end(a)
-    assert not bench.desk.has_pending
+    assert not bench.lock_manager.has_pending
 
 
 def test_whoever_takes_a_grant_over_and_ends_in_turn_leaves_it_undeliverable_again() -> None:
@@ -99,16 +101,16 @@ def test_a_waiting_request_of_the_same_owner_takes_over_when_the_older_session_e
     bench.wait(0.1)
     bench.ask(b, 2)
     bench.ask(c, 1, op=frames.Q)
-    assert bench.desk.probes == [a]
+    assert bench.lock_manager.probes == [a]
     bench.end(a)
-    assert bench.desk.waiting == 1
+    assert bench.lock_manager.waiting == 1
     bench.wait(60)
     bench.run()
     bench.commit()
     bench.write()
     # Read after the grant was proposed: it has waited for nothing, and its wait did not end it.
     assert c.replies == [(frames.GRANTED_WAITED, 1_000, OWNER + 1, 0, b"k")]
-    assert bench.desk.counters["taken_over"] == 1
+    assert bench.lock_manager.counters["taken_over"] == 1
 
 
 def test_the_rival_of_a_head_takes_over_after_the_hand_over_was_proposed() -> None:
@@ -163,10 +165,10 @@ def test_an_answer_whose_token_holds_no_more_is_a_time_out() -> None:
     bench.propose()
     commands = bench.log.pop()
     outcomes = bench.table.apply(commands, bench.now)
-    bench.table.apply([Turn(b"k", 1_000)], bench.now)
-    bench.desk.applied(commands, outcomes, bench.now, mine=True)
+    bench.table.apply([ChangeOwner(b"k", 1_000)], bench.now)
+    bench.lock_manager.applied(commands, outcomes, bench.now, mine=True)
     assert bench.said(a) == ["T1"]
-    assert bench.desk.counters["void"] == 1
+    assert bench.lock_manager.counters["void"] == 1
 
 
 # --- where published 0.3.0 programs may ask again for what they hold
@@ -181,7 +183,7 @@ def test_asking_again_for_a_grant_that_nobody_received_keeps_it() -> None:
     bench.propose()
     bench.commit()
     bench.end(a)
-    assert not bench.desk.has_pending
+    assert not bench.lock_manager.has_pending
     bench.barrier()
     assert bench.said(c) == ["A1"]
     assert bench.table.held[b"k"].token == 1_000
@@ -232,7 +234,7 @@ def test_a_resend_waits_until_its_first_session_is_found_dead() -> None:
     a, b = clients("ab")
     bench.hold(a, 1)
     bench.ask(b, 1)
-    assert bench.desk.probes == [a]
+    assert bench.lock_manager.probes == [a]
     assert not bench.barrier_wanted()
     bench.leave(a)
     assert bench.barrier_wanted()
@@ -286,12 +288,12 @@ def test_a_release_that_waits_for_room_is_given_up_when_its_grant_is_asked_for_a
     bench.ask(a, 1)
     bench.propose()
     bench.commit()
-    bench.desk.room = bench.desk.reserved_room = 0
+    bench.lock_manager.room = bench.lock_manager.reserved_room = 0
     bench.end(a)
     bench.ask(b, 1)
-    bench.desk.room = bench.desk.reserved_room = ROOM
+    bench.lock_manager.room = bench.lock_manager.reserved_room = ROOM
     bench.run()
-    assert not bench.desk.has_pending
+    assert not bench.lock_manager.has_pending
     bench.turn()
     assert (bench.said(b), bench.table.held[b"k"].token) == (["A1"], 1_000)
 
@@ -344,7 +346,7 @@ def test_whether_a_grant_is_asked_for_again_is_known_without_a_walk_over_all_who
     bench.hold(a, 1)
     bench.ask(b, 2)
     bench.ask(b, 3)
-    bench.desk._barrier_next = Counted()
+    bench.lock_manager._barrier_next = Counted()
     bench.release(b, 5, b"stray")
     bench.cancel(b, 2)
     bench.cancel(b, 3)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.locks.desk_bench import MS, Bench, S, clients
-from ticketing.locks.commands import Revoke, Turn
+from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.durations import BOUNDS_S, CLASSES, Durations
 
 
@@ -37,17 +37,17 @@ def test_the_wait_of_a_grant_and_the_hold_of_what_ends_are_counted() -> None:
     bench = Bench()
     a, b = clients("ab")
     token = bench.hold(a, 1)
-    assert counted(bench.desk.waits) == (1, 0)
+    assert counted(bench.lock_manager.waits) == (1, 0)
     bench.ask(b, 2)
     bench.now += 70 * MS
     bench.release(a, token)
     bench.turn()
-    assert counted(bench.desk.waits) == (2, 70 * MS)
-    assert counted(bench.desk.holds) == (1, 70 * MS)
+    assert counted(bench.lock_manager.waits) == (2, 70 * MS)
+    assert counted(bench.lock_manager.holds) == (1, 70 * MS)
     bench.now += 30 * MS
     bench.release(b, token + 1)
     bench.turn()
-    assert counted(bench.desk.holds) == (2, 100 * MS)
+    assert counted(bench.lock_manager.holds) == (2, 100 * MS)
 
 
 def test_a_revocation_ends_a_hold_and_a_vain_one_ends_none() -> None:
@@ -56,11 +56,11 @@ def test_a_revocation_ends_a_hold_and_a_vain_one_ends_none() -> None:
     token = bench.hold(a, 1)
     bench.now += 5 * MS
     for number in (token + 1, token):
-        bench.desk.revoke(
-            Revoke(f"id-{number}", Turn(b"k", number), "ops", ""), lambda _outcome: None, bench.now
+        bench.lock_manager.revoke(
+            Revoke(f"id-{number}", ChangeOwner(b"k", number), "ops", ""), lambda _outcome: None, bench.now
         )
         bench.turn()
-    assert counted(bench.desk.holds) == (1, 5 * MS)
+    assert counted(bench.lock_manager.holds) == (1, 5 * MS)
 
 
 def test_the_queue_of_a_key_is_read_page_by_page_in_its_order() -> None:
@@ -70,7 +70,7 @@ def test_the_queue_of_a_key_is_read_page_by_page_in_its_order() -> None:
     for owner in range(2, 7):
         bench.now += MS
         bench.ask(b, owner)
-    desk = bench.desk
+    desk = bench.lock_manager
     first = desk.queue_page(b"k", None, 2)
     assert [view.owner & 7 for view in first.queue] == [2, 3]
     assert first.more
@@ -89,12 +89,12 @@ def test_a_page_goes_on_where_it_was_although_its_last_waiter_has_left() -> None
     bench.ask(b, 2)
     bench.ask(c, 3)
     bench.ask(b, 4)
-    page = bench.desk.queue_page(b"k", None, 2)
+    page = bench.lock_manager.queue_page(b"k", None, 2)
     last = page.queue[-1]
     bench.now += MS
     bench.ask(b, 5)
-    bench.desk.session_ended(c, bench.now)
-    rest = bench.desk.queue_page(b"k", (last.since_ns, last.owner), 10)
+    bench.lock_manager.session_ended(c, bench.now)
+    rest = bench.lock_manager.queue_page(b"k", (last.since_ns, last.owner), 10)
     assert [view.owner & 7 for view in rest.queue] == [2, 4, 5], (
         "read in one moment: told twice, never left out"
     )

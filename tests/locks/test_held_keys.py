@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.locks.table_twin import FIRST_TOKEN, filled
-from ticketing.locks.commands import Turn
+from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.index import PARTS, HeldKeys
 
 COUNT = 20_000
@@ -36,10 +36,10 @@ def test_visits_go_by_token_whatever_the_hashes_are() -> None:
     """The same in processes that hash differently."""
     program = (
         "from tests.locks.table_twin import filled\n"
-        "from ticketing.locks.commands import Turn\n"
+        "from ticketing.locks.commands import ChangeOwner\n"
         "table = filled(500)\n"
         "thirds = [held for held in table.held.values() if held.token % 3 == 0]\n"
-        "table.apply([Turn(held.key, held.token) for held in thirds], 0)\n"
+        "table.apply([ChangeOwner(held.key, held.token) for held in thirds], 0)\n"
         "print(list(table.held), [held.token for held in table.held.values()], table.checksum())\n"
     )
     said = {
@@ -62,7 +62,7 @@ def test_a_key_is_found_until_it_is_free() -> None:
     first = keys[b"key-000000"]
     assert keys.get(b"key-000000") is first
     assert b"key-000000" in keys
-    table.apply([Turn(b"key-000000", first.token)], 0)
+    table.apply([ChangeOwner(b"key-000000", first.token)], 0)
     assert keys.get(b"key-000000") is None
     assert b"key-000000" not in keys
     with pytest.raises(KeyError):

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.locks.table_twin import AIMED_MOVES, FIRST_TOKEN, Move, TwinTable, filled
-from ticketing.locks.commands import Extend, Turn
+from ticketing.locks.commands import ChangeOwner, Extend
 from ticketing.locks.table.listing import KeyPage
 from ticketing.locks.table.record import SECOND_NS
 from ticketing.locks.table.table import LockTable
@@ -19,7 +19,7 @@ def keys_of(page: KeyPage) -> list[bytes]:
 
 def test_oldest_lists_by_token() -> None:
     table = filled(5)
-    table.apply([Turn(b"key-000000", FIRST_TOKEN, 9, 60)], 0)
+    table.apply([ChangeOwner(b"key-000000", FIRST_TOKEN, 9, 60)], 0)
     assert [held.key[-1:] for held in table.oldest(3)] == [b"1", b"2", b"3"]
     assert [held.key[-1:] for held in table.oldest(9)] == [b"1", b"2", b"3", b"4", b"0"]
 
@@ -27,7 +27,7 @@ def test_oldest_lists_by_token() -> None:
 def test_least_left_lists_by_the_end_of_the_lease() -> None:
     table = LockTable(FIRST_TOKEN)
     for number, (lease, stamp_s) in enumerate([(9, 0), (1, 3), (9, 5), (3, 5), (1, 6)]):
-        table.apply([Turn(b"%d" % number, 0, 9, lease)], stamp_s * SECOND_NS)
+        table.apply([ChangeOwner(b"%d" % number, 0, 9, lease)], stamp_s * SECOND_NS)
     table.apply([Extend(b"0", FIRST_TOKEN, 9)], 8 * SECOND_NS)
     assert [held.key for held in table.least_left(9)] == [b"1", b"4", b"3", b"2", b"0"]
     assert [held.key for held in table.least_left(2)] == [b"1", b"4"]
@@ -56,7 +56,7 @@ def test_a_full_page_knows_whether_it_is_the_last() -> None:
 
 def test_a_page_of_keys_that_came_in_falling_order_is_still_the_smallest() -> None:
     table = LockTable(FIRST_TOKEN)
-    table.apply([Turn(b"%03d" % number, 0, 9, 9) for number in reversed(range(200))], 0)
+    table.apply([ChangeOwner(b"%03d" % number, 0, 9, 9) for number in reversed(range(200))], 0)
     page = table.page(b"", b"", 3)
     assert keys_of(page) == [b"000", b"001", b"002"]
     assert page.last_key == b"002"
@@ -64,7 +64,7 @@ def test_a_page_of_keys_that_came_in_falling_order_is_still_the_smallest() -> No
 
 def test_a_prefix_chooses() -> None:
     table = LockTable(FIRST_TOKEN)
-    table.apply([Turn(key, 0, 9, 9) for key in (b"a", b"b/2", b"b", b"b/1", b"c")], 0)
+    table.apply([ChangeOwner(key, 0, 9, 9) for key in (b"a", b"b/2", b"b", b"b/1", b"c")], 0)
     assert keys_of(table.page(b"", b"b/", 10)) == [b"b/1", b"b/2"]
     assert keys_of(table.page(b"b/1", b"b/", 10)) == [b"b/2"]
 
@@ -79,7 +79,7 @@ def test_a_key_handed_over_while_it_was_the_last_to_visit_is_not_missed() -> Non
     table = filled(2)
     page = table.page(b"", b"", 10)
     page.step(1)
-    table.apply([Turn(b"key-000001", FIRST_TOKEN + 1, 9, 60)], 0)
+    table.apply([ChangeOwner(b"key-000001", FIRST_TOKEN + 1, 9, 60)], 0)
     assert keys_of(page) == [b"key-000000", b"key-000001"]
 
 
@@ -89,7 +89,7 @@ def test_a_page_given_up_is_closed() -> None:
     page.step(2)
     page.close()
     assert not table.held.walks
-    table.apply([Turn(b"key-000002", FIRST_TOKEN + 2)], 0)
+    table.apply([ChangeOwner(b"key-000002", FIRST_TOKEN + 2)], 0)
     with pytest.raises(AssertionError):
         page.step()
 

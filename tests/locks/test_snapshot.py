@@ -18,7 +18,7 @@ from tests.locks.table_twin import (
     filled,
     in_token_order,
 )
-from ticketing.locks.commands import Cancel, Extend, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.locks.table.record import SECOND_NS
 from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
@@ -143,7 +143,7 @@ def test_a_closed_reader_tells_nothing_more_and_costs_nothing() -> None:
     table = filled(10)
     reader = table.begin_snapshot()
     reader.next_slice(3)
-    table.apply([Turn(b"key-000005", FIRST_TOKEN + 5)], 0)
+    table.apply([ChangeOwner(b"key-000005", FIRST_TOKEN + 5)], 0)
     reader.close()
     reader.close()
     assert not table.held.walks
@@ -160,8 +160,8 @@ def test_a_key_that_changes_before_it_was_told_is_told_as_it_was_and_once() -> N
         [
             Extend(*middle, 60),
             Extend(*middle, 60),
-            Turn(*middle, 9, 60),
-            Turn(b"key-000003", FIRST_TOKEN + 3),
+            ChangeOwner(*middle, 9, 60),
+            ChangeOwner(b"key-000003", FIRST_TOKEN + 3),
         ],
         5,
     )
@@ -175,7 +175,7 @@ def test_the_header_is_fixed_at_begin() -> None:
     table.remember_admin("first")
     reader = table.begin_snapshot()
     before = table.checksum()
-    table.apply([Cancel((8,)), Turn(b"new", 0, 9, 9)], 0)
+    table.apply([Cancel((8,)), ChangeOwner(b"new", 0, 9, 9)], 0)
     table.remember_admin("second")
     loaded = load(reader, read_all(reader))
     assert loaded.checksum() == before
@@ -202,7 +202,7 @@ def test_a_stamp_after_the_senders_clock_becomes_the_receipt() -> None:
 
 def test_one_extension_late_in_time_does_not_delay_the_leases_granted_after_it() -> None:
     table = filled(1, lease=60, stamp_ns=0)
-    table.apply([Turn(b"second", 0, 9, 60)], 10 * SECOND_NS)
+    table.apply([ChangeOwner(b"second", 0, 9, 60)], 10 * SECOND_NS)
     table.apply([Extend(b"key-000000", FIRST_TOKEN, 60)], 50 * SECOND_NS)
     reader = table.begin_snapshot()
     loaded = load(reader, read_all(reader), clock_ns=50 * SECOND_NS)

@@ -19,7 +19,7 @@ from tests.locks.table_twin import (
     plain,
 )
 from ticketing.locks.codec import decode_commands, encode_commands
-from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.table.record import DETACHED, SECOND_NS
 from ticketing.locks.table.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
 
@@ -28,7 +28,7 @@ A, B = 1 << 63, (1 << 63) | 1
 
 def table_with(key: bytes = b"k", owner: int = A, lease: int = 10, stamp_ns: int = 0) -> LockTable:
     table = LockTable(FIRST_TOKEN)
-    assert table.apply([Turn(key, 0, owner, lease, 5, "me")], stamp_ns) == [FIRST_TOKEN]
+    assert table.apply([ChangeOwner(key, 0, owner, lease, 5, "me")], stamp_ns) == [FIRST_TOKEN]
     return table
 
 
@@ -51,7 +51,7 @@ def test_a_grant_takes_the_next_token_and_keeps_what_it_was_told() -> None:
 
 def test_one_turn_releases_and_grants_to_the_next() -> None:
     table = table_with()
-    assert table.apply([Turn(b"k", FIRST_TOKEN, B, 20)], 0) == [FIRST_TOKEN + 1]
+    assert table.apply([ChangeOwner(b"k", FIRST_TOKEN, B, 20)], 0) == [FIRST_TOKEN + 1]
     assert plain(table.held[b"k"])["owner"] == B
     assert len(table.held) == 1
 
@@ -59,7 +59,7 @@ def test_one_turn_releases_and_grants_to_the_next() -> None:
 def test_a_turn_without_next_frees_the_key_and_its_record() -> None:
     table = table_with()
     held = table.held[b"k"]
-    assert table.apply([Turn(b"k", FIRST_TOKEN)], 0) == [0]
+    assert table.apply([ChangeOwner(b"k", FIRST_TOKEN)], 0) == [0]
     assert not table.held
     assert held.newer is held.older is held.due_next is held.due_prev is DETACHED
 
@@ -69,7 +69,10 @@ def test_a_turn_that_expects_another_token_has_no_effect_its_grant_included(expe
     table = table_with()
     before = table.checksum()
     assert (
-        table.apply([Turn(b"k", expect, B, 20), Turn(b"k", expect), Extend(b"k", expect, 20)], 9) == [-1] * 3
+        table.apply(
+            [ChangeOwner(b"k", expect, B, 20), ChangeOwner(b"k", expect), Extend(b"k", expect, 20)], 9
+        )
+        == [-1] * 3
     )
     assert table.checksum() == before
 
@@ -78,7 +81,9 @@ def test_nothing_can_be_taken_from_a_free_key() -> None:
     table = LockTable(FIRST_TOKEN)
     before = table.checksum()
     assert (
-        table.apply([Turn(b"k", 7, B, 20), Turn(b"k", 7), Extend(b"k", 7, 20), Extend(b"k", 0, 20)], 0)
+        table.apply(
+            [ChangeOwner(b"k", 7, B, 20), ChangeOwner(b"k", 7), Extend(b"k", 7, 20), Extend(b"k", 0, 20)], 0
+        )
         == [-1] * 4
     )
     assert table.checksum() == before
@@ -86,16 +91,19 @@ def test_nothing_can_be_taken_from_a_free_key() -> None:
 
 def test_the_second_of_two_grants_in_one_entry_finds_the_key_held() -> None:
     table = LockTable(FIRST_TOKEN)
-    assert table.apply([Turn(b"k", 0, A, 1), Turn(b"k", 0, B, 1)], 0) == [FIRST_TOKEN, NO_EFFECT]
+    assert table.apply([ChangeOwner(b"k", 0, A, 1), ChangeOwner(b"k", 0, B, 1)], 0) == [
+        FIRST_TOKEN,
+        NO_EFFECT,
+    ]
     assert table.held[b"k"].owner == A
 
 
 def test_an_expiry_is_void_once_the_lease_was_extended() -> None:
     table = table_with()
-    expiry = Turn(b"k", FIRST_TOKEN, B, 20, renewal=0)
+    expiry = ChangeOwner(b"k", FIRST_TOKEN, B, 20, renewal=0)
     assert table.apply([Extend(b"k", FIRST_TOKEN, 10), expiry], 0) == [1, NO_EFFECT]
     assert table.held[b"k"].owner == A
-    assert table.apply([Turn(b"k", FIRST_TOKEN, B, 20, renewal=1)], 0) == [FIRST_TOKEN + 1]
+    assert table.apply([ChangeOwner(b"k", FIRST_TOKEN, B, 20, renewal=1)], 0) == [FIRST_TOKEN + 1]
     assert table.held[b"k"].renewal == 0
 
 
@@ -124,14 +132,14 @@ def test_a_cancel_fills_the_ring_and_touches_no_key() -> None:
 def test_apply_does_not_ask_the_ring() -> None:
     # The leader does, before it proposes; the outcome of an entry in flight stands (spec 5).
     table = LockTable(FIRST_TOKEN)
-    assert table.apply([Cancel((A,)), Turn(b"k", 0, A, 1)], 0) == [0, FIRST_TOKEN]
+    assert table.apply([Cancel((A,)), ChangeOwner(b"k", 0, A, 1)], 0) == [0, FIRST_TOKEN]
 
 
 def test_an_operators_turn_acts_once_by_its_id() -> None:
     table = table_with()
-    revoke = Revoke("id", Turn(b"k", FIRST_TOKEN), "me", "stuck")
-    again = Revoke("id", Turn(b"k", FIRST_TOKEN + 1), "me", "stuck")
-    assert table.apply([revoke, Turn(b"k", 0, B, 5), again], 0) == [0, FIRST_TOKEN + 1, NO_EFFECT]
+    revoke = Revoke("id", ChangeOwner(b"k", FIRST_TOKEN), "me", "stuck")
+    again = Revoke("id", ChangeOwner(b"k", FIRST_TOKEN + 1), "me", "stuck")
+    assert table.apply([revoke, ChangeOwner(b"k", 0, B, 5), again], 0) == [0, FIRST_TOKEN + 1, NO_EFFECT]
     assert table.held[b"k"].owner == B
 
 
@@ -146,7 +154,7 @@ def test_the_last_1024_admin_ids_are_remembered() -> None:
 @pytest.mark.parametrize("lease", [0, -1, 251])
 def test_a_grant_with_an_impossible_lease_stops_the_node(lease: int) -> None:
     with pytest.raises(AssertionError):
-        LockTable(FIRST_TOKEN).apply([Turn(b"k", 0, A, lease)], 0)
+        LockTable(FIRST_TOKEN).apply([ChangeOwner(b"k", 0, A, lease)], 0)
 
 
 # --- expiry
@@ -163,21 +171,23 @@ def test_a_lease_is_over_when_the_clock_is_past_the_stamp_by_it_and_not_before()
 
 def test_nothing_held_is_never_due() -> None:
     table = table_with()
-    table.apply([Turn(b"k", FIRST_TOKEN)], 0)
+    table.apply([ChangeOwner(b"k", FIRST_TOKEN)], 0)
     assert table.next_due_ns() is None
     assert table.overdue(1 << 61, 10) == []
 
 
 def test_a_release_lets_the_next_look_move_the_due_time_on() -> None:
     table = table_with(lease=1)
-    table.apply([Turn(b"later", 0, B, 3), Turn(b"k", FIRST_TOKEN)], 0)
+    table.apply([ChangeOwner(b"later", 0, B, 3), ChangeOwner(b"k", FIRST_TOKEN)], 0)
     assert table.overdue(SECOND_NS, 10) == []
     assert table.next_due_ns() == 3 * SECOND_NS
 
 
 def test_the_next_due_time_is_the_least_over_all_leases() -> None:
     table = table_with(lease=1)
-    table.apply([Turn(b"middle", 0, B, 3), Turn(b"long", 0, B, 9), Turn(b"k", FIRST_TOKEN)], 0)
+    table.apply(
+        [ChangeOwner(b"middle", 0, B, 3), ChangeOwner(b"long", 0, B, 9), ChangeOwner(b"k", FIRST_TOKEN)], 0
+    )
     table.overdue(SECOND_NS, 10)
     assert table.next_due_ns() == 3 * SECOND_NS
     assert [held.key for held in table.overdue(3 * SECOND_NS, 10)] == [b"middle"]
@@ -185,7 +195,7 @@ def test_the_next_due_time_is_the_least_over_all_leases() -> None:
 
 def test_stamps_never_fall_within_one_lease() -> None:
     table = table_with(lease=10, stamp_ns=900)
-    table.apply([Turn(b"same", 0, B, 10), Turn(b"other", 0, B, 11)], 400)
+    table.apply([ChangeOwner(b"same", 0, B, 10), ChangeOwner(b"other", 0, B, 11)], 400)
     assert table.held[b"same"].stamp_ns == 900
     assert table.held[b"other"].stamp_ns == 400
 
@@ -198,7 +208,7 @@ def test_a_stamp_may_lie_before_the_machine_was_started() -> None:
 
 def test_overdue_comes_in_slices_that_pass_over_what_is_in_flight() -> None:
     table = filled(10, lease=1)
-    table.apply([Turn(b"longer", 0, A, 2)], 0)
+    table.apply([ChangeOwner(b"longer", 0, A, 2)], 0)
     in_flight: dict[bytes, None] = {}
     slices = []
     while found := table.overdue(2 * SECOND_NS, 4, in_flight):
@@ -251,7 +261,7 @@ def test_a_lease_never_ends_before_the_stamp_of_its_last_entry_plus_its_length(m
         command = twin.command(move)
         twin.apply(command)
         outcome = table.apply([command], now_ns)[0]
-        if isinstance(command, Turn) and outcome > 0:
+        if isinstance(command, ChangeOwner) and outcome > 0:
             stamped[outcome] = now_ns
         elif isinstance(command, Extend) and outcome > 0:
             stamped[command.expect] = now_ns
@@ -264,25 +274,25 @@ def test_a_lease_never_ends_before_the_stamp_of_its_last_entry_plus_its_length(m
 def test_the_checksum_tells_every_replicated_field_apart_and_no_stamp() -> None:
     def checksum(*commands: LockCommand, stamp_ns: int = 0) -> int:
         table = LockTable(FIRST_TOKEN)
-        table.apply([Turn(b"k", 0, A, 10, 5, "me"), *commands], stamp_ns)
+        table.apply([ChangeOwner(b"k", 0, A, 10, 5, "me"), *commands], stamp_ns)
         return table.checksum()
 
     present = checksum()
     assert checksum(stamp_ns=99) == present
-    release = Turn(b"k", FIRST_TOKEN)
+    release = ChangeOwner(b"k", FIRST_TOKEN)
     others = [
         checksum(release),
         checksum(Extend(b"k", FIRST_TOKEN, 10)),
         checksum(Extend(b"k", FIRST_TOKEN, 11)),
-        checksum(Turn(b"k", FIRST_TOKEN, A, 10, 5, "me")),
-        checksum(Turn(b"k", FIRST_TOKEN, B, 10, 5, "me")),
-        checksum(Turn(b"k", FIRST_TOKEN, A, 10, 6, "me")),
-        checksum(Turn(b"k", FIRST_TOKEN, A, 10, 5, "you")),
-        checksum(Turn(b"k2", 0, A, 10, 5, "me")),
+        checksum(ChangeOwner(b"k", FIRST_TOKEN, A, 10, 5, "me")),
+        checksum(ChangeOwner(b"k", FIRST_TOKEN, B, 10, 5, "me")),
+        checksum(ChangeOwner(b"k", FIRST_TOKEN, A, 10, 6, "me")),
+        checksum(ChangeOwner(b"k", FIRST_TOKEN, A, 10, 5, "you")),
+        checksum(ChangeOwner(b"k2", 0, A, 10, 5, "me")),
         checksum(Cancel((A, B))),
         checksum(Cancel((B, A))),
-        checksum(Revoke("id", Turn(b"free", 9), "", "")),
-        checksum(release, Turn(b"k", 0, A, 10, 5, "me"), Turn(b"k", FIRST_TOKEN + 1)),
+        checksum(Revoke("id", ChangeOwner(b"free", 9), "", "")),
+        checksum(release, ChangeOwner(b"k", 0, A, 10, 5, "me"), ChangeOwner(b"k", FIRST_TOKEN + 1)),
         present,
     ]
     assert len(set(others)) == len(others)
@@ -301,7 +311,9 @@ def live_records() -> int:
 
 def named(count: int) -> LockTable:
     table = LockTable(FIRST_TOKEN)
-    table.apply([Turn(b"key-%06d" % number, 0, A | number, 60, 0, SHARED_NAME) for number in range(count)], 0)
+    table.apply(
+        [ChangeOwner(b"key-%06d" % number, 0, A | number, 60, 0, SHARED_NAME) for number in range(count)], 0
+    )
     return table
 
 
@@ -309,9 +321,9 @@ def test_records_are_freed_at_once_without_garbage_collection() -> None:
     table = named(100)
     before = live_records()
     tokens = {key: held.token for key, held in table.held.items()}
-    table.apply([Turn(key, token, A, 3, 0, SHARED_NAME) for key, token in tokens.items()], 0)
+    table.apply([ChangeOwner(key, token, A, 3, 0, SHARED_NAME) for key, token in tokens.items()], 0)
     assert live_records() == before
-    table.apply([Turn(key, held.token) for key, held in list(table.held.items())], 0)
+    table.apply([ChangeOwner(key, held.token) for key, held in list(table.held.items())], 0)
     assert live_records() == before - 100
 
 
@@ -337,7 +349,7 @@ def test_a_held_lock_takes_at_most_360_bytes() -> None:
     count = 5_000
     entries = [
         encode_commands(
-            [Turn(b"event:2026:seat:%014d" % number, 0, A | number, 60, 1 << 41, "shop@host-7:1234")]
+            [ChangeOwner(b"event:2026:seat:%014d" % number, 0, A | number, 60, 1 << 41, "shop@host-7:1234")]
         )
         for number in range(count)
     ]
@@ -356,7 +368,7 @@ def test_a_held_lock_takes_at_most_360_bytes() -> None:
 def test_equal_names_and_hand_overs_share_one_string_and_one_key() -> None:
     table = LockTable(FIRST_TOKEN)
     for expect in (0, FIRST_TOKEN):
-        (turn,) = decode_commands(encode_commands([Turn(b"some key", expect, A, 5, 0, "one client")]))
+        (turn,) = decode_commands(encode_commands([ChangeOwner(b"some key", expect, A, 5, 0, "one client")]))
         table.apply([turn], 0)
     held = table.held[b"some key"]
     assert held.key is next(iter(table.held))
@@ -372,5 +384,5 @@ def test_the_names_shared_are_bounded() -> None:
 
 def test_keys_are_compared_as_bytes() -> None:
     table = LockTable(FIRST_TOKEN)
-    assert min(table.apply([Turn(key, 0, A, 1) for key in KEYS], 0)) > 0
+    assert min(table.apply([ChangeOwner(key, 0, A, 1) for key in KEYS], 0)) > 0
     assert len(table.held) == len(KEYS)

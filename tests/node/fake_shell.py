@@ -15,7 +15,7 @@ import msgspec
 
 from ticketing.node.node import Node
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import Limits, NodeSettings, Place
+from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
@@ -417,7 +417,7 @@ class Cluster:
     ) -> None:
         self.world = World()
         names = "abcde"[:count]
-        places = tuple(Place(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in names)
+        places = tuple(NodeSpec(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in names)
         if count == 1:
             places = (places[0]._replace(peer=""),)  # a standalone node has no such port
         self.machines = [
@@ -474,7 +474,7 @@ class Cluster:
             assert lead is not None
             address = self.leader.place.client
             living = [machine for machine in self.machines if machine.node is not None and not machine.cut]
-            return lead.desk.gate_open and all(
+            return lead.lock_manager.gate_open and all(
                 machine.up.clients.leader_address == address for machine in living if not machine.paused
             )
 

@@ -15,8 +15,8 @@ from ticketing.node.bootstrap.participant import Forming
 from ticketing.node.bootstrap.state import FormingOutput
 from ticketing.node.peers.handshake import LinkFacts, LinkPeer
 from ticketing.node.peers.rollback_detection import Shows
-from ticketing.node.settings import NodeSettings, Place
-from ticketing.node.state.initial import FirstState
+from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
 
 START_WALL_MS = 1_800_000_000_000
@@ -34,8 +34,8 @@ class Machine:
         self.cluster = "digest"
         self.delta_ns = 500 * MS
         self.wall_offset_ms = 0
-        self.record: FirstState | None = None
-        self.history: list[FirstState] = []
+        self.record: InitialState | None = None
+        self.history: list[InitialState] = []
         self.process: Process | None = None
 
 
@@ -47,7 +47,7 @@ class Process:
         self.machine = machine
         self.incarnation = incarnation
         self.joined = ""
-        self.to_store: deque[FirstState] = deque()
+        self.to_store: deque[InitialState] = deque()
         self.notes: list[str] = []
         record = machine.record
         self.forming = Forming(
@@ -146,7 +146,7 @@ class Cluster:
         self.rng = rng or Random(1)
         self.now_ns = 1000 * SECOND
         self.places = tuple(
-            Place(f"node-{number}", f"h{number}:5225", f"h{number}:6225", f"h{number}:7225")
+            NodeSpec(f"node-{number}", f"h{number}:5225", f"h{number}:6225", f"h{number}:7225")
             for number in range(1, count + 1)
         )
         made_ms = START_WALL_MS + self.now_ns // MS - age_s * 1000
@@ -155,7 +155,7 @@ class Cluster:
         """By (sender, receiver), both ends living and linked: what is under way."""
         self.clocks_unknown: set[frozenset[str]] = set()
         self.incarnations = 0
-        self.formed: dict[str, FirstState] = {}
+        self.formed: dict[str, InitialState] = {}
         self.formed_ns: dict[str, int] = {}
         self.served_ns: dict[str, int] = {}
         self.first_asked = False
@@ -323,7 +323,7 @@ class Cluster:
 
     # --- what must hold
 
-    def check_formed(self, state: FirstState) -> None:
+    def check_formed(self, state: InitialState) -> None:
         """Nobody believes in a domain that one of its places has not on disk, and an id means one first
         state.
         """

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.state.initial import (
-    FirstState,
+    InitialState,
     first_token,
     new_domain_id,
     permit_is_fresh,
@@ -49,10 +49,10 @@ def test_a_permit_is_fresh_for_an_hour(made_ms: int, fresh: bool) -> None:
     assert permit_is_fresh(made_ms, WALL_MS) is fresh
 
 
-def standalone(wall_ms: int, *, earlier: int = 0, floor: int = 0) -> FirstState:
+def standalone(wall_ms: int, *, earlier: int = 0, floor: int = 0) -> InitialState:
     settings = NodeSettings(
         place="node-1",
-        places=(Place("node-1", "h:5225", "", ""),),
+        places=(NodeSpec("node-1", "h:5225", "", ""),),
         standalone=True,
         earlier_first_token=earlier,
         first_token_floor=floor,

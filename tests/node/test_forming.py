@@ -18,7 +18,7 @@ from ticketing.node.bootstrap.messages import (
 )
 from ticketing.node.bootstrap.proposer import ASK_NS
 from ticketing.node.bootstrap.state import LEADERLESS_NS, RELEASE_MS
-from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, FirstState
+from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, InitialState
 from ticketing.units import MS, SECOND
 
 
@@ -36,7 +36,7 @@ def formed(count: int = 3) -> Cluster:
     return cluster
 
 
-def only(cluster: Cluster) -> FirstState:
+def only(cluster: Cluster) -> InitialState:
     (state,) = cluster.formed.values()
     return state
 
@@ -776,7 +776,7 @@ def test_messages_travel() -> None:
 
 def test_a_first_state_is_kept_as_json_exactly() -> None:
     state = only(formed())
-    assert msgspec.json.decode(msgspec.json.encode(state), type=FirstState) == state
+    assert msgspec.json.decode(msgspec.json.encode(state), type=InitialState) == state
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc0", b"\x92\x01\xa1x", b"\x92\x63\xa1x"])

@@ -12,7 +12,7 @@ from ticketing.node.membership.messages import JoinTaken, encode
 from ticketing.node.membership.shutdown import REFILL_NS
 from ticketing.node.membership.stop_approval import STAYED_NS
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import OperatorCommand, Place
+from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.protocol import frames
 from ticketing.raft.types import Configuration
@@ -338,7 +338,7 @@ def replacement_of(cluster: Cluster, old: Machine) -> Machine:
     """A process for the place of `old` at other addresses, prepared by an operator's command."""
     name = old.place.name
     places = tuple(
-        Place(name, f"{name}2:5225", f"{name}2:6225", f"{name}2:7225") if place.name == name else place
+        NodeSpec(name, f"{name}2:5225", f"{name}2:6225", f"{name}2:7225") if place.name == name else place
         for place in old.settings.places
     )
     settings = msgspec.structs.replace(

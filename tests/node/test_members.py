@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ticketing.node.state.initial import FirstMember
+from ticketing.node.state.initial import InitialMember
 from ticketing.node.state.members import COMMANDS_MAX, MemberRecord, Members, MembersChange
 from ticketing.raft.membership import leaving_joint, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
@@ -36,7 +36,7 @@ def swap(configuration: Configuration, old: MemberRecord, new: MemberRecord) -> 
 
 
 def test_the_founders_are_known_with_their_addresses() -> None:
-    founders = [FirstMember(f"node-{n}", n, n * 1000, f"c{n}:1", f"p{n}:2", f"a{n}:3") for n in (2, 1, 3)]
+    founders = [InitialMember(f"node-{n}", n, n * 1000, f"c{n}:1", f"p{n}:2", f"a{n}:3") for n in (2, 1, 3)]
     members = Members(founders)
     assert [r.node_id for r in members.records] == [1, 2, 3]
     assert members.by_node_id(2) == MemberRecord("node-2", 2, 2000, "c2:1", "p2:2", "a2:3")

@@ -31,7 +31,7 @@ from ticketing.node.membership.rejoin import (
     refusal,
     removed,
 )
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.raft.types import Member
 from ticketing.units import MS
 
@@ -41,7 +41,7 @@ LIVES = {"node-1": 11, "node-3": 33}
 
 
 def node_settings(**changes: object) -> NodeSettings:
-    places = tuple(Place(f"node-{n}", f"h{n}:5225", f"h{n}:6225", f"h{n}:7225") for n in (1, 2, 3))
+    places = tuple(NodeSpec(f"node-{n}", f"h{n}:5225", f"h{n}:6225", f"h{n}:7225") for n in (1, 2, 3))
     return msgspec.structs.replace(
         NodeSettings(
             place="node-2",

@@ -75,7 +75,7 @@ def test_a_stop_between_the_reading_and_the_end_of_a_turn_is_a_gap_as_well() -> 
     cluster.world.now_ns += 450 * MS
     written = client.written
     leader.end_turn()
-    assert node.loop_turn.gaps == 1
+    assert node.iteration.gaps == 1
     assert client.written == written
 
 
@@ -88,10 +88,10 @@ def test_a_stop_in_a_turn_without_work_is_found_at_its_end() -> None:
     link = next(link for link in leader.links if link.inbound and link.logic.peer is not None)
     known = node.domain_tag + messages.encode(messages.AppendReply(raft.term, 0, 0, raft.last_index))
     node.link_data(link, encode_frame(PeerKind.RAFT, known))
-    assert not node.loop_turn.busy
+    assert not node.iteration.busy
     cluster.world.now_ns += 450 * MS
     leader.end_turn()
-    assert node.loop_turn.gaps == 1
+    assert node.iteration.gaps == 1
     assert not raft.confirmed
 
 
@@ -174,10 +174,10 @@ def test_requests_held_by_a_new_leader_are_taken_up_in_slices_and_in_order() -> 
     cluster.world.until(lambda: leader.up.lead is not None and leader.up.lead.serving)
     lead = leader.up.lead
     assert lead is not None
-    assert lead.desk.waiting < count - 1
+    assert lead.lock_manager.waiting < count - 1
     client.send(frames.encode_q(0, 9, OWNER + count + 1, b"k"))
     cluster.world.run(200 * MS)
-    assert lead.desk.waiting == count - 1
+    assert lead.lock_manager.waiting == count - 1
     answered = [reply for reply in client.replies if reply[0] != frames.LEADER]
     assert [(chr(reply[0]), reply[2]) for reply in answered] == [
         ("G", OWNER + 1),
@@ -189,7 +189,7 @@ def test_work_left_over_by_a_tick_goes_on_at_once() -> None:
     cluster = formed()
     node = cluster.leader.up
     node.turn()
-    node.loop_turn.work_left = True
+    node.iteration.work_left = True
     node.flush()
     assert node.next_deadline_ns() - cluster.world.now_ns <= 2 * MS
 
@@ -205,10 +205,10 @@ def test_a_transfer_that_is_refused_late_in_a_turn_leaves_the_gate_as_the_clocks
     assert lead is not None
     leader.wall_offset_ns = -252 * MS
     now_ns = node.turn()
-    assert not lead.desk.gate_open
+    assert not lead.lock_manager.gate_open
     cluster.world.now_ns += late_ms * MS
     assert node.leading.transfer_to(Member(99, 99), now_ns) == "not_voter"
-    assert not lead.desk.gate_open
+    assert not lead.lock_manager.gate_open
 
 
 def waiters(cluster: Cluster, client: Client, count: int) -> None:

@@ -13,7 +13,7 @@ import sys
 from typing import Any, cast
 
 from ticketing.locks.codec import encode_commands
-from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.table.table import LockTable
 from ticketing.node.bootstrap import messages as forming_messages
 from ticketing.node.clock import messages as clock_messages
@@ -23,7 +23,7 @@ from ticketing.node.peers.rollback_detection import Mark, Shows
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots import stream as snapshots
-from ticketing.node.state.initial import FirstMember, FirstState
+from ticketing.node.state.initial import InitialMember, InitialState
 from ticketing.node.state.members import MemberRecord, Members, MembersChange
 from ticketing.node.state.replicated import DomainFacts, ReplicatedState
 from ticketing.raft import messages as raft_messages
@@ -39,10 +39,12 @@ RECORDS = tuple(
     for m in MEMBERS
 )
 LEARNER = MemberRecord("node-2", 4, 44, "new:5225", "new:6225", "new:7225", "command-1")
-FIRST = FirstState(
+FIRST = InitialState(
     domain_id=DOMAIN,
     first_token=FIRST_TOKEN,
-    members=tuple(FirstMember(r.place, r.node_id, r.incarnation, r.client, r.peer, r.admin) for r in RECORDS),
+    members=tuple(
+        InitialMember(r.place, r.node_id, r.incarnation, r.client, r.peer, r.admin) for r in RECORDS
+    ),
     delta_ns=500_000_000,
     quarantine_s=250,
     permit="a permit",
@@ -51,14 +53,14 @@ FIRST = FirstState(
 )
 CONFIGURATION = Configuration(MEMBERS, (), (LEARNER.member,))
 COMMANDS: list[LockCommand] = [
-    Turn("ключ".encode(), 0, 1 << 63 | 7, 30, 1_800_000_000_001, "a client"),
-    Turn(b"b", 0, 1 << 63 | 8, 250, 1_800_000_000_002),
-    Turn(b"c", 0, 1 << 63 | 9, 1, 1_800_000_000_003),
+    ChangeOwner("ключ".encode(), 0, 1 << 63 | 7, 30, 1_800_000_000_001, "a client"),
+    ChangeOwner(b"b", 0, 1 << 63 | 8, 250, 1_800_000_000_002),
+    ChangeOwner(b"c", 0, 1 << 63 | 9, 1, 1_800_000_000_003),
     Extend(b"b", FIRST_TOKEN + 1, 200),
     Cancel((1 << 63 | 5, 1 << 63 | 6)),
-    Turn(b"c", FIRST_TOKEN + 2, renewal=0),
-    Revoke("command-2", Turn("ключ".encode(), FIRST_TOKEN), "somebody", "a reason"),
-    Turn("ключ".encode(), 0, 1 << 63 | 10, 60, 1_800_000_000_004),
+    ChangeOwner(b"c", FIRST_TOKEN + 2, renewal=0),
+    Revoke("command-2", ChangeOwner("ключ".encode(), FIRST_TOKEN), "somebody", "a reason"),
+    ChangeOwner("ключ".encode(), 0, 1 << 63 | 10, 60, 1_800_000_000_004),
 ]
 CHANGE = ConfigurationChange(
     CONFIGURATION,

@@ -25,7 +25,7 @@ from ticketing.raft.messages import (
 )
 from ticketing.raft.replica import UnsupportedEntryError
 from ticketing.raft.types import Base, Configuration, Member
-from ticketing.raft.validation import NUMBER_MAX, TERMS_AHEAD_MAX, ImplausibleError, check_base
+from ticketing.raft.validation import NUMBER_MAX, TERMS_AHEAD_MAX, InvalidMessageError, check_base
 
 LAST = (1 << 64) - 1
 
@@ -63,7 +63,7 @@ def test_what_no_member_can_truthfully_say_changes_nothing(
 ) -> None:
     hand = make()
     before = hand.raft.shows(), hand.log(), hand.raft.role, hand.raft.configuration, hand.raft.commit_index
-    with pytest.raises(ImplausibleError):
+    with pytest.raises(InvalidMessageError):
         hand.raft.step(B, message, hand.now)
     after = hand.raft.shows(), hand.log(), hand.raft.role, hand.raft.configuration, hand.raft.commit_index
     assert after == before
@@ -94,7 +94,7 @@ def test_a_term_far_ahead_can_still_be_followed_by_elections() -> None:
     [Base(0, 1, THREE), Base(NUMBER_MAX, 1, THREE), Base(5, LAST, THREE), Base(5, 1, Configuration(()))],
 )
 def test_a_snapshot_that_no_member_has_is_refused(base: Base) -> None:
-    with pytest.raises(ImplausibleError):
+    with pytest.raises(InvalidMessageError):
         check_base(3, base)
 
 
@@ -131,7 +131,7 @@ def test_whatever_a_member_says_the_receiver_goes_on_and_can_say_its_part(
     for sender, message in said:
         try:
             hand.raft.step(sender, message, hand.now)
-        except ImplausibleError:
+        except InvalidMessageError:
             continue
         except UnsupportedEntryError:
             return

@@ -12,7 +12,7 @@ from typing import Any
 from ticketing.node.admin.preconditions import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Link, Shell
 from ticketing.protocol.handshake import ServerHandshake
 from ticketing.server.log import Log
@@ -177,8 +177,8 @@ class Door:
 
 
 def settings_for(folder: Path, *, tls: TlsFiles | None = None, **fields: Any) -> ServerSettings:
-    place = Place("node-1", "127.0.0.1:0", "127.0.0.1:0", "127.0.0.1:0")
-    other = Place("node-2", "127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1")
+    place = NodeSpec("node-1", "127.0.0.1:0", "127.0.0.1:0", "127.0.0.1:0")
+    other = NodeSpec("node-2", "127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1")
     return ServerSettings(
         node=NodeSettings(place="node-1", places=(place, other), client_tokens=("t",), peer_secrets=(b"s",)),
         listen_client="127.0.0.1:0",

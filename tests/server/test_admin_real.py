@@ -20,7 +20,7 @@ from tests.server.asking import TOKEN, EventReader, ask, ask_raw
 from tests.server.test_real_node import TOKEN as CLIENT_TOKEN
 from tests.server.test_real_node import Client
 from ticketing.node.node import Node
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.server.admin import metrics, plane, stream
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
@@ -34,7 +34,7 @@ def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plane, "REFUSAL_DELAY_S", 0.0)
 
 
-class Desk:
+class LockManager:
     """A standalone node with its plane, and one client."""
 
     def __init__(self, service: Service, client: Client, output: io.StringIO) -> None:
@@ -59,8 +59,8 @@ class Desk:
 @contextlib.asynccontextmanager
 async def desk(
     folder: Path, context: Callable[[], ssl.SSLContext] | None = None, **fields: Any
-) -> AsyncIterator[Desk]:
-    place = Place("node-1", "127.0.0.1:0", "", "127.0.0.1:0")
+) -> AsyncIterator[LockManager]:
+    place = NodeSpec("node-1", "127.0.0.1:0", "", "127.0.0.1:0")
     node = NodeSettings(
         place="node-1", places=(place,), standalone=True, client_tokens=(CLIENT_TOKEN,), version="1.2"
     )
@@ -82,7 +82,7 @@ async def desk(
         await client.led_by(service.place.client.encode())
         while not service.node.status()["serving"]:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
-        yield Desk(service, client, output)
+        yield LockManager(service, client, output)
         client.writer.close()
     finally:
         await service.close()

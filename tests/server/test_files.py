@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.node.settings import NodeSettings, OperatorCommand, Place
+from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.server.state_dir import (
     StateError,
@@ -38,7 +38,7 @@ def test_permit_record_and_floor_reach_the_node(tmp_path: Path) -> None:
     write(tmp_path, "floor.json", {"first_token": "4611686018427387000"})
     facts = read_facts(tmp_path)
     assert facts == StateFacts("abc", 12, 4611686018427387000, 4611686018427387000, "00ff")
-    place = Place("node-1", "h:1", "h:2", "h:3")
+    place = NodeSpec("node-1", "h:1", "h:2", "h:3")
     settings = facts.applied_to(NodeSettings(place="node-1", places=(place,)))
     assert (settings.permit, settings.permit_made_ms) == ("abc", 12)
     assert (settings.earlier_first_token, settings.earlier_domain) == (4611686018427387000, "00ff")
@@ -128,7 +128,7 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path) -> None:
 def test_an_operators_command_reaches_the_node(tmp_path: Path) -> None:
     command = OperatorCommand(command_id="r1", who="ana", why="new host")
     store(tmp_path, REPLACE, command_content(command))
-    place = Place("node-1", "h:1", "h:2", "h:3")
+    place = NodeSpec("node-1", "h:1", "h:2", "h:3")
     settings = read_facts(tmp_path).applied_to(NodeSettings(place="node-1", places=(place,)))
     assert settings.operator_command == command
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from tests.server.certificates import Authority
 from ticketing.node.node import Node
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.server.log import Log
 from ticketing.server.net.listener import split_address
 from ticketing.server.service import Listeners, Service
@@ -89,7 +89,7 @@ async def running(settings: ServerSettings) -> AsyncIterator[Service]:
 
 def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> None:
     async def scene() -> None:
-        place = Place("node-1", "127.0.0.1:0", "", "")
+        place = NodeSpec("node-1", "127.0.0.1:0", "", "")
         node = NodeSettings(place="node-1", places=(place,), standalone=True, client_tokens=(TOKEN,))
         settings = ServerSettings(node=node, listen_client="127.0.0.1:0", state_dir=tmp_path)
         async with running(settings) as service:
@@ -154,7 +154,7 @@ def cluster(folder: Path, authority: Authority) -> list[ServerSettings]:
         for sock in held:
             sock.bind(("127.0.0.1", 0))
         free = [f"127.0.0.1:{sock.getsockname()[1]}" for sock in held]
-    places = tuple(Place(f"node-{n}", free[n - 1], free[n + 2], "") for n in (1, 2, 3))
+    places = tuple(NodeSpec(f"node-{n}", free[n - 1], free[n + 2], "") for n in (1, 2, 3))
     settings = []
     for place in places:
         state = folder / place.name

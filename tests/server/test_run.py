@@ -28,7 +28,7 @@ from ticketing.config.load import LoadedNode, load_node
 from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.queries import Reports
 from ticketing.node.node import Node
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 from ticketing.server.faults import Faults, from_our_code
 from ticketing.server.log import Log
 from ticketing.server.net.listener import split_address
@@ -134,7 +134,7 @@ def test_a_hang_up_signal_in_the_midst_of_the_start_is_a_reload_after_it(
     tmp_path: Path, module: str, words: list[str]
 ) -> None:
     client, admin = free_ports(2)
-    place = Place("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
+    place = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
     write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")
     child = subprocess.Popen(
         [sys.executable, "-c", GATE.format(module=module), *words, "--config", str(tmp_path / "c/node-1")],
@@ -169,7 +169,7 @@ FIRST, SECOND = "the-first-token-of-all", "a-token-after-that"
 def node_file(tmp_path: Path) -> Path:
     """A standalone node's, which says that its client tokens stand in `tokens`, a file that is not there."""
     client, admin = free_ports(2)
-    place = Place("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
+    place = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
     write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")
     file = tmp_path / "c/node-1/node.toml"
     text = re.sub(r"(?m)^client_tokens *=.*$", 'client_tokens_file = "tokens"', file.read_text())

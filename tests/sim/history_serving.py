@@ -116,7 +116,7 @@ class ServingNotes:
             del self._present[process]
 
     def _note(self, process: Process, lead: Lead) -> None:
-        now, desk = self._world.now, lead.desk
+        now, desk = self._world.now, lead.lock_manager
         ends, gate = desk.rate_ok and not desk.starved, desk.gate_open
         present = self._present.get(process)
         number = -1

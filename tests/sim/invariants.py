@@ -20,7 +20,7 @@ from tests.sim.process import Process
 from tests.sim.seen import Domain, Watched
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import ANY_RENEWAL, LockCommand, Revoke, Turn
+from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, LockCommand, Revoke
 from ticketing.node.leader.state import Lead
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Output, Raft
@@ -346,32 +346,32 @@ class Invariants:
             command.turn if isinstance(command, Revoke) else command
             for command in decode_commands(entry.data)
         ]
-        grants = [command for command in commands if isinstance(command, Turn) and command.owner]
+        grants = [command for command in commands if isinstance(command, ChangeOwner) and command.owner]
         if grants:
             self.grants += len(grants)
             self._proposed.update((command.owner, None) for command in grants)
             self._clocks.check_grant(process, self._configurations_of_gate(process, raft, domain))
             if domain is not next(reversed(self.domains.values())):
                 raise Violation("one domain", f"{process.name} grants although a newer domain has formed")
-        if any(isinstance(command, Turn) and command.renewal != ANY_RENEWAL for command in commands):
+        if any(isinstance(command, ChangeOwner) and command.renewal != ANY_RENEWAL for command in commands):
             self._clocks.check_expiry(process, raft)
         lead, state = process.node.lead, process.node.state
         if lead is None or state is None or lead.term != entry.term or process.gate_closed_since_decided:
             return
         for command in commands:
-            if isinstance(command, Turn) and not command.owner and lead.desk.gate_open:
+            if isinstance(command, ChangeOwner) and not command.owner and lead.lock_manager.gate_open:
                 held = state.table.held.get(command.key)
                 if held is not None and held.token == command.expect:  # else it frees nothing
                     self._check_hand_over(process, lead, command, held.owner)
 
-    def _check_hand_over(self, process: Process, lead: Lead, turn: Turn, owner: int) -> None:
+    def _check_hand_over(self, process: Process, lead: Lead, turn: ChangeOwner, owner: int) -> None:
         """No key becomes free while somebody waits who could have had it. `owner`: whose it was until then.
 
         Where resending is allowed the owner itself may have asked again: that waits for its barrier, not in the queue,
         when the end is decided, and can be back in the queue by the end of the same turn.
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
-        state = lead.desk._states.get(turn.key)
+        state = lead.lock_manager._states.get(turn.key)
         if state is None:
             return
         waiter = state.first
@@ -381,8 +381,8 @@ class Invariants:
                 and waiter.due_ns > process.clock.elapsed_ns()
                 and not waiter.session.ended
                 and waiter.owner != asked_again
-                and waiter.owner not in lead.desk.cancelling
-                and not lead.desk._table.ring.contains(waiter.owner)
+                and waiter.owner not in lead.lock_manager.cancelling
+                and not lead.lock_manager._table.ring.contains(waiter.owner)
             ):
                 raise Violation(
                     "no key free in a hand-over",

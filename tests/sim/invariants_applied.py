@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from tests.sim.seen import Domain
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import Extend, Revoke, Turn
+from ticketing.locks.commands import ChangeOwner, Extend, Revoke
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind
@@ -72,13 +72,13 @@ class Applied:
             appended_ns = min(self._world.now, process.clock.true_ns(entry.stamp_ns))
         for decoded in decode_commands(entry.data):
             command = decoded.turn if isinstance(decoded, Revoke) else decoded
-            if not isinstance(command, Turn | Extend):
+            if not isinstance(command, ChangeOwner | Extend):
                 continue
             held = state.table.held.get(command.key)
             # What had no effect, or began nothing, says nothing of an ownership that may be far older.
             if held is None:
                 continue
-            if isinstance(command, Turn):
+            if isinstance(command, ChangeOwner):
                 if held.owner != command.owner:
                     continue
                 grant = (held.key, held.owner)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, Violation
 from ticketing.locks.manager.keystate import GRANT, Ask, KeyState
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import Waiter
 from ticketing.node.leader.state import Lead
 from ticketing.raft.core import Raft
@@ -35,7 +35,7 @@ TURNS_CROWDED = 20
 DROPPED_MAX = 500
 """Waiters of ended sessions that leave in one turn."""
 
-Debt = Waiter | Ask | int | DeskSession
+Debt = Waiter | Ask | int | ManagerSession
 
 
 class _Unreceived:
@@ -67,7 +67,7 @@ class Owed:
 
     def __init__(self) -> None:
         self._lead: Lead | None = None
-        self._debts: dict[KeyState | DeskSession, tuple[Debt, int]] = {}
+        self._debts: dict[KeyState | ManagerSession, tuple[Debt, int]] = {}
         """What comes next for a key, or a session that is over, and at the ends of how many turns in a row."""
         self._unreceived: dict[bytes, _Unreceived] = {}
         self._able_ns: int | None = None
@@ -82,7 +82,7 @@ class Owed:
     def before_applying(self, lead: Lead) -> None:
         """To be called before the lead's entries are applied."""
         if lead is self._lead:
-            for state in lead.desk._states.values():
+            for state in lead.lock_manager._states.values():
                 waiter = state.next
                 if waiter is not None and waiter.session.ended:
                     self._unreceived[state.key] = _Unreceived(waiter)
@@ -91,13 +91,13 @@ class Owed:
         """To be called after every turn of a process with a lead that had any work."""
         if lead is not self._lead:
             self._lead = lead
-            self._taken_over = lead.desk.counters["taken_over"]
+            self._taken_over = lead.lock_manager.counters["taken_over"]
             self._debts.clear()
             self._unreceived.clear()
             self._overdue.clear()
             self._able_ns = self._rate_ns = None
         self._check_bounds(process, lead)
-        desk = lead.desk
+        desk = lead.lock_manager
         may_end = desk.room + desk.reserved_room >= ROOM_BYTES
         if not lead.serving or lead._entries or raft.transferring is not None or not may_end:
             self._debts.clear()
@@ -126,7 +126,7 @@ class Owed:
 
     def _check_bounds(self, process: Process, lead: Lead) -> None:
         """Those of spec 4, counted anew, and the counts that refusals rest on."""
-        desk, limits, clients = lead.desk, process.node.settings.limits, process.node.clients
+        desk, limits, clients = lead.lock_manager, process.node.settings.limits, process.node.clients
         most = max(desk.waiting, len(desk._states) + len(desk._held), len(clients._ready), len(clients._held))
         if most <= min(
             limits.waiters_per_session, limits.waiters_per_key, limits.keys, limits.sessions, limits.held_back
@@ -164,9 +164,9 @@ class Owed:
     # --- nobody is forgotten
 
     def _check_debts(self, process: Process, lead: Lead, now_ns: int) -> None:
-        desk = lead.desk
+        desk = lead.lock_manager
         former = self._debts
-        debts: dict[KeyState | DeskSession, tuple[Debt, int]] = {}
+        debts: dict[KeyState | ManagerSession, tuple[Debt, int]] = {}
         limit = TURNS if desk.room >= AMPLE_BYTES else TURNS_CROWDED
         for state in desk._states.values():
             debt = None if state.flight else self._debt(lead, state, now_ns)
@@ -195,7 +195,7 @@ class Owed:
             return state.doomed
         if state.asides:
             return state.asides[0]
-        desk = lead.desk
+        desk = lead.lock_manager
         if state.key in desk._held or not desk.gate_open or desk.room < ROOM_BYTES:
             return None
         waiter = state.once or state.first
@@ -214,9 +214,9 @@ class Owed:
 
     def _check_leases(self, process: Process, lead: Lead, now_ns: int) -> None:
         """At two looks in a row: what took long to commit may be over as it is applied, and ends in the next turn."""
-        states = lead.desk._states
+        states = lead.lock_manager._states
         former, self._overdue = self._overdue, set()
-        for held in lead.desk._held.values():
+        for held in lead.lock_manager._held.values():
             state = states.get(held.key)
             if now_ns - held.due_ns <= LATE_NS or (state is not None and state.flight):
                 continue
@@ -229,7 +229,7 @@ class Owed:
         """A grant whose session ended before its answer was written is released (spec 4), and no request of its owner
         was there to take it over.
         """
-        desk = lead.desk
+        desk = lead.lock_manager
         unreceived = self._unreceived
         taken_over = desk.counters["taken_over"]
         if taken_over != self._taken_over:

@@ -39,8 +39,8 @@ class Idle:
         if (
             not idle
             or node.slices_left
-            or node.loop_turn.work_left
-            or (lead is not None and lead.desk._ends_short)
+            or node.iteration.work_left
+            or (lead is not None and lead.lock_manager._ends_short)
         ):
             return
         second = process.world.now // S

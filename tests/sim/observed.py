@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 from tests.sim.shell import SimShell
-from ticketing.node.iteration import LoopTurn
+from ticketing.node.iteration import Iteration
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings
 from ticketing.raft.core import Output
@@ -35,7 +35,7 @@ class Observer(Protocol):
         ...
 
 
-class ObservedTurn(LoopTurn):
+class ObservedTurn(Iteration):
     """What Raft tells the node to do, shown before and after."""
 
     def __init__(self, node: Node, now_ns: int, process: Process, observer: Observer) -> None:
@@ -63,13 +63,13 @@ class ObservedNode(Node):
 
     def __init__(self, settings: NodeSettings, shell: SimShell, process: Process, observer: Observer) -> None:
         super().__init__(settings, shell)
-        self.loop_turn = ObservedTurn(self, self.loop_turn.seen_ns, process, observer)
+        self.iteration = ObservedTurn(self, self.iteration.seen_ns, process, observer)
         self.worked = False
         """Something was to be decided, sent or answered in this turn. Whoever watches takes it back."""
         self.woken_by_time = False
         """The present turn began with a tick: nothing had arrived. Whoever watches takes it back."""
 
     def tick(self) -> None:
-        if not self.loop_turn._begun:
+        if not self.iteration._begun:
             self.woken_by_time = True
         super().tick()

@@ -8,7 +8,7 @@ import msgspec
 
 from tests.sim.world import MS, S, Violation
 from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.settings import OperatorCommand, Place
+from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.node.state_files import RECORD, REPLACE
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class Operator:
         self._domains_before = 0
         self.disturbed: list[str] = []
         """Machines whose process was killed while a domain was being formed at an operator's word."""
-        self._settled: dict[str, Place] = {}
+        self._settled: dict[str, NodeSpec] = {}
         """By name: where a place that has moved is now, as the files of all others say from then on."""
 
     def begin(self, faults: Faults) -> None:
@@ -161,7 +161,7 @@ class Operator:
         if any(machine.place.name == name for machine in self.moved):
             return
         host = f"{name}-new"
-        place = Place(name, f"{host}:5225", f"{host}:6225", f"{host}:7225")
+        place = NodeSpec(name, f"{host}:5225", f"{host}:6225", f"{host}:7225")
         command = self._next_command()
         leader = scenario.leader()
         if leader is not None:
@@ -186,7 +186,7 @@ class Operator:
             self.undone[command] = None
             self.world.after(self.world.between(0, 6 * S), lambda: self._undo(name, command))
 
-    def at(self, place: Place) -> Place:
+    def at(self, place: NodeSpec) -> NodeSpec:
         """Where a place is by now."""
         return self._settled.get(place.name, place)
 

@@ -135,17 +135,17 @@ class Process:
         lead = node.lead
         held = bool(node.clients._held)
         self._look_for_doubt()
-        carried_over = lead is not None and (lead.desk.has_pending or bool(lead._entries))
+        carried_over = lead is not None and (lead.lock_manager.has_pending or bool(lead._entries))
         if not carried_over:
             self.decided_from_ns = self.turn_began_ns
         # The desk still shows the gate of the turn before.
-        closed = lead is not None and not lead.desk.gate_open
+        closed = lead is not None and not lead.lock_manager.gate_open
         self.gate_closed_since_decided = held or (carried_over and (closed or self.gate_closed_since_decided))
 
     def _look_for_doubt(self) -> None:
         """A leader that stood still for so long may have been followed by another one."""
         node = self.node
-        if self.clock.elapsed_ns() - node.loop_turn.seen_ns > DOUBT_NS:
+        if self.clock.elapsed_ns() - node.iteration.seen_ns > DOUBT_NS:
             raft = node.raft
             if raft is not None and raft.role is Role.LEADER:
                 self.doubtful_term = raft.term

@@ -27,7 +27,7 @@ from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
 from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
 from ticketing.node.peers import links as peers
-from ticketing.node.settings import Limits, NodeSettings, OperatorCommand, Place
+from ticketing.node.settings import Limits, NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
@@ -64,7 +64,7 @@ GIVEN_UP = "given up before it became a voter"
 class Machine:
     """A place's machine: its clocks and its disk outlive processes."""
 
-    def __init__(self, name: str, place: Place, clock: Clock) -> None:
+    def __init__(self, name: str, place: NodeSpec, clock: Clock) -> None:
         self.name = name
         self.place = place
         """With the addresses that it has here."""
@@ -103,7 +103,7 @@ class Scenario:
         self.calm = False
         places = [
             # A standalone node has no port for peers.
-            Place(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
+            NodeSpec(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
             for name in (f"node-{number}" for number in range(1, swarm.nodes + 1))
         ]
         self.places = tuple(places)
@@ -237,7 +237,7 @@ class Scenario:
         """One more client, of the same manners as the others."""
         self.clients.append(self._client(len(self.clients)))
 
-    def new_machine(self, name: str, place: Place) -> Machine:
+    def new_machine(self, name: str, place: NodeSpec) -> Machine:
         """One more machine with an empty disk; nothing runs there yet."""
         machine = self.machines[name] = Machine(name, place, self._clock(node=True))
         self._machine_of[place.client] = self._machine_of[place.peer] = name
@@ -272,7 +272,7 @@ class Scenario:
             snapshot_bytes_per_s=self.swarm.snapshot_bytes_per_s,
         )
 
-    def _places_for(self, machine: Machine) -> tuple[Place, ...]:
+    def _places_for(self, machine: Machine) -> tuple[NodeSpec, ...]:
         """What the machine's file says of all places by now."""
         own = machine.place
         return tuple(own if place.name == own.name else self.operator.at(place) for place in self.places)

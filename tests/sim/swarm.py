@@ -185,7 +185,7 @@ class Swarm:
         """
         self.snapshot_bytes_per_s = choice((64 * MIB, 64 * MIB, 64 * MIB, 100_000))
         self.slice_records = choice((500, 500, 2))
-        """Held keys in each slice of a snapshot: few, so that there are many slices."""
+        """LockRecord keys in each slice of a snapshot: few, so that there are many slices."""
         self.snapshot_ns = choice((0,) * 21 + (1, 4, 12)) * S
         """So long does a snapshot take, as that of a large table does, also in the calm."""
         self.snapshot_fills = choice((True, False))

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from tests.raft.showing import show_message
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.node.bootstrap.messages import decode_forming
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership.messages import decode_leave, decode_membership
@@ -53,7 +53,7 @@ def _show_data(data: bytes) -> str:
 def _show_command(command: LockCommand) -> str:
     """`key:12>` gives up token 12, `key:12>owner` hands over, `key:0>owner` grants; tokens are as in clients' lines."""
     match command:
-        case Turn():
+        case ChangeOwner():
             heir = f"{command.owner:x}" if command.owner else ""
             return f"{command.key.decode()}:{command.expect}>{heir}"
         case Extend():

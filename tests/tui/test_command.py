@@ -109,8 +109,10 @@ def test_nothing_is_drawn_on_what_is_no_terminal() -> None:
 @pytest.mark.parametrize(
     "code",
     [
-        "import ticketing.cli.app, ticketing.cli.commands.status, "
-        "ticketing.cli.commands.dev, ticketing.cli.commands.top",
+        (
+            "import ticketing.cli.app, ticketing.cli.commands.status, "
+            "ticketing.cli.commands.dev, ticketing.cli.commands.top"
+        ),
         "import ticketing.tui.once, ticketing.tui.record, ticketing.tui.render.frame",
     ],
 )

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ticketing.cli.errors import usage_error, warn
 from ticketing.cli.output import FORMATS
-from ticketing.inputs.client_file import Access, Typed, find_access
+from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
 from ticketing.protocol.fields import TOKEN_MAX, key_problem
 
 
@@ -21,7 +21,7 @@ class Invocation(NamedTuple):
     debug: bool = False
 
 
-def access_of(typed: Typed) -> Access:
+def access_of(typed: ConnectionFlags) -> Access:
     """The cluster that is meant, with its warnings told."""
     access = find_access(typed, os.environ, Path.cwd())
     for problem in access.warnings:

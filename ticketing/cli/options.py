@@ -11,7 +11,7 @@ import typer
 from ticketing.admin.client import AdminAccess
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.errors import warn
-from ticketing.inputs.client_file import Typed, find_admin
+from ticketing.inputs.client_file import ConnectionFlags, find_admin
 
 Output = Annotated[str, typer.Option("--output", "-o", metavar="FORMAT", help="text or json.")]
 
@@ -50,7 +50,7 @@ def invocation_of(context: typer.Context) -> Invocation:
     return invocation
 
 
-def admin_of(typed: Typed) -> AdminAccess:
+def admin_of(typed: ConnectionFlags) -> AdminAccess:
     """The admin planes of the cluster that is meant, with the file's warnings told."""
     facts = find_admin(typed, os.environ, Path.cwd())
     for problem in facts.warnings:
@@ -58,7 +58,7 @@ def admin_of(typed: Typed) -> AdminAccess:
     return AdminAccess(facts.nodes, facts.token, facts.tls)
 
 
-def admin_and_folder(typed: Typed) -> tuple[AdminAccess, Path]:
+def admin_and_folder(typed: ConnectionFlags) -> tuple[AdminAccess, Path]:
     """The same, and the folder of `admin.toml`: the cluster's, where `init` wrote it."""
     facts = find_admin(typed, os.environ, Path.cwd())
     for problem in facts.warnings:

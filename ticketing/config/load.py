@@ -15,7 +15,7 @@ from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import Problem
 from ticketing.inputs.reader import TomlFile, read_toml, reason
-from ticketing.node.settings import Limits, NodeSettings, Place
+from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.raft.types import RaftSettings
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
 from ticketing.server.signatures import signatures
@@ -202,7 +202,7 @@ def _unreadable(path: Path) -> str:
 def _check_exposure(
     file: TomlFile,
     model: NodeFile,
-    places: tuple[Place, ...],
+    places: tuple[NodeSpec, ...],
     listen: tuple[str, str, str],
     *,
     tls: bool,

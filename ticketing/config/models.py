@@ -25,7 +25,7 @@ Millis = Annotated[int, msgspec.Meta(ge=1, le=600_000)]
 Bytes = Annotated[int, msgspec.Meta(ge=64 * 1024, le=64 * 1024 * MIB)]
 
 
-class PlaceTable(msgspec.Struct, frozen=True, kw_only=True):
+class NodeEntry(msgspec.Struct, frozen=True, kw_only=True):
     """`[[cluster.nodes]]`: one place, with its addresses as others are to dial it."""
 
     name: str
@@ -40,7 +40,7 @@ class PlaceTable(msgspec.Struct, frozen=True, kw_only=True):
 class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     """`[cluster]`: must be the same in every node's file, or the nodes do not form a domain."""
 
-    nodes: tuple[PlaceTable, ...]
+    nodes: tuple[NodeEntry, ...]
     delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = 500
     """Δ: wall clocks further apart than this close the clock gate (spec 8)."""
     first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0

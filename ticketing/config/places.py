@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ticketing.config.models import ClusterTable, NodeFile, PlaceTable
+from ticketing.config.models import ClusterTable, NodeEntry, NodeFile
 from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
     PEER_OFFSET,
@@ -16,7 +16,7 @@ from ticketing.inputs.addresses import (
     same_place,
 )
 from ticketing.inputs.reader import TomlFile
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 
 NODE_COUNTS = (1, 3, 5)
 
@@ -35,7 +35,7 @@ def count_fault(count: int) -> str:
     return f"{count} nodes: {why}; use 3 or 5, or 1 for a standalone node"
 
 
-def check_places(file: TomlFile, cluster: ClusterTable) -> tuple[Place, ...]:
+def check_places(file: TomlFile, cluster: ClusterTable) -> tuple[NodeSpec, ...]:
     """The places in their one form. Faults are noted in `file`; a place with a bad address is left out."""
     if fault := count_fault(len(cluster.nodes)):
         file.problem("cluster.nodes", fault)
@@ -61,13 +61,15 @@ def check_places(file: TomlFile, cluster: ClusterTable) -> tuple[Place, ...]:
         if complete:
             text = {which: str(address) for which, address in found.items()}
             places.append(
-                Place(name=table.name, client=text["client"], peer=text.get("peer", ""), admin=text["admin"])
+                NodeSpec(
+                    name=table.name, client=text["client"], peer=text.get("peer", ""), admin=text["admin"]
+                )
             )
     _check_mixed(file, hosts)
     return tuple(places)
 
 
-def listen_addresses(file: TomlFile, model: NodeFile, places: tuple[Place, ...]) -> tuple[str, str, str]:
+def listen_addresses(file: TomlFile, model: NodeFile, places: tuple[NodeSpec, ...]) -> tuple[str, str, str]:
     """Where this node listens: client, peer (empty where standalone), admin."""
     own = next((place for place in places if place.name == model.node.place), None)
     standalone = len(model.cluster.nodes) == 1
@@ -114,7 +116,7 @@ def _check_name(file: TomlFile, key: str, name: str, seen: dict[str, str]) -> No
     seen.setdefault(name, key)
 
 
-def _addresses(file: TomlFile, key: str, table: PlaceTable, *, standalone: bool) -> dict[str, Address | None]:
+def _addresses(file: TomlFile, key: str, table: NodeEntry, *, standalone: bool) -> dict[str, Address | None]:
     found: dict[str, Address | None] = {"client": _address(file, f"{key}.client", table.client)}
     if standalone:
         if table.peer:

@@ -6,12 +6,12 @@ import hashlib
 import json
 from collections.abc import Sequence
 
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 
 _FORMAT = 1
 
 
-def cluster_digest(places: Sequence[Place], *, delta_ms: int, first_token: int) -> str:
+def cluster_digest(places: Sequence[NodeSpec], *, delta_ms: int, first_token: int) -> str:
     """SHA-256, in hex, over what two nodes must agree on before they form a domain together.
 
     Timing, limits, secrets and listening addresses are not in it: they may be changed one node at a time.

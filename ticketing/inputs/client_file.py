@@ -22,7 +22,7 @@ TLS_WORDS = ("off", "system-roots", "insecure-skip-verify")
 """Everything else is the path of a CA file."""
 
 
-class Typed(NamedTuple):
+class ConnectionFlags(NamedTuple):
     """What a person typed to find the cluster; None: not given."""
 
     config: str | None = None
@@ -66,7 +66,7 @@ class AdminFacts(NamedTuple):
     warnings: tuple[Problem, ...] = ()
 
 
-def find_access(typed: Typed, environment: Mapping[str, str], here: Path) -> Access:
+def find_access(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
     """Addresses, token and TLS of the cluster that is meant; `ConfigError` says where was looked."""
     file = _client_file(typed, environment, here)
     problems: list[Problem] = []
@@ -116,7 +116,7 @@ def read_client_file(path: Path) -> Access:
     return Access(tuple(addrs), token, tls, path, tuple(file.warnings))
 
 
-def find_admin(typed: Typed, environment: Mapping[str, str], here: Path) -> AdminFacts:
+def find_admin(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> AdminFacts:
     """The admin planes of the cluster that is meant: `--admin-config`, or `admin.toml` beside `client.toml`."""
     if typed.admin_config is not None:
         return read_admin_file(_in_folder(Path(typed.admin_config), ADMIN_FILE))
@@ -158,14 +158,14 @@ def user_folder(environment: Mapping[str, str]) -> Path | None:
     return Path(home) / ".config" / "ticketing" if home else None
 
 
-def _client_file(typed: Typed, environment: Mapping[str, str], here: Path) -> Path | None:
+def _client_file(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Path | None:
     named = typed.config if typed.config is not None else environment.get("TICKETING_CONFIG") or None
     if named is not None:
         return _in_folder(here / named, CLIENT_FILE)
     return next((path for path in _searched(environment, here) if path.is_file()), None)
 
 
-def _named_by(typed: Typed, environment: Mapping[str, str]) -> str:
+def _named_by(typed: ConnectionFlags, environment: Mapping[str, str]) -> str:
     """What names the file; empty: it was looked for."""
     if typed.config is not None:
         return "--config"
@@ -195,7 +195,7 @@ _NEXT_ADMIN = "name the cluster's admin.toml with --admin-config"
 
 
 def _addresses(
-    typed: Typed, environment: Mapping[str, str], problems: list[Problem]
+    typed: ConnectionFlags, environment: Mapping[str, str], problems: list[Problem]
 ) -> tuple[str, tuple[str, ...]]:
     key, given = "--addr", list(typed.addrs)
     if not given and (listed := environment.get("TICKETING_ADDRS", "").strip()):
@@ -214,7 +214,7 @@ def _addresses(
 
 
 def _token(
-    typed: Typed, environment: Mapping[str, str], here: Path, problems: list[Problem]
+    typed: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
 ) -> tuple[str, str | None]:
     if typed.token_file is not None:
         path = here / typed.token_file
@@ -228,7 +228,7 @@ def _token(
 
 
 def _tls(
-    typed: Typed, environment: Mapping[str, str], here: Path, problems: list[Problem]
+    typed: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
 ) -> tuple[str, str | None]:
     key, text = "--tls", typed.tls
     if text is None:

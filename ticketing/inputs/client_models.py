@@ -15,7 +15,7 @@ class ClientFile(NamedTuple):
     """`off`, `system-roots`, `insecure-skip-verify`, or a CA file (from the folder of the file)."""
 
 
-class AdminPlaceTable(NamedTuple):
+class AdminNodeEntry(NamedTuple):
     """`[[nodes]]` of `admin.toml`."""
 
     name: str
@@ -25,7 +25,7 @@ class AdminPlaceTable(NamedTuple):
 class AdminFile(NamedTuple):
     """`admin.toml`: what an operator's commands need to reach every node."""
 
-    nodes: tuple[AdminPlaceTable, ...]
+    nodes: tuple[AdminNodeEntry, ...]
     token: str = ""
     token_file: str = ""
     tls: str = "off"

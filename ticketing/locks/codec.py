@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ticketing.locks.commands import FORMAT, Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, LockCommand, Revoke
 
 ENTRY_OVERHEAD_MAX = 64
 """What an entry's bytes take beyond the sum of `size_of` of its commands, at most."""
@@ -47,7 +47,7 @@ def decode_commands(data: memoryview | bytes) -> list[LockCommand]:
 
 def size_of(command: LockCommand) -> int:
     """An upper bound of the encoded bytes of `command`, cheap to take, for the byte bound of the log."""
-    if type(command) is Turn:
+    if type(command) is ChangeOwner:
         name = command.name
         return _TURN_FIXED + len(command.key) + (len(name) if name.isascii() else 4 * len(name))
     if type(command) is Extend:

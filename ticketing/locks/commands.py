@@ -15,7 +15,7 @@ FORMAT = 1
 ANY_RENEWAL = -1
 
 
-class Turn(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
+class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Ends the ownership of `expect` and begins the next one, both or neither.
 
     `expect` is the token that must hold the key, 0 for free. An expiry also states the `renewal` it saw. `owner` 0
@@ -52,9 +52,9 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     """An operator's turn: idempotent by `command_id`, and an audit line on every node that applies it."""
 
     command_id: str
-    turn: Turn
+    turn: ChangeOwner
     who: str
     why: str
 
 
-LockCommand = Turn | Extend | Cancel | Revoke
+LockCommand = ChangeOwner | Extend | Cancel | Revoke

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container, Iterator
 
-from ticketing.locks.manager.manager import Desk
+from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.table.index import HeldKeys
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
@@ -34,7 +34,7 @@ SCAN_TICKS = 10
 SCAN_NS = SECOND // 2
 """So a session that is passed over now is looked at again this much later."""
 HELD_SLICE = 1_000
-"""Held requests that reach the desk in one turn."""
+"""LockRecord requests that reach the desk in one turn."""
 _GRANTS = (frames.GRANTED, frames.GRANTED_WAITED)
 _OUTLIVING = (frames.RELEASE, frames.CANCEL)
 """What was said to free a key stands, also where whoever said it has closed since; what waits ends with its session."""
@@ -52,7 +52,7 @@ class Clients:
         self.tokens = settings.client_tokens
         self.domain_shown: str | None = None
         """`<first token>.<domain id>` once this process is a member of a domain."""
-        self.desk: Desk | None = None
+        self.lock_manager: LockManager | None = None
         """Set only while this process leads, serves and may answer."""
         self.holding = settings.standalone
         """This process leads but may not answer yet: requests are held, bounded."""
@@ -66,7 +66,7 @@ class Clients:
         self.dirty: list[ClientSession] = []
         self._opening: dict[ClientSession, None] = {}
         self._ready: dict[ClientSession, None] = {}
-        self.desk_of_lead: Desk | None = None
+        self.desk_of_lead: LockManager | None = None
         """The desk of the present lead whether or not it may answer: the ends of sessions always reach it."""
         self.mute = False
         """This process leads and a majority has yet to confirm it: what is in `out` stays there."""
@@ -74,7 +74,7 @@ class Clients:
         """Answers in `out` may be older than the state: a grant among them is told only if it still holds here."""
         self._by_source: dict[str, _Source] = {}
         self._held: deque[tuple[ClientSession, Request, int]] = deque()
-        self._serving: Desk | None = None
+        self._serving: LockManager | None = None
         """Becomes `desk` once everything held has reached it."""
         self._scan: deque[ClientSession] = deque()
         self._announcing: Iterator[ClientSession] | None = None
@@ -156,8 +156,8 @@ class Clients:
         session.heard_ns = now_ns
         requests = session.decoder.feed(data)
         if requests:
-            if self.desk is not None:
-                dispatch(self.desk, session, requests, now_ns)
+            if self.lock_manager is not None:
+                dispatch(self.lock_manager, session, requests, now_ns)
             else:
                 self._without_desk(session, requests, now_ns)
         problem = session.decoder.problem
@@ -172,8 +172,8 @@ class Clients:
         frees a key is taken, and nobody is answered.
         """
         requests = [request for request in session.decoder.feed(data) if request[0] in _OUTLIVING]
-        if self.desk is not None:
-            dispatch(self.desk, session, requests, now_ns)
+        if self.lock_manager is not None:
+            dispatch(self.lock_manager, session, requests, now_ns)
         elif self.holding:
             for request in requests:
                 if len(self._held) < self._settings.limits.held_back:
@@ -336,7 +336,7 @@ class Clients:
             session, frames.encode_moved(leader) if leader is not None else frames.encode_error("no_leader")
         )
 
-    def serve(self, desk: Desk) -> None:
+    def serve(self, desk: LockManager) -> None:
         """The lead may answer from now on. `drain` follows."""
         self._serving = desk
 
@@ -364,19 +364,19 @@ class Clients:
             return True
         if desk is None:
             return False
-        self.desk = desk
+        self.lock_manager = desk
         self._serving = None
         self.holding = False
         return False
 
     def hold(self) -> None:
         """This process leads but may not answer (yet, or after a gap in its loop)."""
-        self.desk = self._serving = None
+        self.lock_manager = self._serving = None
         self.holding = True
 
     def stand_down(self) -> None:
         """This process does not lead (any more): what was held was never proposed and `drain` says so."""
-        self.desk = self._serving = None
+        self.lock_manager = self._serving = None
         self.holding = False
 
     # --- the leader's name
@@ -515,7 +515,7 @@ class _Source:
         self.probed_ns: int | None = None
 
 
-def dispatch(desk: Desk, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+def dispatch(desk: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
     """Hands decoded requests to the desk, in the session's order."""
     for op, wait, lease, ident, key in requests:
         if op == frames.ACQUIRE or op == frames.Q:

@@ -33,7 +33,7 @@ PASSES_MAX = 8
 """Rounds of propose, commit and apply in one flush; what is left then waits for the next turn."""
 
 
-class LoopTurn:
+class Iteration:
     """The present turn of a node, or the time between two."""
 
     def __init__(self, node: Node, now_ns: int) -> None:
@@ -188,10 +188,10 @@ class LoopTurn:
         lead = node.lead
         if lead is not None:
             for barrier in output.barriers:
-                lead.desk.barrier_passed(barrier, now_ns)
-            for probed in lead.desk.probes:
+                lead.lock_manager.barrier_passed(barrier, now_ns)
+            for probed in lead.lock_manager.probes:
                 node.clients.probe(probed)  # type: ignore[arg-type]
-            lead.desk.probes.clear()
+            lead.lock_manager.probes.clear()
         for member in output.snapshots_wanted:
             node.snapshots.wanted(member, now_ns)
         for member in output.given_up:

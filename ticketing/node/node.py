@@ -17,7 +17,7 @@ from ticketing.node.admin.status import status
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.events import EventLog
-from ticketing.node.iteration import LoopTurn
+from ticketing.node.iteration import Iteration
 from ticketing.node.leader.state import Lead
 from ticketing.node.leader.stats import LockFigures
 from ticketing.node.leader.transitions import Leading
@@ -26,11 +26,11 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import ShownRecord
 from ticketing.node.router import PeerTraffic
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotTraffic
 from ticketing.node.state.checksums import Checksums
-from ticketing.node.state.initial import FirstState
+from ticketing.node.state.initial import InitialState
 from ticketing.node.state.replicated import ReplicatedState, formed_state
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, Base, Member
@@ -48,7 +48,7 @@ class Node:
         self.shell = shell
         self.rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - timeouts, nothing secret
         self.incarnation = int.from_bytes(shell.random_bytes(8)) >> 1 | 1
-        self.place: Place = next(place for place in settings.places if place.name == settings.place)
+        self.place: NodeSpec = next(place for place in settings.places if place.name == settings.place)
         self.clients = Clients(settings, shell, self.place.client)
         self.traffic = PeerTraffic(self)
         self.peers = Peers(self.traffic, shell, settings.peer_secrets, self.rng)
@@ -63,7 +63,7 @@ class Node:
         self.reports = Reports(self)
         self.operations = Operations(self)
         began_ns = shell.elapsed_ns()
-        self.loop_turn = LoopTurn(self, began_ns)
+        self.iteration = Iteration(self, began_ns)
         self.leading = Leading(self, began_ns)
         self.watch = Watch(began_ns)
         self._housekeeping_ns = began_ns
@@ -100,22 +100,22 @@ class Node:
 
     def start(self) -> None:
         """Begins: a standalone node forms its domain, others dial their peers."""
-        self.loop_turn.seen_ns = self.shell.elapsed_ns()
+        self.iteration.seen_ns = self.shell.elapsed_ns()
         self.turn()
-        self.membership.start(self.loop_turn.seen_ns)
+        self.membership.start(self.iteration.seen_ns)
         self.traffic.set_targets()
 
     def turn(self) -> int:
         """Begins a turn, where none has begun. A fresh reading of the elapsed clock."""
-        return self.loop_turn.begin()
+        return self.iteration.begin()
 
     def flush(self) -> None:
         """Ends a turn."""
-        self.loop_turn.flush()
+        self.iteration.flush()
 
     def next_deadline_ns(self) -> int:
         """When `tick` is due at the latest."""
-        return self.loop_turn.next_deadline_ns(self._housekeeping_ns)
+        return self.iteration.next_deadline_ns(self._housekeeping_ns)
 
     def tick(self) -> None:
         """Time has passed."""
@@ -148,7 +148,7 @@ class Node:
 
     # --- becoming a member, and ceasing to be one
 
-    def become_founder(self, first: FirstState, now_ns: int) -> None:
+    def become_founder(self, first: InitialState, now_ns: int) -> None:
         """This process is a voter of a domain that has just formed."""
         record = next(record for record in first.members if record.incarnation == self.incarnation)
         state, base = formed_state(first, now_ns)
@@ -183,7 +183,7 @@ class Node:
     def leave_domain(self) -> None:
         """Drops membership and all state (the operator forms a new domain, spec 9)."""
         if self.lead is not None:
-            self.leading.stand_down(self.lead, self.loop_turn.seen_ns)
+            self.leading.stand_down(self.lead, self.iteration.seen_ns)
         self.checksums.drop()
         if self.state is not None:
             self._replaced.append(self.state.table)
@@ -218,12 +218,12 @@ class Node:
 
     def session_data(self, session: ClientSession, data: bytes) -> None:
         """Bytes of a client."""
-        turn = self.loop_turn
+        turn = self.iteration
         self.clients.data(session, data, self.shell.elapsed_ns() if turn.busy else turn.begin())
 
     def session_rest(self, session: ClientSession, data: bytes) -> None:
         """Bytes of a client that were read before its connection was over."""
-        turn = self.loop_turn
+        turn = self.iteration
         self.clients.rest(session, data, self.shell.elapsed_ns() if turn.busy else turn.begin())
 
     def session_overdue(self, session: ClientSession) -> None:
@@ -238,7 +238,7 @@ class Node:
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
         """The connection is over."""
-        if not self.loop_turn.busy:
+        if not self.iteration.busy:
             self.turn()
         self.clients.ended(session, by_timeout=by_timeout)
 
@@ -248,10 +248,10 @@ class Node:
 
     def link_data(self, link: Link, data: bytes) -> None:
         """Bytes of a peer."""
-        now_ns = self.loop_turn.look_up()
+        now_ns = self.iteration.look_up()
         state = link.logic
-        if not self.loop_turn.busy and (state is None or state.peer is None):
-            self.loop_turn.begin_work(now_ns)
+        if not self.iteration.busy and (state is None or state.peer is None):
+            self.iteration.begin_work(now_ns)
         self.peers.link_data(link, data, now_ns)
 
     def link_down(self, link: Link, *, refused: bool) -> None:

@@ -16,7 +16,7 @@ from ticketing.node.shell import Link
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.replica import UnsupportedEntryError
 from ticketing.raft.types import Member
-from ticketing.raft.validation import ImplausibleError
+from ticketing.raft.validation import InvalidMessageError
 
 if TYPE_CHECKING:
     from ticketing.node.node import Node
@@ -164,8 +164,8 @@ class PeerTraffic:
     def peer_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
         """A frame of a proved peer. `now_ns` was read after its bytes."""
         node = self._node
-        if kind != _RAFT and not node.loop_turn.busy:
-            node.loop_turn.begin_work(now_ns)
+        if kind != _RAFT and not node.iteration.busy:
+            node.iteration.begin_work(now_ns)
         try:
             if kind == _RAFT:
                 self._raft_message(peer, payload, now_ns)
@@ -180,7 +180,7 @@ class PeerTraffic:
                 "warning", "a peer's message cannot be read", place=peer.place, kind=kind, reason=str(error)
             )
             node.peers.close(link, node.shell.elapsed_ns())
-        except ImplausibleError as error:
+        except InvalidMessageError as error:
             node.shell.log(
                 "error", "a peer says what cannot be true", place=peer.place, kind=kind, reason=str(error)
             )
@@ -214,8 +214,8 @@ class PeerTraffic:
         finally:
             # Also where the message could be read in part only: it may have ended the lead before.
             node.leading.drop_ended(node.raft, now_ns)
-            if not node.loop_turn.busy and node.raft.has_output:
-                node.loop_turn.begin_work(now_ns)
+            if not node.iteration.busy and node.raft.has_output:
+                node.iteration.begin_work(now_ns)
 
     def _note_shown(self, member: Member, message: raft_messages.Message) -> None:
         node = self._node

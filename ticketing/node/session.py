@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.decoder import RequestDecoder
 from ticketing.protocol.handshake import ServerHandshake
 
 
-class ClientSession(DeskSession):
+class ClientSession(ManagerSession):
     """A client connection from its banner to its end.
 
     `handshake` is None once the client has authenticated, and only then is it a session in the sense of the spec.

@@ -10,7 +10,7 @@ from ticketing.raft.types import MIB, RaftSettings
 from ticketing.units import MS, SECOND
 
 
-class Place(NamedTuple):
+class NodeSpec(NamedTuple):
     """A configured name with its addresses, each `host:port` as others are to dial it."""
 
     name: str
@@ -46,7 +46,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     place: str
     """The name of this process's place, e.g. `node-2`; one of `places`."""
-    places: tuple[Place, ...]
+    places: tuple[NodeSpec, ...]
     """In configured order, lowest first; 1 (standalone), 3 or 5 of them."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()

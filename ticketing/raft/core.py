@@ -231,7 +231,7 @@ class Raft:
     def step(self, sender: Member, message: Message, now_ns: int) -> None:
         """A message of an authenticated process of this domain, whether or not it is in any configuration.
 
-        Raises `ImplausibleError` for what none of them can truthfully say.
+        Raises `InvalidMessageError` for what none of them can truthfully say.
         """
         replica = self._replica
         if sender[0] == replica.me[0] or replica.configurations.knows_otherwise(sender, replica.commit_index):

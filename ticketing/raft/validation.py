@@ -24,12 +24,12 @@ NUMBER_MAX = 1 << 62
 """Indexes and rounds end here, terms a little above: their successors can always be written."""
 
 
-class ImplausibleError(Exception):
+class InvalidMessageError(Exception):
     """A member says what cannot be true. Nothing has changed, but for entries before a wrong configuration."""
 
 
 def check_message(replica: Replica, replication: Replication | None, message: Message) -> None:
-    """Raises `ImplausibleError` for a message that no working member sends to one that stands as this does.
+    """Raises `InvalidMessageError` for a message that no working member sends to one that stands as this does.
 
     `replication`: of this member's own lead, where it leads. Two that lead one term are no matter of this: each may be
     right about its votes, so whoever sees both stops.
@@ -45,38 +45,40 @@ def check_message(replica: Replica, replication: Replication | None, message: Me
 
 
 def check_base(term: int, base: Base) -> None:
-    """Raises `ImplausibleError` for a snapshot's base that none has, at a member in `term`."""
+    """Raises `InvalidMessageError` for a snapshot's base that none has, at a member in `term`."""
     _check_term(term, base.term)
     if not 0 < base.index < NUMBER_MAX:
-        raise ImplausibleError(f"a snapshot at index {base.index}")
+        raise InvalidMessageError(f"a snapshot at index {base.index}")
     check_configuration(base.configuration)
 
 
 def check_configuration(configuration: Configuration) -> None:
-    """Raises `ImplausibleError` for a configuration that no leader proposes (`ticketing.raft.membership.problem`)."""
+    """Raises `InvalidMessageError` for a configuration that no leader proposes
+    (`ticketing.raft.membership.problem`).
+    """
     members = configuration.members()
     if not configuration.voters:
-        raise ImplausibleError("a configuration without voters")
+        raise InvalidMessageError("a configuration without voters")
     if len({member.node_id for member in members}) != len(members):
-        raise ImplausibleError("a configuration in which two members share a NodeId")
+        raise InvalidMessageError("a configuration in which two members share a NodeId")
 
 
 def _check_term(own: int, said: int) -> None:
     if said > own + TERMS_AHEAD_MAX:
-        raise ImplausibleError(f"term {said}, where this member is in term {own}")
+        raise InvalidMessageError(f"term {said}, where this member is in term {own}")
 
 
 def _check_append(replica: Replica, message: AppendEntries) -> None:
     last = message.prev_index + len(message.entries)
     if last >= NUMBER_MAX or message.round >= NUMBER_MAX:
-        raise ImplausibleError(f"entries up to index {last} in round {message.round}")
+        raise InvalidMessageError(f"entries up to index {last} in round {message.round}")
     term = message.prev_term
     for entry in message.entries:
         if entry.term < term:
-            raise ImplausibleError(f"an entry of term {entry.term} after one of term {term}")
+            raise InvalidMessageError(f"an entry of term {entry.term} after one of term {term}")
         term = entry.term
     if term > message.term:
-        raise ImplausibleError(f"an entry of term {term}, in term {message.term}")
+        raise InvalidMessageError(f"an entry of term {term}, in term {message.term}")
     commit = replica.commit_index
     if message.term >= replica.term and message.prev_index < commit < last:
         # The part up to our commit index is not compared: it is the same in every later leader's log. It need not be
@@ -84,14 +86,14 @@ def _check_append(replica: Replica, message: AppendEntries) -> None:
         following = message.entries[commit - message.prev_index]
         known = replica.log.term_at(commit)
         if following.term < known:
-            raise ImplausibleError(
+            raise InvalidMessageError(
                 f"an entry of term {following.term} after the committed one of term {known}"
             )
 
 
 def _check_answer(last_index: int, round_: int, message: AppendReply | AppendRefusal) -> None:
     if message.round > round_:
-        raise ImplausibleError(f"answers round {message.round}, where round {round_} is the newest")
+        raise InvalidMessageError(f"answers round {message.round}, where round {round_} is the newest")
     reached = message.match if isinstance(message, AppendReply) else message.prev_index
     if reached > last_index:
-        raise ImplausibleError(f"answers for index {reached}, where the log ends at {last_index}")
+        raise InvalidMessageError(f"answers for index {reached}, where the log ends at {last_index}")

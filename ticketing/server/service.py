@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.server.chrony import follow
 from ticketing.server.faults import Faults
@@ -32,7 +32,7 @@ from ticketing.server.shell import AsyncioShell, Outcome
 from ticketing.server.signatures import Signatures, signatures
 
 if TYPE_CHECKING:
-    from ticketing.server.admin import AdminPlane
+    from ticketing.server.admin import AdminServer
 
 DRAIN_S = 1.2
 """How long the end waits for last bytes: a little over the drain time of one connection."""
@@ -73,7 +73,7 @@ class Listeners:
         for sockets in self.sockets.values():
             close_all(sockets)
 
-    def named(self, place: Place) -> Place:
+    def named(self, place: NodeSpec) -> NodeSpec:
         """The place with the ports that were bound where it names port 0, and without what is not listened
         on.
         """
@@ -119,7 +119,7 @@ class Service:
         """Share of one core that the loop's thread used in the last ten seconds; near 1 it misses
         heartbeats.
         """
-        self.admin: AdminPlane | None = None
+        self.admin: AdminServer | None = None
         """Once it has been loaded."""
         self._listeners = listeners
         self._load = load
@@ -347,7 +347,7 @@ class Service:
             self._loop.call_exception_handler({"message": "a task of the service failed", "exception": error})
 
 
-def _load_admin_plane() -> type[AdminPlane]:
-    from ticketing.server.admin import AdminPlane
+def _load_admin_plane() -> type[AdminServer]:
+    from ticketing.server.admin import AdminServer
 
-    return AdminPlane
+    return AdminServer

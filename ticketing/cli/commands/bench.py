@@ -14,7 +14,7 @@ from ticketing.cli.local.bench_load import Load, Result, report, run_load
 from ticketing.cli.locking.obtain import REACH_S, open_broker, reach
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, invocation_of, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.inputs.client_file import Access, Typed, read_client_file
+from ticketing.inputs.client_file import Access, ConnectionFlags, read_client_file
 from ticketing.protocol.fields import LEASE_MAX
 
 CLIENTS_MAX = 100_000
@@ -65,7 +65,7 @@ def bench(
             cluster.wait_for(cluster.view, "the election of a leader")
             result = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
     else:
-        typed = Typed(config=config, addrs=addr or (), token_file=token_file, tls=tls)
+        typed = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
         result = asyncio.run(_run(access_of(typed), load, debug=debug))
     facts = report(load, result)
     if as_json:

@@ -16,7 +16,7 @@ from ticketing.cli.errors import ExitCode, warn
 from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
-from ticketing.inputs.client_file import Typed
+from ticketing.inputs.client_file import ConnectionFlags
 
 app = new_app()
 
@@ -37,7 +37,7 @@ def clock(
     Grants need a majority within Δ/2 of the leader. Exit code 7 where no leader serves.
     """
     as_json = wants_json(output)
-    access = admin_of(Typed(config=config, admin_config=admin_config))
+    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
 
     def report() -> dict[str, Any]:
         answers = ask_all(access, "/v1/status")

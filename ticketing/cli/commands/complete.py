@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from ticketing.admin.client import AdminAccess, AdminError, call
 from ticketing.admin.leader import key_path
-from ticketing.inputs.client_file import TLS_WORDS, Typed, find_admin
+from ticketing.inputs.client_file import TLS_WORDS, ConnectionFlags, find_admin
 from ticketing.inputs.problems import ConfigError
 
 WITHIN_S = 0.6
@@ -41,7 +41,7 @@ _TOKENS = {("release",), ("locks", "revoke")}
 class Cluster:
     """Places and keys of the cluster that the typed words mean."""
 
-    def __init__(self, typed: Typed) -> None:
+    def __init__(self, typed: ConnectionFlags) -> None:
         try:
             facts = find_admin(typed, os.environ, Path.cwd())
         except ConfigError:
@@ -76,14 +76,16 @@ class Cluster:
         return {}
 
 
-def complete(words: Sequence[str], root: Any, cluster: Callable[[Typed], Cluster] = Cluster) -> list[str]:
+def complete(
+    words: Sequence[str], root: Any, cluster: Callable[[ConnectionFlags], Cluster] = Cluster
+) -> list[str]:
     """Candidates for the last of `words`, which is what stands before the cursor, maybe empty."""
     *before, current = words or [""]
     found = _walk(before, root)
     if found is None:
         return []
     path, command, arguments, waiting, given = found
-    typed = Typed(config=given.get("--config"), admin_config=given.get("--admin-config"))
+    typed = ConnectionFlags(config=given.get("--config"), admin_config=given.get("--admin-config"))
     if waiting:
         return _fitting(_values(waiting, current, path, typed, cluster), current)
     if current.startswith("-"):
@@ -131,7 +133,11 @@ def _walk(
 
 
 def _values(
-    option: str, current: str, path: tuple[str, ...], typed: Typed, cluster: Callable[[Typed], Cluster]
+    option: str,
+    current: str,
+    path: tuple[str, ...],
+    typed: ConnectionFlags,
+    cluster: Callable[[ConnectionFlags], Cluster],
 ) -> Iterable[str]:
     if option in _PLACES and path[:1] != ("init",):
         return cluster(typed).places()

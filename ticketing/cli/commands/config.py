@@ -13,7 +13,7 @@ from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.check import Checked, check_path, node_values
-from ticketing.inputs.client_file import Typed, find_access
+from ticketing.inputs.client_file import ConnectionFlags, find_access
 
 app = new_app(no_args_is_help=True)
 
@@ -63,7 +63,7 @@ def show(
     if file is not None:
         rows = [(value.key, value.value, value.source) for value in node_values(file)]
     else:
-        typed = Typed(config=config, addrs=addr or (), token_file=token_file, tls=tls)
+        typed = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
         access = find_access(typed, os.environ, Path.cwd())
         values = {
             "addrs": ", ".join(access.addrs),

@@ -19,7 +19,7 @@ from ticketing.cli.options import AdminConfig, Config, Output, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.inputs.client_file import Access, AdminFacts, Typed, find_access, find_admin
+from ticketing.inputs.client_file import Access, AdminFacts, ConnectionFlags, find_access, find_admin
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError
 
@@ -38,11 +38,11 @@ def doctor(
     On a node's host, without client.toml, it goes by the node.toml that is here.
     """
     as_json = wants_json(output)
-    typed = Typed(config=config, admin_config=admin_config)
+    typed = ConnectionFlags(config=config, admin_config=admin_config)
     try:
         access = find_access(typed, os.environ, Path.cwd())
     except ConfigError:
-        node = _node_here() if typed == Typed() else None
+        node = _node_here() if typed == ConnectionFlags() else None
         if node is None:
             raise
         found = examine(*_as_the_node(node), [], node.file.absolute().parent)
@@ -87,7 +87,7 @@ def examine(
     return found
 
 
-def _admin(typed: Typed) -> tuple[AdminFacts | None, list[Finding]]:
+def _admin(typed: ConnectionFlags) -> tuple[AdminFacts | None, list[Finding]]:
     try:
         return find_admin(typed, os.environ, Path.cwd()), []
     except ConfigError as error:

@@ -25,7 +25,7 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.output import shown, write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
-from ticketing.inputs.client_file import Typed
+from ticketing.inputs.client_file import ConnectionFlags
 
 ORDERS = {"key": "key", "age": "age", "lease": "lease_left", "queue": "queue"}
 """As they are named here, and by the admin plane."""
@@ -70,7 +70,7 @@ def list_locks(
     if sort != "key" and not 0 < count <= PAGE:
         raise usage_error(f"--limit must be from 1 to {PAGE} with --sort {sort}")
     every_s = interval(every)
-    leader = Leader(admin_of(Typed(config=config, admin_config=admin_config)))
+    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def report() -> None:
         found, more = held_locks(leader, prefix, ORDERS[sort], count)
@@ -102,7 +102,7 @@ def show(
     name = key_given(key, key_option)
     count = whole_number(limit, "--limit", 0, 100_000_000)
     every_s = interval(every)
-    leader = Leader(admin_of(Typed(config=config, admin_config=admin_config)))
+    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def report() -> bool:
         found = one_lock(leader, name, count)
@@ -148,7 +148,7 @@ def revoke(
     token = fencing_token(given[-1])
     if not (reason or "").strip():
         raise usage_error("--reason is missing: the audit tells why a lock was taken away")
-    leader = Leader(admin_of(Typed(config=config, admin_config=admin_config)))
+    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
     lock = one_lock(leader, name, 1)["lock"] or {}
     if lock.get("token") == str(token):
         say(describe(name, lock))

@@ -14,7 +14,7 @@ from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.options import AdminConfig, Config, Output, admin_of, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.inputs.client_file import Typed
+from ticketing.inputs.client_file import ConnectionFlags
 
 ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
 ROWS_MAX = 1_000
@@ -45,7 +45,7 @@ def top(
         raise usage_error(f"--sort must be one of {', '.join(ORDERS)}, not {sort!r}")
     interval_s = _seconds(interval)
     count = whole_number(rows, "--rows", 1, ROWS_MAX)
-    access = admin_of(Typed(config=config, admin_config=admin_config))
+    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
     from ticketing.tui.want import Want
 
     want = Want(order=ORDERS[sort], prefix=prefix)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from ticketing.admin.client import AdminAccess, AdminError, call
 from ticketing.admin.leader import new_id
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets
 
 _NAMES = {
@@ -70,7 +70,7 @@ def loaded_there(loaded: LoadedNode) -> dict[str, Any]:
     return found
 
 
-def place_of(loaded: LoadedNode) -> Place:
+def place_of(loaded: LoadedNode) -> NodeSpec:
     """The place that a node's file is for."""
     node = loaded.settings.node
     return next(place for place in node.places if place.name == node.place)

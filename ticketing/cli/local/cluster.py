@@ -22,7 +22,7 @@ from ticketing.admin.client import AdminAccess, ask_all
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.config.directory.create import Cluster, make_cluster, write_cluster
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 from ticketing.server.state_dir import running_pid
 
 HOST = "127.0.0.1"
@@ -39,7 +39,7 @@ _PR_SET_PDEATHSIG = 1
 class DevNode:
     """One node process of a throw-away cluster."""
 
-    def __init__(self, place: Place, folder: Path) -> None:
+    def __init__(self, place: NodeSpec, folder: Path) -> None:
         self.place = place
         self.folder = folder
         self.process: subprocess.Popen[bytes] | None = None
@@ -213,7 +213,7 @@ def _plan(client_ports: Sequence[int]) -> Cluster:
     for number, port in enumerate(client_ports, start=1):
         client, peer, admin = port or next(free), next(free), next(free)
         places.append(
-            Place(
+            NodeSpec(
                 name=f"node-{number}",
                 client=f"{HOST}:{client}",
                 peer="" if standalone else f"{HOST}:{peer}",

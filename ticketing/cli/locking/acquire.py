@@ -14,7 +14,7 @@ from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import shown, write_json, write_line
 from ticketing.client import Ticket
-from ticketing.inputs.client_file import Access, Typed
+from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def acquire(words: AcquireWords, invocation: Invocation) -> int:
             fail_code=words.fail_code,
         )
     own_code = None if words.fail_code is None else whole_number(words.fail_code, "--fail-code", 0, 255)
-    typed = Typed(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
+    typed = ConnectionFlags(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
     access = access_of(typed)
     try:
         return asyncio.run(_acquire(ask, access, run, as_json=as_json, debug=invocation.debug))

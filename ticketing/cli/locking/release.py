@@ -10,7 +10,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.obtain import REACH_S, failure, open_broker, reach
 from ticketing.cli.output import shown, write_json, write_line
 from ticketing.client import TicketError
-from ticketing.inputs.client_file import Access, Typed
+from ticketing.inputs.client_file import Access, ConnectionFlags
 
 
 class ReleaseWords(NamedTuple):
@@ -33,7 +33,7 @@ def release(words: ReleaseWords, invocation: Invocation) -> int:
         raise usage_error("KEY and TOKEN are wanted", hint="ticketing release KEY TOKEN")
     name = key_given(given[0] if words.key is None else None, words.key)
     token = fencing_token(given[-1])
-    typed = Typed(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
+    typed = ConnectionFlags(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
     released = asyncio.run(_release(access_of(typed), name, token, debug=invocation.debug))
     if as_json:
         write_json({"key": name, "token": str(token), "released": released})

@@ -37,7 +37,7 @@ from ticketing.inputs.layout import (
 )
 from ticketing.inputs.problems import ConfigError, Problem, wrong
 from ticketing.inputs.reader import reason
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.node.state_files import PERMIT
 
@@ -45,7 +45,7 @@ from ticketing.node.state_files import PERMIT
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """A cluster to be written: what was asked for, and the secrets drawn for it."""
 
-    places: tuple[Place, ...]
+    places: tuple[NodeSpec, ...]
     tls: bool
     first_token: int = 0
     permit: str = ""
@@ -103,7 +103,7 @@ def plan_cluster(
 
 
 def make_cluster(
-    places: Sequence[Place], *, tls: bool, first_token: int = 0, permit: bool = True, now_ms: int
+    places: Sequence[NodeSpec], *, tls: bool, first_token: int = 0, permit: bool = True, now_ms: int
 ) -> Cluster:
     """Draws the secrets of a cluster with these places."""
     return Cluster(
@@ -190,7 +190,7 @@ def _write_certificates(cluster: Cluster, folder: Path) -> None:
         write_secret(home / "node.key", pair.key)
 
 
-def certificate_hosts(place: Place) -> tuple[str, ...]:
+def certificate_hosts(place: NodeSpec) -> tuple[str, ...]:
     """The hosts that a place's certificate names: its addresses', and on loopback all of its names."""
     hosts = [parse_address(address).host for address in (place.client, place.peer, place.admin) if address]
     if any(is_loopback(host) for host in hosts):
@@ -222,7 +222,7 @@ def _move(draft: Path, folder: Path) -> None:
         child.rename(folder / child.name)
 
 
-def _node_file(cluster: Cluster, place: Place) -> str:
+def _node_file(cluster: Cluster, place: NodeSpec) -> str:
     beyond = not is_loopback(parse_address(place.client).host)
     return node_toml(
         place,
@@ -237,7 +237,7 @@ def _node_file(cluster: Cluster, place: Place) -> str:
     )
 
 
-def _listen(place: Place) -> tuple[str, str, str]:
+def _listen(place: NodeSpec) -> tuple[str, str, str]:
     """A host given by name is listened for on every address: it may mean another one in a container."""
     host = parse_address(place.client).host
     if is_loopback(host) or not is_name(host):
@@ -289,8 +289,8 @@ def _hosts(hosts: Sequence[str], nodes: int, problems: list[Problem]) -> list[st
     return found
 
 
-def _place(name: str, host: str, port: int, *, standalone: bool) -> Place:
-    return Place(
+def _place(name: str, host: str, port: int, *, standalone: bool) -> NodeSpec:
+    return NodeSpec(
         name=name,
         client=str(Address(host, port)),
         peer="" if standalone else str(Address(host, port + PEER_OFFSET)),

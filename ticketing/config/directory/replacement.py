@@ -38,7 +38,7 @@ from ticketing.inputs.layout import (
 )
 from ticketing.inputs.problems import ConfigError, Problem, wrong
 from ticketing.inputs.reader import reason
-from ticketing.node.settings import OperatorCommand, Place
+from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.node.state_files import RECORD
 
 REPLACE_FILE = "replace.json"
@@ -49,7 +49,7 @@ class Prepared(NamedTuple):
     """A folder that is ready to be started, here or on another host."""
 
     folder: Path
-    place: Place
+    place: NodeSpec
     """With the addresses that the new process will have."""
     command: OperatorCommand | None
     """None: a process has started in this folder and carried the command out."""
@@ -116,7 +116,7 @@ def read_command(folder: Path) -> OperatorCommand | None:
         raise wrong(f"cannot be read: {error}", file=path) from None
 
 
-def announce_move(cluster: Path, place: Place) -> list[Path]:
+def announce_move(cluster: Path, place: NodeSpec) -> list[Path]:
     """Writes a place's new addresses into the files of the cluster's folder; those that were changed.
 
     `ConfigError` where one cannot be: before any is, where that is seen by looking at it.
@@ -136,7 +136,7 @@ def announce_move(cluster: Path, place: Place) -> list[Path]:
     return replace_files(wanted)
 
 
-def announce_to_clients(cluster: Path, old: Place, new: Place) -> list[Path]:
+def announce_to_clients(cluster: Path, old: NodeSpec, new: NodeSpec) -> list[Path]:
     """The same for `client.toml` and `admin.toml`."""
     changed: list[Path] = []
     client, admin = cluster / CLIENT_FILE, cluster / ADMIN_FILE
@@ -184,7 +184,7 @@ def _resumed(target: Path, place: str, host: str | None) -> Prepared:
     return Prepared(target, own, command, resumed=True)
 
 
-def _moved(place: Place, host: str | None) -> Place:
+def _moved(place: NodeSpec, host: str | None) -> NodeSpec:
     if host is None:
         return place
     try:
@@ -197,7 +197,7 @@ def _moved(place: Place, host: str | None) -> Place:
     def at(address: str) -> str:
         return str(Address(name, parse_address(address).port)) if address else ""
 
-    return Place(place.name, at(place.client), at(place.peer), at(place.admin))
+    return NodeSpec(place.name, at(place.client), at(place.peer), at(place.admin))
 
 
 def _write(
@@ -205,8 +205,8 @@ def _write(
     cluster: Path,
     source: Path,
     loaded: LoadedNode,
-    old: Place,
-    new: Place,
+    old: NodeSpec,
+    new: NodeSpec,
     command: OperatorCommand,
 ) -> None:
     make_folder(draft / STATE_FOLDER)
@@ -237,7 +237,7 @@ def _write(
         set_values(draft / NODE_FILE, values)
 
 
-def _listen(place: Place) -> dict[str, Scalar | list[str]]:
+def _listen(place: NodeSpec) -> dict[str, Scalar | list[str]]:
     """As `init` has it: a host given by name is listened for on every address."""
     host = parse_address(place.client).host
     by_name = is_name(host) and not is_loopback(host)
@@ -248,7 +248,7 @@ def _listen(place: Place) -> dict[str, Scalar | list[str]]:
     }
 
 
-def _sign(draft: Path, cluster: Path, loaded: LoadedNode, old: Place, new: Place) -> None:
+def _sign(draft: Path, cluster: Path, loaded: LoadedNode, old: NodeSpec, new: NodeSpec) -> None:
     from ticketing.config.credentials.certificate_files import signing_authority
     from ticketing.config.credentials.issuing import make_node_certificate
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from ticketing.node.settings import Place
+from ticketing.node.settings import NodeSpec
 
 
 def node_toml(
-    place: Place,
-    places: Sequence[Place],
+    place: NodeSpec,
+    places: Sequence[NodeSpec],
     *,
     listen: tuple[str, str, str],
     client_token: str,
@@ -39,13 +39,13 @@ def node_toml(
     return "".join(parts)
 
 
-def client_toml(places: Sequence[Place], *, token: str, tls: bool) -> str:
+def client_toml(places: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
     """`client.toml`: for programs and for the commands that take and release locks."""
     addrs = "".join(f"    {_quoted(place.client)},\n" for place in places)
     return _CLIENT.format(addrs=addrs, token=_quoted(token), tls=_quoted("ca/ca.pem" if tls else "off"))
 
 
-def admin_toml(places: Sequence[Place], *, token: str, tls: bool) -> str:
+def admin_toml(places: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
     """`admin.toml`: for the operator's commands."""
     text = _ADMIN.format(token=_quoted(token), tls=_quoted("ca/ca.pem" if tls else "off"))
     for place in places:
@@ -58,7 +58,7 @@ def _quoted(text: str) -> str:
     return json.dumps(text)
 
 
-def _place(place: Place) -> str:
+def _place(place: NodeSpec) -> str:
     lines = ["", "[[cluster.nodes]]", f"name = {_quoted(place.name)}", f"client = {_quoted(place.client)}"]
     if place.peer:
         lines.append(f"peer = {_quoted(place.peer)}")

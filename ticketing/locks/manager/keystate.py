@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ticketing.locks.commands import Revoke
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 
 if TYPE_CHECKING:
     from ticketing.locks.manager.proposals import Batch
@@ -49,7 +49,7 @@ class Ask:
     done: Callable[[int], None]
     waiter: Waiter
 
-    def __init__(self, kind: int, session: DeskSession, number: int, key: bytes, lease: int = 0) -> None:
+    def __init__(self, kind: int, session: ManagerSession, number: int, key: bytes, lease: int = 0) -> None:
         self.kind = kind
         self.session = session
         self.number = number
@@ -103,7 +103,7 @@ class KeyState:
         """An acquire with wait 0 that an ending in flight, or want of room, keeps for once."""
         self.doomed = 0
         """A token whose answer reached nobody: to be released before anything else (spec 4)."""
-        self.watched: DeskSession | None = None
+        self.watched: ManagerSession | None = None
         """The session at whose end this key's waiters are to be looked at again."""
         self.free = free
         """Whether nobody held the key when that was last looked at: for the bound on keys."""

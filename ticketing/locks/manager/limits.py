@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 
-class DeskLimits(msgspec.Struct, frozen=True, kw_only=True):
+class ManagerLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Bounds beyond which an acquire is answered `B` (spec 4)."""
 
     waiters_per_session: int = 50_000

@@ -21,19 +21,19 @@ from ticketing.locks.manager.keystate import (
     Ask,
     KeyState,
 )
-from ticketing.locks.manager.limits import DeskLimits
+from ticketing.locks.manager.limits import ManagerLimits
 from ticketing.locks.manager.requests import Requests
 from ticketing.locks.manager.scheduler import CANCELLED_PER_SLICE, DEAD_SKIPPED_MAX
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import KeyView, QueuePage, QueueView
 from ticketing.locks.manager.undelivered import unhanded_grants
 from ticketing.locks.manager.views import key_view, longest_queue, longest_queues, queue_page
 from ticketing.locks.manager.wait_queue import NEVER_NS, Waiter
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 
-__all__ = ["LOST", "Desk", "DeskLimits"]
+__all__ = ["LOST", "LockManager", "ManagerLimits"]
 
 LOST = -2
 """The outcome of a revocation that the lead did not live to see. It may be repeated under its id."""
@@ -49,18 +49,18 @@ EXPIRY_LOOK_NS = 5_000_000
 """How long overdue keys that are all in flight are left alone."""
 
 
-class Desk(Requests):
+class LockManager(Requests):
     """See the module. Everything the node may touch has no underscore; all times are elapsed nanoseconds."""
 
     def __init__(
         self,
         table: LockTable,
-        limits: DeskLimits | None = None,
+        limits: ManagerLimits | None = None,
         *,
         legacy_resend: bool = False,
         term: int = 0,
     ) -> None:
-        super().__init__(table, limits or DeskLimits(), legacy_resend=legacy_resend)
+        super().__init__(table, limits or ManagerLimits(), legacy_resend=legacy_resend)
         self.term = term
         self.rate_ok = True
         """False while this node's clock rate is proved wrong against a majority: no lease expires (spec 7)."""
@@ -68,13 +68,13 @@ class Desk(Requests):
         self._now_ns = 0
         self._passed: int | None = None
         """The newest barrier that has passed, while requests that waited for it are to be answered."""
-        self._leaving: deque[DeskSession] = deque()
+        self._leaving: deque[ManagerSession] = deque()
         self._drops_left = DROPPED_PER_SLICE  # many sessions may end in one turn
         self._more_overdue = False
         self._expiry_kept = False  # for want of room
         self._onces_left = 0  # to be looked at since the gate has closed
         self._states_left: Iterator[KeyState] | None = None  # to be looked at since the lead is over
-        self._stranded: dict[DeskSession, None] = {}
+        self._stranded: dict[ManagerSession, None] = {}
 
     # --- the lead begins
 
@@ -101,7 +101,7 @@ class Desk(Requests):
 
     def session_ended(
         self,
-        session: DeskSession,
+        session: ManagerSession,
         now_ns: int,
         *,
         by_timeout: bool = False,
@@ -226,7 +226,7 @@ class Desk(Requests):
             self.counters["not_held"] += 1
             self._send(ask.session, frames.encode_not_held(ask.number, ask.key))
 
-    def _answer_resend(self, ask: Ask, held: Held | None, now_ns: int) -> None:
+    def _answer_resend(self, ask: Ask, held: LockRecord | None, now_ns: int) -> None:
         resends = self._resends
         assert resends is not None
         resends.brought_back(ask)
@@ -407,7 +407,7 @@ class Desk(Requests):
         self._close(len(self._states) + self._waiters.count + 1 if limit is None else limit)
 
     @property
-    def stranded(self) -> list[DeskSession]:
+    def stranded(self) -> list[ManagerSession]:
         """The sessions, each once, that have a request which cannot be answered here any more; the node sends them
         `M` or `E`. Known when a desk that steps down has no `more`.
         """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ticketing.locks.codec import size_of
-from ticketing.locks.commands import Revoke, Turn
+from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.keystate import (
     CANCEL,
     ENDING,
@@ -18,16 +18,16 @@ from ticketing.locks.manager.keystate import (
     Ask,
     KeyState,
 )
-from ticketing.locks.manager.limits import DeskLimits
+from ticketing.locks.manager.limits import ManagerLimits
 from ticketing.locks.manager.scheduler import Turns
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import Waiter
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 
-_NOBODY = DeskSession("")
+_NOBODY = ManagerSession("")
 """Stands where a request came from no session."""
 _NOBODY.ended = True
 
@@ -35,7 +35,7 @@ _NOBODY.ended = True
 class Requests(Turns):
     """What clients and operators ask for. Requests come in the order of their reading, each session's in its own."""
 
-    def __init__(self, table: LockTable, limits: DeskLimits, *, legacy_resend: bool) -> None:
+    def __init__(self, table: LockTable, limits: ManagerLimits, *, legacy_resend: bool) -> None:
         super().__init__(table, legacy_resend=legacy_resend)
         self._limits = limits
         self._in_ring = table.ring.contains
@@ -44,7 +44,7 @@ class Requests(Turns):
     # --- acquire
 
     def acquire(
-        self, session: DeskSession, op: int, wait: int, lease: int, owner: int, key: bytes, read_ns: int
+        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, key: bytes, read_ns: int
     ) -> None:
         """`A` or `Q` (`op`). `read_ns` was read after the bytes of the request.
 
@@ -75,7 +75,7 @@ class Requests(Turns):
             self._refuse(session, owner, key, "busy_keys")
         elif self._gate_open:
             # Free, nobody waits: the hot path. Where grants of other keys wait for room it stands behind them.
-            turn = Turn(key, 0, owner, waiter.lease, self.wall_ms, session.name)
+            turn = ChangeOwner(key, 0, owner, waiter.lease, self.wall_ms, session.name)
             behind = self._room_queue and self._grants_kept
             if not behind and self._take_room(size_of(turn), reserve=False):
                 self._fly(self._open_state(key, free=True), turn, waiter, None)
@@ -95,7 +95,7 @@ class Requests(Turns):
         return len(self._held) + self._free_states > self._limits.keys
 
     def _admit_contended(
-        self, waiter: Waiter, key: bytes, state: KeyState | None, held: Held | None, now_ns: int
+        self, waiter: Waiter, key: bytes, state: KeyState | None, held: LockRecord | None, now_ns: int
     ) -> None:
         owner = waiter.owner
         if state is not None and state.next is not None and state.next.owner == owner:
@@ -133,7 +133,7 @@ class Requests(Turns):
         elif not state.flight and not state.mark:
             self._settle(state, now_ns)
 
-    def _try_once(self, waiter: Waiter, key: bytes, state: KeyState | None, held: Held | None) -> None:
+    def _try_once(self, waiter: Waiter, key: bytes, state: KeyState | None, held: LockRecord | None) -> None:
         """Wait 0 on a key that is not simply free: it stays only for an ending in flight, or for room."""
         if state is None or state.flight not in (NONE, ENDING) or (not state.flight and held is not None):
             free = False
@@ -181,7 +181,7 @@ class Requests(Turns):
         if waiter.owner in self._waiters.by_owner:
             self._watch(state, waiter.session)
 
-    def _probe(self, older: DeskSession, waiter: Waiter) -> None:
+    def _probe(self, older: ManagerSession, waiter: Waiter) -> None:
         """`waiter` has come with an owner that `older` has used: is there anybody behind that one still?"""
         probes = self.probes
         if older is not waiter.session and not older.ended and not (probes and probes[-1] is older):
@@ -189,7 +189,7 @@ class Requests(Turns):
 
     # --- release, extend, cancel, revoke
 
-    def release(self, session: DeskSession, token: int, key: bytes, now_ns: int) -> None:
+    def release(self, session: ManagerSession, token: int, key: bytes, now_ns: int) -> None:
         """`R`: answered `R` once the key has passed on, `N` where another token holds it."""
         assert self._open
         ask = Ask(RELEASE, session, token, key)
@@ -200,7 +200,7 @@ class Requests(Turns):
                 self._barrier_next.append(ask)
                 return
             state = self._open_state(key, free=False)
-            turn = Turn(key, token)
+            turn = ChangeOwner(key, token)
             if self._take_room(size_of(turn), reserve=True):
                 self._note_hold(held, now_ns)
                 self._fly(state, turn, None, ask)
@@ -209,7 +209,7 @@ class Requests(Turns):
         if not state.flight:
             self._settle(state, now_ns)
 
-    def extend(self, session: DeskSession, token: int, lease: int, key: bytes, now_ns: int) -> None:
+    def extend(self, session: ManagerSession, token: int, lease: int, key: bytes, now_ns: int) -> None:
         """`X`: counts the lease of `token` anew, never shortening it; `N` where another token holds the key."""
         assert self._open
         assert LEASE_MIN <= lease <= LEASE_MAX, "the decoder lets no other pass"
@@ -225,7 +225,7 @@ class Requests(Turns):
         if not state.flight:
             self._settle(state, now_ns)
 
-    def cancel(self, session: DeskSession, owner: int, key: bytes, now_ns: int) -> None:  # noqa: ARG002
+    def cancel(self, session: ManagerSession, owner: int, key: bytes, now_ns: int) -> None:  # noqa: ARG002
         """`C`: the owner's request leaves the queue, or its grant is released; no late copy of it is granted.
 
         On the session that carried the request, while it merely waits, its frames are in order and there is

@@ -9,16 +9,16 @@ needs the session of every grant, some 100 bytes for each key held: without the 
 from __future__ import annotations
 
 from ticketing.locks.manager.keystate import RESEND, Ask
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import Waiter
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 
 
 class Resends:
     """Who was told of each grant of this term."""
 
     def __init__(self) -> None:
-        self._sessions: dict[int, DeskSession] = {}
+        self._sessions: dict[int, ManagerSession] = {}
         self._handed: dict[int, None] = {}
         self.asked: dict[bytes, dict[Ask, None]] = {}
         """By key: what `ask` made and no barrier has brought back yet."""
@@ -27,7 +27,7 @@ class Resends:
         one keeps it from being released, for as long as that request lasts.
         """
 
-    def granted(self, token: int, session: DeskSession) -> None:
+    def granted(self, token: int, session: ManagerSession) -> None:
         """A grant of this term was applied for `session`."""
         self._sessions[token] = session
 
@@ -37,7 +37,7 @@ class Resends:
         self._handed.pop(token, None)
         self.unhanded.pop(token, None)
 
-    def session_of(self, token: int) -> DeskSession | None:
+    def session_of(self, token: int) -> ManagerSession | None:
         """The session that was told of the grant last; None for a grant of an earlier term."""
         return self._sessions.get(token)
 
@@ -46,7 +46,7 @@ class Resends:
         session = self._sessions.get(token)
         return session is None or session.ended
 
-    def ask(self, waiter: Waiter, held: Held) -> Ask:
+    def ask(self, waiter: Waiter, held: LockRecord) -> Ask:
         """`waiter` as a request that waits for a barrier and then gets the holder's token."""
         assert waiter.owner == held.owner
         ask = Ask(RESEND, waiter.session, held.token, held.key)
@@ -61,7 +61,7 @@ class Resends:
         if not asked:
             del self.asked[ask.key]
 
-    def answered(self, token: int, session: DeskSession) -> None:
+    def answered(self, token: int, session: ManagerSession) -> None:
         """`session` was told of `token`, which had been granted to another one."""
         if token in self.unhanded:
             del self.unhanded[token]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import takewhile
 
 from ticketing.locks.codec import size_of
-from ticketing.locks.commands import ANY_RENEWAL, Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.manager.durations import Durations
 from ticketing.locks.manager.keystate import (
     CANCEL,
@@ -26,10 +26,10 @@ from ticketing.locks.manager.keystate import (
 )
 from ticketing.locks.manager.proposals import Proposals
 from ticketing.locks.manager.resend import Resends
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import new_counters
 from ticketing.locks.manager.wait_queue import Waiter, Waiters
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.protocol import frames
 from ticketing.units import MS
@@ -60,9 +60,9 @@ class Turns(Proposals):
         """From the reading of a request to the proposal of its grant."""
         self.holds = Durations()
         """From a grant to the proposal of its end, whatever ends it."""
-        self.dirty: list[DeskSession] = []
+        self.dirty: list[ManagerSession] = []
         """Sessions whose `out` got its first frame; the node writes and clears both."""
-        self.probes: list[DeskSession] = []
+        self.probes: list[ManagerSession] = []
         """Sessions to be sent a keep-alive: another one has used an owner of theirs. The node clears it."""
         self._table = table
         self._held = table.held
@@ -75,7 +75,7 @@ class Turns(Proposals):
         self._barriers: deque[tuple[int, deque[Ask]]] = deque()
         self._ends_kept: OrderedDict[KeyState, None] = OrderedDict()
         self._grants_kept: OrderedDict[KeyState, None] = OrderedDict()
-        self._watching: dict[DeskSession, dict[KeyState, None]] = {}
+        self._watching: dict[ManagerSession, dict[KeyState, None]] = {}
         self._expiring: dict[bytes, None] = {}
         self._next_look_ns = 0  # for leases that are over
         self._cut = False
@@ -87,7 +87,7 @@ class Turns(Proposals):
 
     # --- answers
 
-    def _send(self, session: DeskSession, frame: bytes) -> None:
+    def _send(self, session: ManagerSession, frame: bytes) -> None:
         if not session.ended:
             session.out.append(frame)
             if not session.queued:
@@ -135,7 +135,7 @@ class Turns(Proposals):
             del self._grants_kept[state]
         state.mark = UNMARKED
 
-    def _watch(self, state: KeyState, session: DeskSession) -> None:
+    def _watch(self, state: KeyState, session: ManagerSession) -> None:
         """Has the waiters of this key looked at again when `session` ends."""
         if state.watched is not session:
             if state.watched is not None:
@@ -179,10 +179,12 @@ class Turns(Proposals):
             waiter = behind
         return None
 
-    def _turn_for(self, state: KeyState, expect: int, renewal: int, waiter: Waiter | None) -> Turn:
+    def _turn_for(self, state: KeyState, expect: int, renewal: int, waiter: Waiter | None) -> ChangeOwner:
         if waiter is None:
-            return Turn(state.key, expect, renewal=renewal)
-        return Turn(state.key, expect, waiter.owner, waiter.lease, self.wall_ms, waiter.session.name, renewal)
+            return ChangeOwner(state.key, expect, renewal=renewal)
+        return ChangeOwner(
+            state.key, expect, waiter.owner, waiter.lease, self.wall_ms, waiter.session.name, renewal
+        )
 
     def _fly(self, state: KeyState, command: LockCommand, waiter: Waiter | None, ask: Ask | None) -> None:
         """Puts a turn on its way; its room has been taken."""
@@ -202,7 +204,7 @@ class Turns(Proposals):
             self._unmark(state)
 
     def _end(
-        self, state: KeyState, held: Held, ask: Ask | None, now_ns: int, renewal: int = ANY_RENEWAL
+        self, state: KeyState, held: LockRecord, ask: Ask | None, now_ns: int, renewal: int = ANY_RENEWAL
     ) -> bool:
         """Proposes {token → head or none}. False where it has to be kept."""
         waiter = None
@@ -218,14 +220,14 @@ class Turns(Proposals):
         self._fly(state, turn, waiter, ask)
         return True
 
-    def _note_hold(self, held: Held, now_ns: int) -> None:
+    def _note_hold(self, held: LockRecord, now_ns: int) -> None:
         """Elapsed time where the stamp is the grant's; after an extension what the wall clock says, for people."""
         if held.renewal:
             self.holds.add((self.wall_ms - held.granted_wall_ms) * MS)
         else:
             self.holds.add(now_ns - held.stamp_ns)
 
-    def _extend(self, state: KeyState, held: Held, ask: Ask) -> bool:
+    def _extend(self, state: KeyState, held: LockRecord, ask: Ask) -> bool:
         """Proposes one extension for all that were put aside, up to the first request that may end the ownership: each
         came before the entry. `ask` is the first of them and stays there.
         """
@@ -251,7 +253,7 @@ class Turns(Proposals):
             self._unmark(state)
         return True
 
-    def _revoke(self, state: KeyState, held: Held | None, ask: Ask, now_ns: int) -> bool:
+    def _revoke(self, state: KeyState, held: LockRecord | None, ask: Ask, now_ns: int) -> bool:
         turn = ask.command.turn
         waiter = None
         if self._gate_open and state.first is not None and held is not None and held.token == turn.expect:
@@ -331,7 +333,7 @@ class Turns(Proposals):
                 return
         self._keep(state, GRANT_KEPT)
 
-    def _dismiss_once(self, state: KeyState, waiter: Waiter, held: Held | None) -> None:
+    def _dismiss_once(self, state: KeyState, waiter: Waiter, held: LockRecord | None) -> None:
         """The acquire with wait 0 was not served now: its only try, unless Raft had no room for it."""
         if state.flight or held is not None:
             self._time_out(waiter, "not_free")
@@ -339,11 +341,11 @@ class Turns(Proposals):
             self._waiters.remove(waiter)
             self._refuse(waiter.session, waiter.owner, state.key, "busy_clock")
 
-    def _refuse(self, session: DeskSession, owner: int, key: bytes, reason: str) -> None:
+    def _refuse(self, session: ManagerSession, owner: int, key: bytes, reason: str) -> None:
         self.counters[reason] += 1
         self._send(session, frames.encode_busy(owner, key))
 
-    def _answer_aside(self, state: KeyState, ask: Ask, held: Held | None, now_ns: int) -> bool:
+    def _answer_aside(self, state: KeyState, ask: Ask, held: LockRecord | None, now_ns: int) -> bool:
         """Answers a request put aside, or puts it on its way. False where its proposal has to be kept."""
         kind = ask.kind
         if kind == RELEASE:
@@ -379,7 +381,7 @@ class Turns(Proposals):
             state.asides = deque()
         state.asides.append(ask)
 
-    def _find_resends(self, state: KeyState, held: Held, now_ns: int) -> None:
+    def _find_resends(self, state: KeyState, held: LockRecord, now_ns: int) -> None:
         """Where resending is allowed: has the holder's owner asked again while its first session is gone?"""
         resends = self._resends
         assert resends is not None
@@ -396,7 +398,7 @@ class Turns(Proposals):
             self._waiters.remove(waiter)
             self._barrier_next.append(resends.ask(waiter, held))
 
-    def _is_asked_again(self, state: KeyState, held: Held, now_ns: int) -> bool:
+    def _is_asked_again(self, state: KeyState, held: LockRecord, now_ns: int) -> bool:
         """Whether a grant that nobody received is about to be answered to a newer request after all."""
         resends = self._resends
         if resends is None or self._waiters.rival(state, held.owner, now_ns) is None:
@@ -431,7 +433,7 @@ class Turns(Proposals):
         states = self._states
         touched: dict[KeyState, None] = {}
         for command, outcome in zip(commands, outcomes, strict=True):
-            if type(command) is Turn:
+            if type(command) is ChangeOwner:
                 turn = command
             elif isinstance(command, Extend):
                 self._extend_applied(states[command.key], outcome, touched)
@@ -469,7 +471,7 @@ class Turns(Proposals):
             del self._expiring[state.key]
             self._next_look_ns = 0
 
-    def _turn_applied(self, state: KeyState, turn: Turn, outcome: int) -> None:
+    def _turn_applied(self, state: KeyState, turn: ChangeOwner, outcome: int) -> None:
         waiter, ask = state.next, state.ask
         assert state.flight == (ENDING if waiter is None else GRANT), state.key
         self._land(state)
@@ -489,7 +491,7 @@ class Turns(Proposals):
         if ask is not None:
             self._answer_ended(ask, outcome)
 
-    def _answer_grant(self, state: KeyState, turn: Turn, waiter: Waiter, token: int) -> None:
+    def _answer_grant(self, state: KeyState, turn: ChangeOwner, waiter: Waiter, token: int) -> None:
         key = state.key
         session = waiter.session
         held = self._held.get(key)
@@ -577,11 +579,11 @@ class Turns(Proposals):
         touched[state] = None
 
 
-def _extends(ask: Ask, held: Held) -> bool:
+def _extends(ask: Ask, held: LockRecord) -> bool:
     return ask.kind == EXTEND and ask.number == held.token
 
 
-def _may_end(ask: Ask, held: Held) -> bool:
+def _may_end(ask: Ask, held: LockRecord) -> bool:
     """Whether a request that was put aside is about this ownership and no extension of it."""
     if ask.kind == RELEASE:
         return ask.number == held.token

@@ -6,7 +6,7 @@ from ticketing.native import mypyc_attr
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class DeskSession:
+class ManagerSession:
     """One authenticated client connection as the desk sees it; the node's session extends it.
 
     The desk appends whole frames to `out`; whoever owns the connection writes them at the end of the turn. A session

@@ -7,12 +7,12 @@ from itertools import islice
 from ticketing.locks.manager.keystate import KeyState
 from ticketing.locks.manager.stats import KeyView, QueuePage, QueueView, WaiterView
 from ticketing.locks.manager.wait_queue import Waiter, Waiters
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 
 EXAMINED_MAX = 2_000
 
 
-def key_view(held: Held | None, state: KeyState | None, limit: int) -> KeyView | None:
+def key_view(held: LockRecord | None, state: KeyState | None, limit: int) -> KeyView | None:
     """One key: who holds it and the first `limit` of those that wait."""
     if held is None and state is None:
         return None

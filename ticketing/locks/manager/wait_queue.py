@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from ticketing.locks.manager.keystate import KeyState
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import WAIT_MAX
 
 SECOND_NS = 1_000_000_000
@@ -60,7 +60,7 @@ class Waiter:
     seat_behind: Waiter | None
 
     def __init__(
-        self, session: DeskSession, op: int, wait: int, lease: int, owner: int, read_ns: int
+        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, read_ns: int
     ) -> None:
         self.session = session
         self.op = op
@@ -100,7 +100,7 @@ class Waiters:
         """The keys by the bit length of how many wait: what a list of the longest queues is read from."""
         self.onces: OrderedDict[KeyState, None] = OrderedDict()
         """The keys with a `once`."""
-        self._seats: dict[DeskSession, Seat] = {}
+        self._seats: dict[ManagerSession, Seat] = {}
         # One list a wait; that of wait 0 is never looked at.
         self._due_first: list[Waiter | None] = [None] * (WAIT_MAX + 1)
         self._due_last: list[Waiter | None] = [None] * (WAIT_MAX + 1)
@@ -303,12 +303,12 @@ class Waiters:
 
     # --- questions
 
-    def of_session(self, session: DeskSession) -> int:
+    def of_session(self, session: ManagerSession) -> int:
         """How many acquires of this session wait."""
         seat = self._seats.get(session)
         return seat.count if seat is not None else 0
 
-    def some_of_session(self, session: DeskSession, limit: int) -> list[Waiter]:
+    def some_of_session(self, session: ManagerSession, limit: int) -> list[Waiter]:
         """The first `limit` of the session's waiters."""
         found: list[Waiter] = []
         seat = self._seats.get(session)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 RING_SIZE = 65_536
 
 
-class OwnerRing:
+class CancelledOwners:
     """The last `size` cancels. An owner is contained while its newest cancel is among them.
 
     A repeated cancel takes a new place (its late copies may be as late as the cancel is); the former place
@@ -62,7 +62,7 @@ class OwnerRing:
         return ordered.tobytes()
 
     @classmethod
-    def from_bytes(cls, data: bytes, size: int = RING_SIZE) -> OwnerRing:
+    def from_bytes(cls, data: bytes, size: int = RING_SIZE) -> CancelledOwners:
         """The ring that `to_bytes` told. Raises ValueError where `data` is no such thing."""
         places = array("Q")
         if len(data) % places.itemsize or len(data) > size * places.itemsize:

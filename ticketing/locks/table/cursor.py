@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 
 if TYPE_CHECKING:
     from ticketing.locks.table.table import LockTable
@@ -25,12 +25,12 @@ class TokenWalk:
         """The next record to visit; the sentinel `tokens` itself at the end."""
         table.held.walks.append(self)
 
-    def leaving(self, held: Held) -> None:
+    def leaving(self, held: LockRecord) -> None:
         """`held` is about to leave the table."""
         if held is self.at:
             self.at = held.newer
 
-    def extending(self, held: Held) -> None:
+    def extending(self, held: LockRecord) -> None:
         """`held` is about to be changed in place."""
 
     @property

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ticketing.locks.table.record import DETACHED, Held, sentinel
+from ticketing.locks.table.record import DETACHED, LockRecord, sentinel
 
 if TYPE_CHECKING:
     from ticketing.locks.table.cursor import TokenWalk
@@ -35,14 +35,14 @@ class HeldKeys:
         self.walks: list[TokenWalk] = []
         """Are told what is about to leave."""
         # The shift keeps the sign: parts are -128..127, which a list takes as they are.
-        self._parts: list[dict[bytes, Held]] = [{} for _ in range(PARTS)]
+        self._parts: list[dict[bytes, LockRecord]] = [{} for _ in range(PARTS)]
         self._count = 0
 
-    def get(self, key: bytes) -> Held | None:
+    def get(self, key: bytes) -> LockRecord | None:
         """Who holds `key`, if anybody does."""
         return self._parts[hash(key) >> _SHIFT].get(key)
 
-    def __getitem__(self, key: bytes) -> Held:
+    def __getitem__(self, key: bytes) -> LockRecord:
         return self._parts[hash(key) >> _SHIFT][key]
 
     def __contains__(self, key: bytes) -> bool:
@@ -54,7 +54,7 @@ class HeldKeys:
     def __iter__(self) -> Iterator[bytes]:
         return (held.key for held in self.values())
 
-    def values(self) -> Iterator[Held]:
+    def values(self) -> Iterator[LockRecord]:
         """All, the oldest token first. Nothing may be changed meanwhile: `TokenWalk` allows that."""
         end = self.tokens
         held = end.newer
@@ -62,18 +62,18 @@ class HeldKeys:
             yield held
             held = held.newer
 
-    def items(self) -> Iterator[tuple[bytes, Held]]:
+    def items(self) -> Iterator[tuple[bytes, LockRecord]]:
         """As `values`, with the keys."""
         return ((held.key, held) for held in self.values())
 
-    def add(self, held: Held) -> None:
+    def add(self, held: LockRecord) -> None:
         """A free key is held from now on, under a token above all others."""
         self._count += 1
         key = held.key
         self._parts[hash(key) >> _SHIFT][key] = held
         self._enter_newest(held)
 
-    def replace(self, former: Held, held: Held) -> None:
+    def replace(self, former: LockRecord, held: LockRecord) -> None:
         """A held key passes on, under a token above all others."""
         key = held.key
         assert key is former.key, "the dict keeps its first key object: the records share it"
@@ -82,13 +82,13 @@ class HeldKeys:
         # Only now: a walk that stood at this last record goes on to its successor, not to the end.
         self._leave(former)
 
-    def remove(self, held: Held) -> None:
+    def remove(self, held: LockRecord) -> None:
         """A held key becomes free."""
         self._count -= 1
         del self._parts[hash(held.key) >> _SHIFT][held.key]
         self._leave(held)
 
-    def take_any(self) -> Held | None:
+    def take_any(self) -> LockRecord | None:
         """Takes a table apart, whatever order that is in; None once nothing is left. Nothing else may be asked of it
         any more but its length.
         """
@@ -102,14 +102,14 @@ class HeldKeys:
             parts.pop()
         return None
 
-    def _enter_newest(self, held: Held) -> None:
+    def _enter_newest(self, held: LockRecord) -> None:
         end = self.tokens
         newest = end.older
         held.older = newest
         held.newer = end
         newest.newer = end.older = held
 
-    def _leave(self, held: Held) -> None:
+    def _leave(self, held: LockRecord) -> None:
         for walk in self.walks:
             walk.leaving(held)
         before, after = held.older, held.newer

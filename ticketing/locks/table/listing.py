@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from ticketing.locks.table.cursor import TokenWalk
-from ticketing.locks.table.record import SECOND_NS, Held
+from ticketing.locks.table.record import SECOND_NS, LockRecord
 
 if TYPE_CHECKING:
     from ticketing.locks.table.table import LockTable
@@ -18,12 +18,12 @@ _ABOVE_ALL_KEYS = b"\xff"
 """No UTF-8 text begins with this byte."""
 
 
-def oldest(table: LockTable, count: int) -> list[Held]:
+def oldest(table: LockTable, count: int) -> list[LockRecord]:
     """At most `count` ownerships, those granted longest ago first."""
     return list(islice(table.held.values(), count))
 
 
-def least_left(table: LockTable, count: int) -> list[Held]:
+def least_left(table: LockTable, count: int) -> list[LockRecord]:
     """At most `count` ownerships in the order in which their leases are over, overdue ones included."""
     firsts = [
         (end.due_next.stamp_ns + lease * SECOND_NS, lease, end.due_next)
@@ -31,7 +31,7 @@ def least_left(table: LockTable, count: int) -> list[Held]:
         if end.due_next is not end
     ]
     heapify(firsts)
-    found: list[Held] = []
+    found: list[LockRecord] = []
     while firsts and len(found) < count:
         _, lease, held = firsts[0]
         found.append(held)
@@ -61,7 +61,7 @@ class KeyPage(TokenWalk):
         # Candidates, a few more than wanted; all below _below_key, which falls as better ones are found.
         self._found: dict[bytes, None] = {}
         self._below_key = _ABOVE_ALL_KEYS
-        self.result: list[Held] = []
+        self.result: list[LockRecord] = []
         """The page, as it stands in the moment in which the last step ends."""
         self.last_key: bytes | None = None
         """`after_key` for the next page; None where this is the last one."""

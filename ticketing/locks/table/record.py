@@ -16,7 +16,7 @@ NEVER_NS = -(1 << 62)
 """Before every stamp. A stamp may be negative: it can lie before this machine was started."""
 
 
-class Held(msgspec.Struct, gc=False, eq=False):
+class LockRecord(msgspec.Struct, gc=False, eq=False):
     """One ownership of one key: a hand-over makes another object, an extension changes this one.
 
     The garbage collector does not know it: 16 bytes less each, and no pause for a million of them. So whoever takes
@@ -36,12 +36,12 @@ class Held(msgspec.Struct, gc=False, eq=False):
     stamp_ns: int
     """By this node's elapsed clock, never before the grant or last extension (spec 7). Not replicated."""
     # The four links are set by whoever puts it into the orders, at once.
-    newer: Held = None  # type: ignore[assignment]
+    newer: LockRecord = None  # type: ignore[assignment]
     """The next one in token order (each grant's token is above all earlier ones)."""
-    older: Held = None  # type: ignore[assignment]
-    due_next: Held = None  # type: ignore[assignment]
+    older: LockRecord = None  # type: ignore[assignment]
+    due_next: LockRecord = None  # type: ignore[assignment]
     """The next one of the same lease in the order of stamps."""
-    due_prev: Held = None  # type: ignore[assignment]
+    due_prev: LockRecord = None  # type: ignore[assignment]
 
     @property
     def due_ns(self) -> int:
@@ -49,12 +49,12 @@ class Held(msgspec.Struct, gc=False, eq=False):
         return self.stamp_ns + self.lease * SECOND_NS
 
     def __repr__(self) -> str:
-        return f"Held({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"
+        return f"LockRecord({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"
 
 
-def sentinel() -> Held:
+def sentinel() -> LockRecord:
     """The closing member of an empty ring in either order; its stamp lies before all others."""
-    held = Held(b"", 0, 0, 0, "", 0, 0, NEVER_NS)
+    held = LockRecord(b"", 0, 0, 0, "", 0, 0, NEVER_NS)
     held.newer = held.older = held.due_next = held.due_prev = held
     return held
 

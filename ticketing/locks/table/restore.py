@@ -7,8 +7,8 @@ from heapq import heappop, heappush
 
 import msgspec
 
-from ticketing.locks.table.cancelled_owners import OwnerRing
-from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, Held
+from ticketing.locks.table.cancelled_owners import CancelledOwners
+from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, LockRecord
 from ticketing.locks.table.snapshot import HeldRecord
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.locks.table.table import ADMIN_IDS_MAX, TOKEN_LIMIT, LockTable
@@ -48,7 +48,7 @@ class SnapshotLoader:
             raise BadSnapshot(f"next token {header.next_token}, {len(header.admin_ids)} admin ids")
         table = LockTable(header.next_token)
         try:
-            table.ring = OwnerRing.from_bytes(header.ring)
+            table.ring = CancelledOwners.from_bytes(header.ring)
         except ValueError as error:
             raise BadSnapshot(str(error)) from error
         table.admin_ids = dict.fromkeys(header.admin_ids)
@@ -59,7 +59,7 @@ class SnapshotLoader:
         self._last_token = 0
         # By lease, a heap: keys that were extended come in token order, not in that of their stamps. All
         # others come in both, since a later grant never has an earlier stamp among those of its lease.
-        self._extended: dict[int, list[tuple[int, int, Held]]] = {}
+        self._extended: dict[int, list[tuple[int, int, LockRecord]]] = {}
         self._merging: Iterator[None] | None = None
 
     def abandon(self) -> LockTable:
@@ -87,7 +87,9 @@ class SnapshotLoader:
             raise BadSnapshot(f"{key!r} has lease {lease}, owner {owner}, renewal {renewal}")
         age_ns = max(0, self._sender_clock_ns - stamp_ns)
         own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000
-        held = Held(key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns)
+        held = LockRecord(
+            key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns
+        )
         self._last_token = token
         table.held.add(held)
         if renewal:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ticketing.locks.table.cursor import TokenWalk
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ HeldRecord = tuple[bytes, int, int, int, str, int, int, int]
 _encoder = msgspec.msgpack.Encoder()
 
 
-def record_of(held: Held) -> HeldRecord:
+def record_of(held: LockRecord) -> HeldRecord:
     """The present state of one held key as it travels."""
     return (
         held.key,
@@ -92,12 +92,12 @@ class SnapshotReader(TokenWalk):
         self._done_token = records[-1][1]
         return records
 
-    def leaving(self, held: Held) -> None:
+    def leaving(self, held: LockRecord) -> None:
         """Saves `held` where it was not told yet."""
         self.extending(held)
         super().leaving(held)
 
-    def extending(self, held: Held) -> None:
+    def extending(self, held: LockRecord) -> None:
         """Saves `held` where it was not told yet."""
         token = held.token
         if self._done_token < token < self._end_token and token not in self._saved:

@@ -11,13 +11,13 @@ import sys
 from collections.abc import Container, Sequence
 from typing import NamedTuple
 
-from ticketing.locks.commands import ANY_RENEWAL, Cancel, Extend, LockCommand, Revoke, Turn
+from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.table import listing as lists
-from ticketing.locks.table.cancelled_owners import OwnerRing
+from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, SECOND_NS, Held, sentinel
+from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, SECOND_NS, LockRecord, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
 
 NO_EFFECT = -1
@@ -43,7 +43,7 @@ class Revocation(NamedTuple):
 _NO_KEYS: frozenset[bytes] = frozenset()
 _FOREVER_NS = 1 << 62
 
-__all__ = ["ADMIN_IDS_MAX", "NO_EFFECT", "TOKEN_LIMIT", "Held", "LockTable"]
+__all__ = ["ADMIN_IDS_MAX", "NO_EFFECT", "TOKEN_LIMIT", "LockRecord", "LockTable"]
 
 
 class LockTable:
@@ -71,7 +71,7 @@ class LockTable:
         """By lease in seconds: closes the ring of the keys held with it. Invariant: stamps never fall."""
         assert 0 < next_token < TOKEN_LIMIT, next_token
         self.next_token = next_token
-        self.ring = OwnerRing()
+        self.ring = CancelledOwners()
         self.admin_ids: dict[str, None] = {}
         """The ids of the last 1,024 admin commands, oldest first; see `remember_admin`."""
         self.revocations: list[Revocation] = []
@@ -87,13 +87,13 @@ class LockTable:
     def apply(self, commands: Sequence[LockCommand], stamp_ns: int) -> list[int]:
         """Applies one entry; one outcome a command.
 
-        Turn and Revoke: the new token, or 0 where it took effect and nobody is next. Extend: 1. Cancel: 0.
+        ChangeOwner and Revoke: the new token, or 0 where it took effect and nobody is next. Extend: 1. Cancel: 0.
         `NO_EFFECT` where the condition did not hold, for Revoke also where its id is known already.
         `stamp_ns` is the entry's stamp on this node (spec 7); it has no influence on outcomes.
         """
         outcomes = []
         for command in commands:
-            if type(command) is Turn:
+            if type(command) is ChangeOwner:
                 outcomes.append(self._turn(command, stamp_ns))
             elif type(command) is Extend:
                 outcomes.append(self._extend(command, stamp_ns))
@@ -124,7 +124,7 @@ class LockTable:
             del ids[next(iter(ids))]
         return True
 
-    def _turn(self, turn: Turn, stamp_ns: int) -> int:
+    def _turn(self, turn: ChangeOwner, stamp_ns: int) -> int:
         key = turn.key
         held = self.held.get(key)
         if held is None:
@@ -152,7 +152,7 @@ class LockTable:
         if wall_ms != self._wall_ms:
             self._wall_ms = wall_ms
         # One number is kept for all grants of one moment, which come one after another.
-        new = Held(key, token, 0, owner, name, lease, self._wall_ms, stamp_ns)
+        new = LockRecord(key, token, 0, owner, name, lease, self._wall_ms, stamp_ns)
         if held is None:
             self.held.add(new)
             self.queue_due(new)
@@ -188,7 +188,7 @@ class LockTable:
 
     # --- expiry order
 
-    def queue_due(self, held: Held, before: Held | None = None) -> None:
+    def queue_due(self, held: LockRecord, before: LockRecord | None = None) -> None:
         """Puts `held` last among those of its lease, or right before the later stamp of `before`.
 
         Its stamp rises to that of its predecessor where it was earlier: later is safe (spec 7).
@@ -206,7 +206,7 @@ class LockTable:
             if due_ns < self._due_floor_ns:
                 self._due_floor_ns = due_ns
 
-    def _leave_due(self, held: Held) -> None:
+    def _leave_due(self, held: LockRecord) -> None:
         before, after = held.due_prev, held.due_next
         before.due_next = after
         after.due_prev = before
@@ -220,13 +220,13 @@ class LockTable:
         """
         return self._due_floor_ns if self.held else None
 
-    def overdue(self, now_ns: int, limit: int, skip: Container[bytes] = _NO_KEYS) -> list[Held]:
+    def overdue(self, now_ns: int, limit: int, skip: Container[bytes] = _NO_KEYS) -> list[LockRecord]:
         """At most `limit` records whose lease is over by this node's elapsed clock, oldest first in a lease.
 
         Keys in `skip` (in flight already) are passed over and do not count, so that a slice always makes
         progress; the work is bounded by `limit`, the skipped overdue keys and the 250 leases.
         """
-        found: list[Held] = []
+        found: list[LockRecord] = []
         if now_ns < self._due_floor_ns:
             return found
         floor_ns = _FOREVER_NS
@@ -249,11 +249,11 @@ class LockTable:
         """Fixes the present state for reading in slices; any number of applies may follow meanwhile."""
         return SnapshotReader(self)
 
-    def oldest(self, count: int) -> list[Held]:
+    def oldest(self, count: int) -> list[LockRecord]:
         """At most `count` ownerships, those granted longest ago first."""
         return lists.oldest(self, count)
 
-    def least_left(self, count: int) -> list[Held]:
+    def least_left(self, count: int) -> list[LockRecord]:
         """At most `count` ownerships in the order in which their leases are over."""
         return lists.least_left(self, count)
 

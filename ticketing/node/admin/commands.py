@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ticketing.locks.commands import Revoke, Turn
+from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.manager import LOST
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.node.admin.preconditions import CannotError, need_governing, need_lead, need_state
@@ -66,8 +66,8 @@ class Operations:
             else:
                 told({"revoked": outcome != NO_EFFECT, "next_token": str(outcome) if outcome > 0 else None})
 
-        command = Revoke(command_id, Turn(key, token), who[:TEXT_MAX], why[:TEXT_MAX])
-        lead.desk.revoke(command, done, now_ns)
+        command = Revoke(command_id, ChangeOwner(key, token), who[:TEXT_MAX], why[:TEXT_MAX])
+        lead.lock_manager.revoke(command, done, now_ns)
 
     def revoked(self, table: LockTable) -> None:
         """Revocations were applied: an audit line on every node, whoever leads."""

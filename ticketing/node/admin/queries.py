@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from ticketing.locks.table.listing import PAGE_MAX, KeyPage
-from ticketing.locks.table.record import Held
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import need_lead, need_state
 from ticketing.node.admin.status import clock, consensus
@@ -88,7 +88,7 @@ class Reports:
         count = LOOKED_AT_MAX if prefix else limit
         if order == "queue":
             _raft, state, lead = need_lead(node)
-            queues = [view for view in lead.desk.longest_queues(count) if view.key.startswith(prefix)]
+            queues = [view for view in lead.lock_manager.longest_queues(count) if view.key.startswith(prefix)]
             held = state.table.held
             rows = [
                 _lock(node, holder, lead)
@@ -113,7 +113,7 @@ class Reports:
         lock = None
         if held is not None:
             lock = _lock(node, held, lead) | {"remotes": self._remotes(held.name)}
-        page = lead.desk.queue_page(key, after, limit)
+        page = lead.lock_manager.queue_page(key, after, limit)
         waiters = [
             {
                 "owner": str(view.owner),
@@ -129,7 +129,7 @@ class Reports:
         return {
             "lock": lock,
             "waiters": waiters,
-            "waiting": lead.desk.waiting_for(key),
+            "waiting": lead.lock_manager.waiting_for(key),
             "next": behind,
         }
 
@@ -187,7 +187,7 @@ class Reports:
     def figures(self) -> dict[str, Any]:
         """What metrics need beside `status`; `None` where only the leader knows."""
         node = self._node
-        desk = node.lead.desk if node.lead is not None and node.lead.serving else None
+        desk = node.lead.lock_manager if node.lead is not None and node.lead.serving else None
         return {
             "waits": node.figures.waits,
             "holds": node.figures.holds,
@@ -229,7 +229,7 @@ class Reports:
         }
 
 
-def locks_of(node: Node, found: list[Held]) -> list[dict[str, Any]]:
+def locks_of(node: Node, found: list[LockRecord]) -> list[dict[str, Any]]:
     """Rows of a list; how many wait is null on a node that does not lead."""
     lead = node.lead if node.lead is not None and node.lead.serving else None
     rows = [_lock(node, held, lead) for held in found]
@@ -248,7 +248,7 @@ def _add_remotes(node: Node, rows: list[dict[str, Any]]) -> None:
         row["remote"] = remotes.get(row["name"])
 
 
-def _lock(node: Node, held: Held, lead: Lead | None) -> dict[str, Any]:
+def _lock(node: Node, held: LockRecord, lead: Lead | None) -> dict[str, Any]:
     return {
         "key": held.key.decode(),
         "token": str(held.token),
@@ -258,7 +258,7 @@ def _lock(node: Node, held: Held, lead: Lead | None) -> dict[str, Any]:
         "lease_left_ms": max(0, held.stamp_ns + held.lease * SECOND - node.shell.elapsed_ns()) // MS,
         "renewal": held.renewal,
         "granted_at_ms": held.granted_wall_ms,
-        "waiting": None if lead is None else lead.desk.waiting_for(held.key),
+        "waiting": None if lead is None else lead.lock_manager.waiting_for(held.key),
         "longest_wait_ms": None if lead is None else _longest_wait_ms(node, held.key, lead),
         "remote": None,
     }
@@ -266,7 +266,7 @@ def _lock(node: Node, held: Held, lead: Lead | None) -> dict[str, Any]:
 
 def _longest_wait_ms(node: Node, key: bytes, lead: Lead) -> int | None:
     """How long the head of a key's queue has waited; None where nobody waits."""
-    queue = lead.desk.queue_page(key, None, 1).queue if lead.desk.waiting_for(key) else ()
+    queue = lead.lock_manager.queue_page(key, None, 1).queue if lead.lock_manager.waiting_for(key) else ()
     return max(0, node.shell.elapsed_ns() - queue[0].since_ns) // MS if queue else None
 
 

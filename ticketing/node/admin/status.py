@@ -54,7 +54,7 @@ def status(node: Node) -> dict[str, Any]:
             "formats": node.peers.formats(),
             **node.peers.counters,
         },
-        "loop": {"gaps": node.loop_turn.gaps, "foreign_messages": node.traffic.foreign_messages},
+        "loop": {"gaps": node.iteration.gaps, "foreign_messages": node.traffic.foreign_messages},
         "counters": dict(node.clients.counters),
         "clock": clock(node, now_ns, wall_ns),
         "raft": None,
@@ -68,7 +68,7 @@ def status(node: Node) -> dict[str, Any]:
         left_ns = state.domain.quarantine_s * SECOND - (now_ns - state.quarantine_stamp_ns)
         facts["serves_in_s"] = round(left_ns / SECOND, 1) if state.in_quarantine(now_ns) else 0
         if node.lead is not None:
-            desk = node.lead.desk
+            desk = node.lead.lock_manager
             facts["locks"] |= {
                 "waiting": desk.waiting,
                 "keys_waited_for": desk.keys_waited_for,

@@ -16,7 +16,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.node.state.initial import U63, DomainId, FirstState
+from ticketing.node.state.initial import U63, DomainId, InitialState
 
 REASON_MAX = 400
 """Characters of a reason to decline."""
@@ -55,7 +55,7 @@ class Decline(msgspec.Struct, frozen=True, array_like=True, tag=3):
 class Record(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Second round, once all have promised: write this down."""
 
-    state: FirstState
+    state: InitialState
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, tag=5):

@@ -41,7 +41,7 @@ from ticketing.node.settings import NodeSettings
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
-    FirstState,
+    InitialState,
     first_members,
     first_token,
     permit_is_fresh,
@@ -76,7 +76,7 @@ class Forming:
         return self._process.permit
 
     @property
-    def recorded(self) -> FirstState | None:
+    def recorded(self) -> InitialState | None:
         """The first state that this process life has recorded last, formed or not. Being stored counts."""
         return self._process.recorded
 
@@ -327,7 +327,7 @@ class _Founder:
         fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
         process.send(peer, Promise(proposal.domain_id, incarnation, process.earlier, fresh))
 
-    def _answer_record(self, peer: LinkPeer, state: FirstState) -> None:
+    def _answer_record(self, peer: LinkPeer, state: InitialState) -> None:
         promised, self._promised = self._promised, None
         incarnation = peer.facts.incarnation
         if promised is None or (promised.proposer, promised.domain_id) != (incarnation, state.domain_id):
@@ -342,7 +342,7 @@ class _Founder:
             return
         self._process.record(state)
 
-    def _fault(self, state: FirstState, proposer: int) -> str:
+    def _fault(self, state: InitialState, proposer: int) -> str:
         """What makes a first state unfit to be recorded here, or empty: mistakes of its proposer."""
         process, settings = self._process, self._process.settings
         incarnations = {member.place: member.incarnation for member in state.members}

@@ -19,7 +19,7 @@ from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
-    FirstState,
+    InitialState,
     first_members,
     first_token,
     new_domain_id,
@@ -49,7 +49,7 @@ class Attempt:
     def __init__(self, domain_id: str, places: list[str], *, operator: bool) -> None:
         self.domain_id = domain_id
         self.operator = operator
-        self.state: FirstState | None = None
+        self.state: InitialState | None = None
         self.until_ns: int | None = None
         """When an operator's word is too old to complete it."""
         self.stages = dict.fromkeys(places, Stage.ASKED)
@@ -260,7 +260,7 @@ class Proposer:
             serves_at_once = fresh and all(promise.permit_fresh for promise in promises)
         incarnations = {peer.place: peer.facts.incarnation for peer in process.peers()}
         incarnations[settings.place] = process.incarnation
-        attempt.state = FirstState(
+        attempt.state = InitialState(
             domain_id=attempt.domain_id,
             first_token=token,
             members=first_members(settings, incarnations),

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from ticketing.node.bootstrap.messages import FormingMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
-from ticketing.node.state.initial import FirstState
+from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
@@ -49,11 +49,11 @@ class FormingOutput(NamedTuple):
     """Leave the present domain at once and for good: no vote, no answer, no grant any more. Comes with
     `store`.
     """
-    store: FirstState | None
+    store: InitialState | None
     """Write this durably, then call `stored`."""
     messages: list[tuple[int, FormingMessage]]
     """To send, each to the process of that incarnation; what cannot be sent may be dropped."""
-    formed: FirstState | None
+    formed: InitialState | None
     """The domain exists: this process is its member and may vote and campaign."""
     notes: list[str]
     """For the log."""
@@ -80,7 +80,7 @@ class FormingProcess:
         """The wall clock as it was last handed in."""
         self.earlier = settings.earlier_first_token
         """The greatest first token recorded in this folder, 0 for none."""
-        self.recorded: FirstState | None = None
+        self.recorded: InitialState | None = None
         """The newest first state recorded in this process life."""
         self.spent = bool(settings.earlier_domain)
         """This folder holds a record, which voids the permit beside it."""
@@ -222,7 +222,7 @@ class FormingProcess:
         """Adds a message to a process that is up."""
         self.output.messages.append((peer.facts.incarnation, message))
 
-    def record(self, state: FirstState) -> None:
+    def record(self, state: InitialState) -> None:
         """From here on this process belongs to no other domain, whatever becomes of this one."""
         assert not self.storing
         assert self.output.store is None

@@ -6,7 +6,7 @@ from collections import deque
 
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands, size_of
 from ticketing.locks.commands import LockCommand
-from ticketing.locks.manager.manager import Desk, DeskLimits
+from ticketing.locks.manager.manager import LockManager, ManagerLimits
 from ticketing.locks.manager.wait_queue import NEVER_NS
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.settings import NodeSettings
@@ -31,8 +31,8 @@ class Lead:
         "_raft",
         "_settings",
         "_state",
-        "desk",
         "due_ns",
+        "lock_manager",
         "serving",
         "since_ns",
         "term",
@@ -54,9 +54,9 @@ class Lead:
         """The state of all former leaders is applied here and the lead is confirmed: requests may be answered."""
         self._entries: deque[tuple[list[LockCommand], bytes]] = deque()
         """What was taken from the desk and not yet by Raft, as entries: it goes before anything else is decided."""
-        self.desk = Desk(
+        self.lock_manager = LockManager(
             state.table,
-            DeskLimits(
+            ManagerLimits(
                 waiters_per_session=limits.waiters_per_session,
                 waiters_per_key=limits.waiters_per_key,
                 waiters=limits.waiters,
@@ -69,7 +69,7 @@ class Lead:
     def begin_turn(self, now_ns: int, wall_ns: int) -> None:
         """Sets what the desk may do in this turn: the room in Raft's log and the clock gate (spec 5, 8)."""
         self._allow()
-        desk = self.desk
+        desk = self.lock_manager
         desk.wall_ms = wall_ns // WALL_PER_MS
         desk.gate_open = self.gate(now_ns, wall_ns)
 
@@ -81,7 +81,7 @@ class Lead:
         self._allow()
 
     def _allow(self) -> None:
-        raft, desk = self._raft, self.desk
+        raft, desk = self._raft, self.lock_manager
         if not self.serving or self._entries:
             desk.allow(0, 0)
             return
@@ -102,7 +102,7 @@ class Lead:
         """Waits that are over, leases that ran out, and what was left of earlier slices, where `due_ns` has come."""
         if now_ns < self.due_ns:
             return
-        desk = self.desk
+        desk = self.lock_manager
         raft = self._raft
         configuration = raft.configuration
         desk.rate_ok = not self._clock.rate_proved_wrong(
@@ -112,7 +112,7 @@ class Lead:
 
     def end_turn(self) -> bool:
         """Looks when `run_due` has something to do; whether that is at once: slices were left that can go on."""
-        desk = self.desk
+        desk = self.lock_manager
         if self.serving and desk.more:
             self.due_ns = 0
             return True
@@ -123,11 +123,11 @@ class Lead:
     @property
     def wants_to_propose(self) -> bool:
         """Whether the desk has gathered anything since `propose`."""
-        return self.desk.has_pending or self.desk.barrier_wanted
+        return self.lock_manager.has_pending or self.lock_manager.barrier_wanted
 
     def propose(self, now_ns: int) -> bool:
         """Hands what the desk has gathered to Raft; whether there was anything to be begun."""
-        desk, raft, entries = self.desk, self._raft, self._entries
+        desk, raft, entries = self.lock_manager, self._raft, self._entries
         proposed = False
         # While the lead is given away nothing is taken from the desk: what was never proposed is then known
         # as such (spec 4, `V`).
@@ -155,7 +155,7 @@ class Lead:
     def applied(self, commands: list[LockCommand], outcomes: list[int], now_ns: int, *, mine: bool) -> None:
         """An entry of lock commands was applied: its requests are answered."""
         self._allow()
-        self.desk.applied(commands, outcomes, now_ns, mine=mine)
+        self.lock_manager.applied(commands, outcomes, now_ns, mine=mine)
 
 
 RETRY_NS = 2 * MS

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ticketing.locks.manager.durations import Durations
-from ticketing.locks.manager.manager import Desk
+from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import new_counters
 
 
@@ -18,7 +18,7 @@ class LockFigures:
         self.waits = Durations()
         self.holds = Durations()
 
-    def lend(self, desk: Desk) -> None:
+    def lend(self, desk: LockManager) -> None:
         """This desk counts here from now on."""
         desk.counters = self.counters
         desk.waits = self.waits

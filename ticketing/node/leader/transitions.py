@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ticketing.locks.manager.manager import Desk
-from ticketing.locks.manager.session import DeskSession
+from ticketing.locks.manager.manager import LockManager
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.node.clock.gate import read_together
 from ticketing.node.leader.state import Lead
 from ticketing.raft.core import Raft
@@ -29,7 +29,7 @@ class Leading:
 
     def __init__(self, node: Node, now_ns: int) -> None:
         self._node = node
-        self.closing: list[tuple[Desk, list[DeskSession]]] = []
+        self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Desks of leads that are over whose waiters are still being told so, in slices, and the sessions that
         have to go after that, beside those that the desk itself names then.
         """
@@ -63,9 +63,9 @@ class Leading:
             lead = None
         if leading and lead is None:
             node.lead = lead = Lead(raft, state, node.clock, node.settings, now_ns)
-            clients.desk_of_lead = lead.desk
-            node.figures.lend(lead.desk)
-            lead.desk.dirty = clients.dirty  # type: ignore[assignment]
+            clients.desk_of_lead = lead.lock_manager
+            node.figures.lend(lead.lock_manager)
+            lead.lock_manager.dirty = clients.dirty  # type: ignore[assignment]
             clients.announce(None)
             clients.hold()
             node.membership.lead_began(now_ns)
@@ -77,12 +77,12 @@ class Leading:
             if serving != lead.serving:
                 if serving:
                     lead.serving = True
-                    lead.desk.open()
+                    lead.lock_manager.open()
                     now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
                     lead.begin_turn(now_ns, wall_ns)
-                    clients.serve(lead.desk)
+                    clients.serve(lead.lock_manager)
                     if clients.drain():
-                        node.loop_turn.work_left = True
+                        node.iteration.work_left = True
                     node.shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
                 else:
                     lead.pause()
@@ -118,10 +118,10 @@ class Leading:
         clients.mute = False
         clients.moved_to = self._client_address(raft.leader) if raft.leader is not None else None
         clients.announce(None)
-        lead.desk.step_down(now_ns, STEP_DOWN_SLICE)
+        lead.lock_manager.step_down(now_ns, STEP_DOWN_SLICE)
         clients.desk_of_lead = None
         clients.stand_down()
-        self.closing.append((lead.desk, [*unconfirmed]))
+        self.closing.append((lead.lock_manager, [*unconfirmed]))
         self._close_done()
         node.snapshots.stop_sending()
         node.membership.lead_ended()
@@ -145,7 +145,7 @@ class Leading:
         """A leader whose own wall clock is the one outside gives its lead to a voter inside (spec 8)."""
         node = self._node
         lead = node.lead
-        if lead is None or not lead.serving or lead.desk.gate_open or now_ns < self._moves_ns:
+        if lead is None or not lead.serving or lead.lock_manager.gate_open or now_ns < self._moves_ns:
             return
         now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
         configuration = raft.configuration

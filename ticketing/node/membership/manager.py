@@ -46,7 +46,7 @@ from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkFailure, LinkPeer, Refusal
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link
-from ticketing.node.state.initial import TOKENS_PER_S, FirstState, standalone_first_state
+from ticketing.node.state.initial import TOKENS_PER_S, InitialState, standalone_first_state
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.node.state.replicated import DomainFacts, ReplicatedState
 from ticketing.node.state_files import FLOOR, RECORD, REPLACE
@@ -103,7 +103,7 @@ class Membership:
             return
         self.forming = Forming(node.settings, node.incarnation, self, now_ns)
 
-    def _store(self, first: FirstState, done: Callable[[], None]) -> None:
+    def _store(self, first: InitialState, done: Callable[[], None]) -> None:
         own = first.member(self._node.settings.place)
         self._record(
             first.domain_id, first.first_token, own.node_id, first.formed_wall_ms, first.permit, done

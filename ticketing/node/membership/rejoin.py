@@ -19,7 +19,7 @@ from ticketing.node.membership.messages import (
     JoinTaken,
     Verdict,
 )
-from ticketing.node.settings import NodeSettings, Place
+from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.state.members import Members
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
@@ -84,7 +84,7 @@ class _Asked:
 
     __slots__ = ("address", "links", "place", "said", "said_ns")
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: NodeSpec) -> None:
         self.place = place
         self.address = place.peer
         """Where it is to be reached, as far as is known."""

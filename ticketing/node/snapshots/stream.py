@@ -20,7 +20,7 @@ from ticketing.units import SECOND
 
 FORMAT = 1
 SLICE_RECORDS = 500
-"""Held keys a slice: well under a millisecond of work, about 50 KiB."""
+"""LockRecord keys a slice: well under a millisecond of work, about 50 KiB."""
 SLICES_A_STEP = 4
 BUFFERED_MAX = 512 * 1024
 """Bytes handed to the link's transport and not taken by the kernel, past which slices wait."""

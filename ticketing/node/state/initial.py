@@ -30,7 +30,7 @@ U63 = Annotated[int, msgspec.Meta(ge=0)]
 DomainId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z")]
 
 
-class FirstMember(NamedTuple):
+class InitialMember(NamedTuple):
     """A first voter with the addresses (`host:port`) that clients, peers and operators dial."""
 
     place: str
@@ -41,12 +41,12 @@ class FirstMember(NamedTuple):
     admin: str
 
 
-class FirstState(msgspec.Struct, frozen=True, kw_only=True):
+class InitialState(msgspec.Struct, frozen=True, kw_only=True):
     """What all first members record, durably, before the domain exists. Encodes as a JSON object or a map."""
 
     domain_id: DomainId
     first_token: U63
-    members: tuple[FirstMember, ...]
+    members: tuple[InitialMember, ...]
     """In configured order, NodeIds from 1; the first of them proposed it."""
     delta_ns: U63
     """Δ of the domain, from the lowest place."""
@@ -64,7 +64,7 @@ class FirstState(msgspec.Struct, frozen=True, kw_only=True):
         """The domain as it is shown everywhere: `<first token>.<id>`."""
         return f"{self.first_token}.{self.domain_id}"
 
-    def member(self, place: str) -> FirstMember:
+    def member(self, place: str) -> InitialMember:
         """The first member of a configured place. KeyError where there is none."""
         for member in self.members:
             if member.place == place:
@@ -90,10 +90,10 @@ def permit_is_fresh(made_ms: int, wall_ms: int) -> bool:
     return made_ms > 0 and abs(wall_ms - made_ms) <= PERMIT_FRESH_MS
 
 
-def first_members(settings: NodeSettings, incarnations: dict[str, int]) -> tuple[FirstMember, ...]:
+def first_members(settings: NodeSettings, incarnations: dict[str, int]) -> tuple[InitialMember, ...]:
     """All configured places in their order, numbered from 1."""
     return tuple(
-        FirstMember(place.name, number, incarnations[place.name], place.client, place.peer, place.admin)
+        InitialMember(place.name, number, incarnations[place.name], place.client, place.peer, place.admin)
         for number, place in enumerate(settings.places, 1)
     )
 
@@ -107,7 +107,7 @@ def new_domain_id(random_bytes: Callable[[int], bytes]) -> str:
 
 def standalone_first_state(
     settings: NodeSettings, incarnation: int, random_bytes: Callable[[int], bytes], wall_ms: int
-) -> FirstState:
+) -> InitialState:
     """The domain of a standalone node, new at each start: no permit, no wait, no look at the date (spec 9).
 
     Its first token lies above the time's and above the last recorded one + 2^20, so starts within one second,
@@ -116,7 +116,7 @@ def standalone_first_state(
     assert settings.standalone, settings.place
     assert len(settings.places) == 1, settings.places
     risen = max(wall_ms // 1000 * TOKENS_PER_S, settings.earlier_first_token + TOKENS_PER_S) + 1
-    return FirstState(
+    return InitialState(
         domain_id=new_domain_id(random_bytes),
         first_token=max(risen, settings.first_token_floor),
         members=first_members(settings, {settings.place: incarnation}),

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from ticketing.node.state.initial import FirstMember
+from ticketing.node.state.initial import InitialMember
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
 
 COMMANDS_MAX = 1024
@@ -83,7 +83,7 @@ class Members:
 
     __slots__ = ("_records", "highest", "newest_swap", "undone", "used")
 
-    def __init__(self, records: Iterable[MemberRecord | FirstMember] = ()) -> None:
+    def __init__(self, records: Iterable[MemberRecord | InitialMember] = ()) -> None:
         """Those of a domain that has just formed, or of a snapshot; none for a process that waits for one."""
         known = (record if isinstance(record, MemberRecord) else MemberRecord(*record) for record in records)
         self._records = {record.node_id: record for record in sorted(known, key=_node_id)}

@@ -9,7 +9,7 @@ import msgspec
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import LockCommand
 from ticketing.locks.table.table import LockTable
-from ticketing.node.state.initial import FirstState
+from ticketing.node.state.initial import InitialState
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member
@@ -106,7 +106,7 @@ class ReplicatedState:
         return zlib.crc32(self.domain.shown.encode() + self.members.encode())
 
 
-def formed_state(first: FirstState, now_ns: int) -> tuple[ReplicatedState, Base]:
+def formed_state(first: InitialState, now_ns: int) -> tuple[ReplicatedState, Base]:
     """The state of a domain that has just formed, and where its log begins."""
     voters = tuple(Member(record.node_id, record.incarnation) for record in first.members)
     base = Base(FIRST_INDEX, FIRST_TERM, Configuration(voters))

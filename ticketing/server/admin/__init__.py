@@ -4,6 +4,6 @@ Imported in a thread while the node runs already, since aiohttp takes long to lo
 listener's backlog until then.
 """
 
-from ticketing.server.admin.plane import AdminPlane
+from ticketing.server.admin.plane import AdminServer
 
-__all__ = ["AdminPlane"]
+__all__ = ["AdminServer"]

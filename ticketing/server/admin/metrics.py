@@ -219,7 +219,7 @@ def _locks(facts: dict[str, Any], figures: dict[str, Any]) -> Iterator[Metric]:
     yield from _histogram("hold_seconds", "From a grant to the proposal of its end", figures["holds"])
     locks = facts["locks"]
     if locks is not None:
-        yield from _gauge("locks_held", "Held keys", locks["held"])
+        yield from _gauge("locks_held", "LockRecord keys", locks["held"])
     yield from _gauge("waiting", "Requests that wait (leader)", figures["waiting"])
     yield from _gauge("keys_waited_for", "Keys with a queue (leader)", figures["keys_waited_for"])
     yield from _gauge("longest_queue", "The most that wait for one key (leader)", figures["longest_queue"])

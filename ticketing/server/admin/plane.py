@@ -63,7 +63,7 @@ class ReloadBody(msgspec.Struct, forbid_unknown_fields=True):
     id: str = ""
 
 
-class AdminPlane:
+class AdminServer:
     """Serves the admin plane of one node on listening sockets."""
 
     def __init__(

@@ -24,7 +24,7 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.cli.watch import interval
-from ticketing.inputs.client_file import Typed
+from ticketing.inputs.client_file import ConnectionFlags
 
 app = new_app(no_args_is_help=True)
 
@@ -94,7 +94,7 @@ def list_nodes(
     from ticketing.cli.commands.node import list as node_list
 
     return node_list.list_nodes(
-        admin_of(Typed(config=config, admin_config=admin_config)),
+        admin_of(ConnectionFlags(config=config, admin_config=admin_config)),
         as_json=wants_json(output),
         watched=watched,
         every_s=interval(every),
@@ -117,7 +117,7 @@ def stop(
     from ticketing.cli.commands.node import stop as node_stop
 
     return node_stop.stop(
-        admin_of(Typed(config=config, admin_config=admin_config)),
+        admin_of(ConnectionFlags(config=config, admin_config=admin_config)),
         node,
         everything=everything,
         yes=yes,
@@ -137,7 +137,7 @@ def can_stop(
     from ticketing.cli.commands.node import stop as node_stop
 
     return node_stop.can_stop(
-        admin_of(Typed(config=config, admin_config=admin_config)), node, as_json=wants_json(output)
+        admin_of(ConnectionFlags(config=config, admin_config=admin_config)), node, as_json=wants_json(output)
     )
 
 
@@ -155,7 +155,7 @@ def transfer_leader(
     from ticketing.cli.commands.node import stop as node_stop
 
     return node_stop.transfer_leader(
-        admin_of(Typed(config=config, admin_config=admin_config)),
+        admin_of(ConnectionFlags(config=config, admin_config=admin_config)),
         to,
         reason=reason,
         as_json=wants_json(output),
@@ -184,7 +184,7 @@ def restart(
     """
     from ticketing.cli.commands.node import restart as node_restart
 
-    access, folder = admin_and_folder(Typed(config=config, admin_config=admin_config))
+    access, folder = admin_and_folder(ConnectionFlags(config=config, admin_config=admin_config))
     return node_restart.restart(
         access,
         folder,
@@ -229,7 +229,7 @@ def replace(
     from ticketing.cli.commands.node.replace import Replace, Wanted
 
     as_json = wants_json(output)
-    access, cluster = admin_and_folder(Typed(config=config, admin_config=admin_config))
+    access, cluster = admin_and_folder(ConnectionFlags(config=config, admin_config=admin_config))
     wanted = Wanted(node, host, folder, reason, start=begin, undo=undo, wait=wait, yes=yes, as_json=as_json)
     command = Replace(access, cluster, wanted)
     return command.undo() if undo else command.run()

@@ -32,7 +32,7 @@ from ticketing.config.directory.replacement import (
 from ticketing.config.load import load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.node.settings import OperatorCommand, Place
+from ticketing.node.settings import NodeSpec, OperatorCommand
 
 ENDED_S = 10.0
 _POLL_S = 0.3
@@ -247,7 +247,7 @@ class Replace:
             write_line(f"{self._place} waits for its new process, {result['folder']}")
 
 
-def _place_in(folder: Path, name: str) -> Place | None:
+def _place_in(folder: Path, name: str) -> NodeSpec | None:
     if not (folder / NODE_FILE).is_file():
         return None
     places = load_node(folder).settings.node.places
