@@ -16,6 +16,7 @@ _DEPENDENCIES = (
     "rich",
     "textual",
     "tomli_w",
+    "tomlkit",
     "typer",
     "uvloop",
 )
