@@ -11,6 +11,8 @@ from typing import Final
 
 WAIT_MAX: Final = 255
 """Seconds. 0 is one immediate try that is never queued; there is no endless wait."""
+TOKEN_LIMIT: Final = 1 << 62
+"""Every fencing token is below this value."""
 LEASE_MIN: Final = 1
 """Seconds."""
 LEASE_MAX: Final = 250

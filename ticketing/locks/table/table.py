@@ -19,13 +19,13 @@ from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
 from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, SECOND_NS, LockRecord, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
+from ticketing.protocol.fields import TOKEN_LIMIT
 
 NO_EFFECT = -1
 """The outcome of a command whose condition did not hold: nothing of it took effect."""
 
 ADMIN_IDS_MAX = 1_024
 NAMES_SHARED_MAX = 4_096
-TOKEN_LIMIT = 1 << 62
 CHECKSUM_SLICE = 1_000
 
 
