@@ -1,31 +1,34 @@
-"""What a node has loaded of its secrets and certificates, told without telling any of them.
+"""Identifies the credentials that a node has loaded, and detects changes to their files.
 
-A node and whoever holds the files reckon this alike, so that an operator's command can compare: that a node has read
-its files anew says nothing about which files they are.
+Nodes and operator commands compute the same fingerprints. A successful reload alone does not show which files a
+node read, so commands compare fingerprints instead.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 import ssl
+from collections.abc import Iterable
 from pathlib import Path
 
-from ticketing.server.settings import ServerSettings, TlsFiles
+from ticketing.server.settings import ServerSettings, Signatures, TlsFiles
 
-FINGERPRINT = 12
+FINGERPRINT_CHARS = 12
+_PEM_CERTIFICATE = re.compile(f"{ssl.PEM_HEADER}[^-]*{ssl.PEM_FOOTER}")
 
 Loaded = dict[str, list[str]]
-"""By kind (`client_tokens`, `peer_secrets`, `admin_tokens`, `certificate`, `authorities`): fingerprints, in order."""
+"""Fingerprints by kind: `client_tokens`, `peer_secrets`, `admin_tokens`, `certificate` and `authorities`."""
 
 
 def fingerprint(secret: str | bytes) -> str:
-    """A name that gives nothing away: the beginning of the SHA-256, in hex. Of a certificate: of its DER form."""
+    """Return a hex prefix of the SHA-256 of a secret or a DER certificate."""
     content = secret.encode() if isinstance(secret, str) else secret
-    return hashlib.sha256(content).hexdigest()[:FINGERPRINT]
+    return hashlib.sha256(content).hexdigest()[:FINGERPRINT_CHARS]
 
 
 def loaded_secrets(settings: ServerSettings) -> Loaded:
-    """Tokens and secrets."""
+    """Return the fingerprints of the configured tokens and peer secrets, in configured order."""
     node = settings.node
     return {
         "client_tokens": [fingerprint(token) for token in node.client_tokens],
@@ -35,23 +38,34 @@ def loaded_secrets(settings: ServerSettings) -> Loaded:
 
 
 def loaded_certificates(files: TlsFiles | None) -> Loaded:
-    """The node's own certificate, and the authorities that it trusts. OSError, ValueError where there are none."""
+    """Return the fingerprints of the node's certificate and its trusted CAs.
+
+    Raises:
+        OSError: A file cannot be read.
+        ValueError: The certificate file contains no certificate.
+
+    """
     if files is None:
         return {"certificate": [], "authorities": []}
-    own = _certificates(files.certificate)
-    if not own:
-        raise ValueError(f"{files.certificate}: holds no certificate")
-    return {"certificate": own[:1], "authorities": sorted(_certificates(files.ca))}
-
-
-_END = "-----END CERTIFICATE-----"
+    chain = _certificates(files.certificate)
+    if not chain:
+        raise ValueError(f"{files.certificate}: contains no PEM certificate")
+    return {"certificate": chain[:1], "authorities": sorted(_certificates(files.ca))}
 
 
 def _certificates(path: Path) -> list[str]:
     text = path.read_text(encoding="ascii", errors="replace")
-    found = []
-    for part in text.split(_END)[:-1]:
-        _, begin, body = part.rpartition("-----BEGIN CERTIFICATE-----")
-        if begin:
-            found.append(fingerprint(ssl.PEM_cert_to_DER_cert(f"{begin}{body}{_END}")))
-    return found
+    return [fingerprint(ssl.PEM_cert_to_DER_cert(pem)) for pem in _PEM_CERTIFICATE.findall(text)]
+
+
+def signatures(paths: Iterable[Path]) -> Signatures:
+    """Return each file's signature. Call this before reading the files, so that no change is missed."""
+    return {path: _signature(path) for path in paths}
+
+
+def _signature(path: Path) -> tuple[int, int, int] | None:
+    try:
+        stat = path.stat()
+    except OSError:
+        return None
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns

@@ -1,4 +1,4 @@
-"""What the asyncio shell is told beside the node's own settings."""
+"""Settings of a node process that the sans-I/O node does not need."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ from pathlib import Path
 import msgspec
 
 from ticketing.node.settings import NodeSettings
-from ticketing.server.signatures import Signatures
 
 REFUSAL_DELAY_S = 1.0
-"""A wrong token is answered this late, on the client port as on the admin plane."""
+"""Delay before the response to a wrong client token or admin token."""
+
+Signatures = dict[Path, tuple[int, int, int] | None]
+"""Inode, size and modification time by file. None means that the file is missing or inaccessible."""
 
 
 class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """PEM files of one node. The certificate serves clients and admins, and proves the node to its peers."""
+    """A node's PEM files. One certificate serves the client, admin and peer ports."""
 
     ca: Path
     certificate: Path
@@ -22,23 +24,23 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Bounds of the listeners (spec 3 and 4). Times in seconds, sizes in bytes."""
+    """Limits of the listeners; see docs/operations/security.md. Sizes are in bytes."""
 
     unauthenticated: int = 512
     unauthenticated_per_source: int = 256
     unauthenticated_buffer: int = 4096
     silent_s: float = 1.0
-    """In a full pool, what has been silent for longer is dropped, oldest first."""
+    """A full admission pool evicts the oldest connection that has made no progress for this long."""
     handshake_s: float = 5.0
     tls_handshakes: int = 32
     accepts_per_turn: int = 16
     refusals: int = 64
-    """Wrong tokens whose late answer is still to come."""
+    """Connections that may be waiting for the delayed response to a wrong token."""
     refusal_delay_s: float = REFUSAL_DELAY_S
     turn_bytes: int = 64 * 1024
-    """What clients send that reaches the node in one turn: some 1,400 requests, a few milliseconds."""
+    """Client input processed per loop iteration: about 1,400 requests, or a few milliseconds."""
     held_bytes: int = 32 * 1024 * 1024
-    """What clients have sent beyond that, read and held back in full reads; past it, a read brings a kilobyte."""
+    """Client input deferred to later iterations. Above this limit, reads shrink to 1 KiB."""
     write_buffer: int = 256 * 1024
     slow_consumer_s: float = 5.0
     drain_s: float = 1.0
@@ -47,32 +49,34 @@ class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One node process. Addresses are `host:port` to listen on; port 0 takes a free one."""
+    """Settings of one node process. Listen addresses are `host:port`; port 0 picks a free port."""
 
     node: NodeSettings
     listen_client: str
     listen_peer: str = ""
-    """Empty where standalone."""
+    """Empty on a standalone node."""
     listen_admin: str = ""
-    """Empty: no admin plane."""
+    """Empty disables the admin API."""
     state_dir: Path
     tls: TlsFiles | None = None
     admin_tokens: tuple[str, ...] = ()
-    """Each opens the admin plane: two while one is rotated. None: it stays shut."""
+    """Accepted admin tokens, two during a rotation. With none, every protected route is refused."""
     metrics_open: bool = False
-    """`/metrics` needs no token."""
+    """Serve `/metrics` without the admin token."""
     chronyc: str = ""
-    """Program that tells whether chrony has this machine's clock synchronised; empty: it is not asked."""
+    """Name or path of `chronyc`. Empty disables the chrony check."""
+    clock_require_authenticated: bool = False
+    """Fail the chrony check unless every time source in use is authenticated with NTS or a key."""
     log_format: str = "auto"
-    """`text`, `json`, or `auto`: text on a terminal."""
+    """`text`, `json`, or `auto` (text on a terminal, otherwise JSON)."""
     log_level: str = "info"
     insecure: bool = False
-    """Listen beyond loopback without TLS or without tokens: only where told so explicitly."""
+    """Allow listening beyond loopback without TLS or tokens."""
     limits: ShellLimits = ShellLimits()
     files: Signatures = {}
-    """What these settings were read from, each file as it was before."""
+    """The files that these settings came from, as they were just before loading."""
 
     @property
     def admin_token(self) -> str:
-        """The first of them, or empty."""
+        """The first admin token, or an empty string."""
         return self.admin_tokens[0] if self.admin_tokens else ""
