@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.e2e.cluster import environment
-from tests.mutants.copies import ROOT, apply
-from tests.mutants.planted import MUTATIONS, Mutation
+from tests.mutants.catalog import MUTANTS
+from tests.mutants.mutant import Mutant
+from tests.mutants.search import ROOT
 
 NEEDED = ("ticketing", "tests", "deploy", "pyproject.toml")
 SHARED = (
@@ -30,7 +31,7 @@ SHARED = (
     "wait-too-short",
 )
 OWN = (
-    Mutation(
+    Mutant(
         "end-too-late",
         "ticketing/client/acquire.py",
         "by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000\n"
@@ -40,7 +41,7 @@ OWN = (
         "the library believes in its lease for half as long again",
         "one holder",
     ),
-    Mutation(
+    Mutant(
         "writes-without-mark",
         "tests/chaos/ledger.py",
         "        await advance_mark_async(connection, key, token)\n",
@@ -49,7 +50,7 @@ OWN = (
         "writes of one key went backwards",
     ),
 )
-PLANTED = (*(mutation for mutation in MUTATIONS if mutation.name in SHARED), *OWN)
+PLANTED = (*(mutation for mutation in MUTANTS if mutation.name in SHARED), *OWN)
 RUN_S = 600.0
 
 
@@ -99,7 +100,7 @@ def main() -> int:
         if arguments.names and mutation.name not in arguments.names:
             continue
         with copy_of_the_tree() as root:
-            apply(mutation, root)
+            mutation.apply(root)
             found = struck(root, arguments.seed, arguments.minutes)
         missed += not found
         print(f"{mutation.name}: {mutation.why}: {found[0][:160] if found else 'not found'}", flush=True)

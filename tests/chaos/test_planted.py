@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.chaos.planted import PLANTED, SHARED
-from tests.mutants.copies import ROOT
-from tests.mutants.planted import Mutation
+from tests.mutants.mutant import Mutant
+from tests.mutants.search import ROOT
 
 
 def test_all_that_are_shared_with_the_simulator_are_there() -> None:
@@ -14,5 +14,5 @@ def test_all_that_are_shared_with_the_simulator_are_there() -> None:
 
 
 @pytest.mark.parametrize("mutation", PLANTED, ids=lambda mutation: mutation.name)
-def test_each_text_stands_once(mutation: Mutation) -> None:
+def test_each_text_stands_once(mutation: Mutant) -> None:
     assert (ROOT / mutation.file).read_text().count(mutation.old) == 1

@@ -1,67 +1,56 @@
-"""Hunts for the planted bugs: `python -m tests.mutants [NAME ...] [--seeds N] [--minutes M]`.
-
-For each in turn, prints the first seed that shows it and the violated rule. Afterwards the seeds that were found
-are run without a bug: a seed that is violated then proves nothing. Ends with 1 where a bug was not found.
-"""
-
-from __future__ import annotations
+"""Prints the first seed that catches each mutant. Exits 1 if a mutant survives or no longer matches the source."""
 
 import argparse
+import functools
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.mutants.copies import Find, copy_of_the_tree, hunt, hunt_for
-from tests.mutants.planted import MUTATIONS, Mutation
-
-SEEDS = 3_000
-MINUTES = 30.0
-JOBS = 2
+from tests.mutants.catalog import MUTANTS
+from tests.mutants.search import ROOT, first_failure, search
 
 
 def main() -> int:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", help="these only")
-    parser.add_argument("--first", type=int, default=0, help="the seed to begin with")
-    parser.add_argument("--seeds", type=int, default=SEEDS, help="how many for each at most")
-    parser.add_argument("--minutes", type=float, default=MINUTES, help="how long for each at most")
-    parser.add_argument("--jobs", type=int, default=JOBS, help="how many hunts at a time")
-    parser.add_argument("--failure", action="store_true", help="print what was violated in full")
+    parser.add_argument("names", nargs="*", help="run only these mutants")
+    parser.add_argument("--check", action="store_true", help="only check that the mutants match the source")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--seeds", type=int, default=3_000, help="seed limit for each mutant")
+    parser.add_argument("--minutes", type=float, default=30.0, help="time limit for each mutant")
+    parser.add_argument("--jobs", type=int, default=2, help="number of parallel searches")
+    parser.add_argument("--failure", action="store_true", help="print each violation")
     arguments = parser.parse_args()
-    unknown = set(arguments.names) - {mutation.name for mutation in MUTATIONS}
-    if unknown:
-        parser.error(f"no planted bug is named {', '.join(sorted(unknown))}")
-    found: dict[str, Find] = {}
-    wanted = [mutation for mutation in MUTATIONS if mutation.name in arguments.names] or list(MUTATIONS)
-    last = arguments.first + arguments.seeds - 1
+    if unknown := set(arguments.names) - {mutant.name for mutant in MUTANTS}:
+        parser.error(f"unknown mutant: {', '.join(sorted(unknown))}")
+    wanted = [mutant for mutant in MUTANTS if mutant.name in arguments.names] or MUTANTS
+    outdated = [mutant for mutant in wanted if not mutant.matches(ROOT)]
+    for mutant in outdated:
+        print(f"{mutant.name} no longer matches {mutant.file}: update it in tests/mutants/catalog")
+    if outdated or arguments.check:
+        return 1 if outdated else 0
+    last, timeout_s = arguments.first + arguments.seeds - 1, arguments.minutes * 60
+
+    @functools.cache
+    def passes_unmutated(seed: int) -> bool:
+        result = first_failure(ROOT, seed, seed, timeout_s)
+        return result.seed is None and not result.timed_out
+
+    def is_caught(mutant) -> bool:
+        result = search(mutant, arguments.first, last, timeout_s)
+        caught = result.seed is not None and passes_unmutated(result.seed)
+        if result.seed is None:
+            verdict = "TIMED OUT" if result.timed_out else "SURVIVED"
+        else:
+            verdict = f"seed {result.seed}: {result.rule if caught else 'ALSO FAILS WITHOUT THE MUTANT'}"
+        detail = f"\n    {result.failure[:600]}" if arguments.failure else ""
+        print(f"{mutant.name:36} {verdict} ({result.cpu_s:.1f} s of CPU time){detail}", flush=True)
+        return caught
+
     began = time.monotonic()
-
-    def hunted(mutation: Mutation) -> tuple[Mutation, Find]:
-        return mutation, hunt_for(mutation, arguments.first, last, arguments.minutes * 60)
-
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        for mutation, find in pool.map(hunted, wanted):
-            found[mutation.name] = find
-            shown = f"seed {find.seed}: {find.rule}" if find.seed is not None else "NOT FOUND"
-            if find.timed_out:
-                shown += " in time"
-            print(f"{mutation.name:36} {shown} ({find.cpu_s:.1f} s of CPU time)", flush=True)
-            if arguments.failure and find.failure:
-                print(f"    {find.failure[:600]}", flush=True)
-    missed = [name for name, find in found.items() if find.seed is None]
-    with copy_of_the_tree() as root:
-        for seed in sorted({find.seed for find in found.values() if find.seed is not None}):
-            plain = hunt(root, seed, seed, arguments.minutes * 60)
-            if plain.seed is not None or plain.timed_out:
-                print(f"seed {seed} proves nothing: it is violated without a bug: {plain.failure[:300]}")
-                missed += [name for name, find in found.items() if find.seed == seed]
-    spent_s = sum(find.cpu_s for find in found.values())
-    print(
-        f"{len(found) - len(set(missed))} of {len(found)} found; {spent_s:.0f} s of CPU time,"
-        f" {time.monotonic() - began:.0f} s"
-    )
-    return 1 if missed else 0
+        count = sum(pool.map(is_caught, wanted))
+    print(f"{count} of {len(wanted)} caught in {time.monotonic() - began:.0f} s")
+    return 0 if count == len(wanted) else 1
 
 
 if __name__ == "__main__":

@@ -1,0 +1,5 @@
+"""Plausible mistakes that a review could miss and that the simulator must catch."""
+
+from tests.mutants.catalog import clocks, locks, node, raft
+
+MUTANTS = (*raft.MUTANTS, *locks.MUTANTS, *clocks.MUTANTS, *node.MUTANTS)

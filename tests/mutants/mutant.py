@@ -1,0 +1,26 @@
+"""A mutant is a deliberate bug, written as a replacement of source text."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Mutant(NamedTuple):
+    name: str
+    file: str
+    """Relative to the project root."""
+    old: str
+    """Must occur exactly once in the file."""
+    new: str
+    why: str
+    """What the mutated code does wrong."""
+    rule: str
+    """The invariant that is expected to catch it. For readers only."""
+
+    def matches(self, root: Path) -> bool:
+        path = root / self.file
+        return path.exists() and path.read_text().count(self.old) == 1
+
+    def apply(self, root: Path) -> None:
+        assert self.matches(root), f"{self.file} has changed: update the source text of {self.name}"
+        path = root / self.file
+        path.write_text(path.read_text().replace(self.old, self.new))
