@@ -1,0 +1,66 @@
+"""Shell completion callbacks, for `typer.Option(autocompletion=...)`. They fail silently and return quickly."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import typer
+
+from ticketing.admin.client import AdminAccess, ask_all
+from ticketing.admin.leader import key_path
+from ticketing.inputs.client_file import ConnectionFlags, find_admin
+from ticketing.inputs.problems import ConfigError
+
+TIMEOUT_S = 0.6
+KEYS_MAX = 100
+
+# Other people choose the keys, and some shells insert a completion without quoting it.
+_SHELL_SAFE = re.compile(r"[A-Za-z0-9_./:@%+=,][A-Za-z0-9_./:@%+=,-]*")
+
+
+def choices(*values: str) -> Callable[[], list[str]]:
+    """Return a callback that offers a fixed list."""
+    return lambda: list(values)
+
+
+def complete_node(ctx: typer.Context) -> list[str]:
+    """Offer the node names in `admin.toml`."""
+    return _safe(name for name, _ in _access(ctx).nodes)
+
+
+def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Offer held keys."""
+    page = _get(ctx, f"/v1/locks?prefix={quote(incomplete, safe='')}&limit={KEYS_MAX}")
+    return _safe(str(lock.get("key")) for lock in page.get("locks") or [])
+
+
+def complete_key_and_token(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Complete a `KEY TOKEN` argument list: first held keys, then the holder's fencing token."""
+    name = next(p.name or "" for p in ctx.command.params if p.param_type_name == "argument")
+    given = [word for word in (ctx.params.get("key"), *(ctx.params.get(name) or ())) if word]
+    if not given:
+        return complete_key(ctx, incomplete)
+    lock = _get(ctx, key_path(given[0])).get("lock") if len(given) == 1 else None
+    return _safe([str(lock.get("token"))] if lock else [])
+
+
+def _access(ctx: typer.Context) -> AdminAccess:
+    flags = ConnectionFlags(config=ctx.params.get("config"), admin_config=ctx.params.get("admin_config"))
+    try:
+        file = find_admin(flags, os.environ, Path.cwd())
+    except ConfigError:
+        return AdminAccess((), "")
+    return AdminAccess(file.nodes, file.token, file.tls)
+
+
+def _get(ctx: typer.Context, path: str) -> dict[str, Any]:
+    return next((a.facts for a in ask_all(_access(ctx), path, timeout_s=TIMEOUT_S) if a.facts), {})
+
+
+def _safe(words: Iterable[str]) -> list[str]:
+    return [word for word in words if _SHELL_SAFE.fullmatch(word)]
