@@ -1,7 +1,4 @@
-"""An upgrade on real processes: nodes of the previous link format and of this one in one cluster, either leading.
-
-`test_formats` reads what the previous program wrote; here it runs, from the history of this repository.
-"""
+"""A running cluster upgrades node by node under load. The older programs come from the git history."""
 
 from __future__ import annotations
 
@@ -19,38 +16,36 @@ from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, told_status
 from tests.e2e.conftest import MakeCluster
 from tests.e2e.load import Kept, Load, Sessions
 from tests.e2e.waiting import until_told
+from tests.operations.needs import missing
 from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-PREVIOUS = "4eab79b"
-"""The last commit whose program speaks link format 1."""
-PREVIOUS_FORMAT = 1
+OLDER_VERSIONS = [("4eab79b", 1), ("9c2d369", 2)]
+"""Each commit with its peer link format."""
 
 
 @pytest.fixture
-def previous(tmp_path: Path) -> Path:
-    """The program of the previous format."""
-    assert PREVIOUS_FORMAT == FORMAT - 1, "name the last commit of the format before"
+def previous(tmp_path: Path, commit: str) -> Path:
+    """The source of an older version."""
     if shutil.which("git") is None:
-        pytest.skip("the previous program comes out of the history, by the command `git`")
+        missing("the upgrade test needs git")
     archived = subprocess.run(
-        ["git", "-c", "safe.directory=*", "archive", "--format=zip", PREVIOUS, "ticketing"],
+        ["git", "-c", "safe.directory=*", "archive", "--format=zip", commit, "ticketing"],
         cwd=PROJECT,
         capture_output=True,
         timeout=30,
         check=False,
     )
     if archived.returncode != 0:
-        pytest.skip(f"the history of this repository is not here: {archived.stderr.decode().strip()}")
+        missing(f"the upgrade test needs the git history: {archived.stderr.decode().strip()}")
     folder = tmp_path / "previous"
     with zipfile.ZipFile(io.BytesIO(archived.stdout)) as archive:
         archive.extractall(folder)
-    assert "FORMAT = 1\n" in (folder / "ticketing/node/handshake.py").read_text()
     return folder
 
 
-async def lead_to(cluster: Cluster, node: NodeProcess) -> None:
+async def transfer_leadership(cluster: Cluster, node: NodeProcess) -> None:
     leader = await cluster.leader()
     if leader is not node:
         await leader.ask_admin("POST", "/v1/transfer", {"to": node.place, "reason": "a test"})
@@ -66,14 +61,14 @@ def logged(node: NodeProcess, event: str) -> list[dict[str, Any]]:
     return [line for line in lines if line["event"] == event]
 
 
-def snapshot_went(leader: NodeProcess, learner: NodeProcess) -> None:
-    """The learner was caught up by a snapshot of that leader's."""
+def assert_snapshot_sent(leader: NodeProcess, learner: NodeProcess) -> None:
     assert logged(leader, "sending a snapshot")[-1]["to"] == learner.place
     assert logged(learner, "snapshot installed")
 
 
+@pytest.mark.parametrize(("commit", "link_format"), OLDER_VERSIONS)
 async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
-    make_cluster: MakeCluster, previous: Path
+    make_cluster: MakeCluster, previous: Path, link_format: int
 ) -> None:
     cluster = make_cluster(program=previous)
     cluster.start()
@@ -83,7 +78,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         kept = Kept(sessions)
 
         async def restart(node: NodeProcess, program: Path) -> NodeProcess:
-            """Stopped in good order and started again, as in the runbook."""
+            """Stop a node gracefully and start it with another version."""
             await kept.take(3)
             await load.more()
             node.terminate()
@@ -95,20 +90,20 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
             await kept.still_held()
             return leader
 
-        # A leader of the previous version takes a process of this one in.
+        # An old leader admits an upgraded node.
         assert await restart(first, PROJECT) is old_leader
-        snapshot_went(old_leader, first)
+        assert_snapshot_sent(old_leader, first)
         assert (await told_status(first))["links"]["formats"] == {
-            old_leader.place: PREVIOUS_FORMAT,
-            second.place: PREVIOUS_FORMAT,
+            old_leader.place: link_format,
+            second.place: link_format,
         }
-        # And the other way about: this version leads, and takes a process in that goes back to the previous one.
+        # An upgraded leader admits a node that was rolled back.
         await restart(second, PROJECT)
-        await lead_to(cluster, first)
+        await transfer_leadership(cluster, first)
         await load.more()
         assert await restart(second, previous) is first
-        snapshot_went(first, second)
-        # The rest of the way.
+        assert_snapshot_sent(first, second)
+        # Finish the upgrade.
         await restart(second, PROJECT)
         await restart(old_leader, PROJECT)
         await kept.release_all()
