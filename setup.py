@@ -1,25 +1,39 @@
-"""The optional compiled build: with TICKETING_COMPILE=1 mypyc compiles the modules that pyproject.toml names.
-
-Everything else about the package is said there. Without the variable this file adds nothing.
-"""
+"""The optional compiled build: with TICKETING_COMPILE=1, mypyc compiles the modules that pyproject.toml lists."""
 
 from __future__ import annotations
 
+import ast
 import os
 import tomllib
 from pathlib import Path
 
-from setuptools import Extension, setup
+PROJECT = Path(__file__).parent
 
 
-def extensions() -> list[Extension]:
-    """One for each module, and the shared code behind them."""
-    if os.environ.get("TICKETING_COMPILE") != "1":
-        return []
-    from mypyc.build import mypycify
+def compiled_modules() -> list[str]:
+    """Return the paths to compile, relative to the project root."""
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))
+    paths: list[Path] = []
+    for pattern in project["tool"]["ticketing"]["compiled"]:
+        matches = sorted(PROJECT.glob(pattern))
+        if not matches:
+            raise FileNotFoundError(f"{pattern} matches no file: update tool.ticketing.compiled")
+        paths += (path for path in matches if path.name != "__init__.py" and not _defines_structs(path))
+    return [path.relative_to(PROJECT).as_posix() for path in paths]
 
-    project = tomllib.loads(Path(__file__).with_name("pyproject.toml").read_text(encoding="utf-8"))
-    return mypycify(project["tool"]["ticketing"]["compiled"], opt_level="2", debug_level="0")
+
+def _defines_structs(path: Path) -> bool:
+    # mypyc drops class keywords such as `array_like`, which would change a struct's encoding.
+    classes = (node for node in ast.walk(ast.parse(path.read_bytes())) if isinstance(node, ast.ClassDef))
+    return any(ast.unparse(base).rpartition(".")[2] == "Struct" for node in classes for base in node.bases)
 
 
-setup(ext_modules=extensions())
+if __name__ == "__main__":
+    from setuptools import setup
+
+    if os.environ.get("TICKETING_COMPILE") == "1":
+        from mypyc.build import mypycify
+
+        setup(ext_modules=mypycify(compiled_modules(), opt_level="2", debug_level="0"))
+    else:
+        setup()

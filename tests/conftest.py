@@ -1,4 +1,4 @@
-"""What all tests have in common."""
+"""Suite selection, work distribution and the environment of child processes."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ _separate = pytest.StashKey[bool]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """One of several processes that share the tests gets a loopback of its own."""
+    """Give each xdist worker a private loopback interface, if permitted."""
     config.stash[_separate] = hasattr(config, "workerinput") and leave_shared_network()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Files are shared out whole. Where processes have one loopback, one of them has all that take ports of it."""
+    """Distribute whole files. If workers share a loopback, one worker runs every test that binds ports."""
 
     def file(item: pytest.Item) -> str:
         return item.path.relative_to(_HERE).as_posix()
@@ -62,7 +62,7 @@ def _bytecode_for_children() -> Iterator[None]:
 
 @pytest.fixture(autouse=True, scope="session")
 def _signals_for_children() -> Iterator[None]:
-    """A test run in the background of a script, or under nohup, ignores these, and so would all that tests start."""
+    """Restore signals that a background or nohup run ignores, because child processes inherit that."""
     ignored = [
         number
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)

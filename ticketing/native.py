@@ -1,4 +1,4 @@
-"""What the optional compiled build (docs/performance.md) needs of the sources, and whether it is what runs."""
+"""Support for the optional mypyc build (docs/performance.md)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 else:
 
     def mypyc_attr(**_attributes):
-        """Tells the compiler something about a class; to Python it says nothing."""
+        """Stand in for the compiler's class decorator, which has no effect at run time."""
         return lambda cls: cls
 
 
@@ -19,7 +19,7 @@ __all__ = ["is_compiled", "mypyc_attr"]
 
 
 def is_compiled() -> bool:
-    """Whether this process runs the compiled modules: all of them come from one build, so one tells."""
+    """Whether this process runs the compiled build. All modules are built together, so checking one is enough."""
     spec = find_spec("ticketing.protocol.frames")
     assert spec is not None
     assert spec.origin is not None

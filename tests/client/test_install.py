@@ -1,4 +1,4 @@
-"""Installed alone, the client needs nothing; what the command needs is an extra; the published package is refused."""
+"""A client-only install works, dependencies are declared, and a clash with the published package is reported."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ PROJECT = Path(__file__).parents[2]
 SETTINGS = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 EXTRAS = SETTINGS["optional-dependencies"]
 OWN = {"ticketing", "saro_ticketing"}
-LIGHT = ("client", "protocol")
-"""Rooms that need the standard library alone."""
+LIGHT = ("client", "inputs", "protocol")
+"""Packages that import only the standard library."""
 DRIVERS = {"asyncpg", "psycopg", "sqlalchemy"}
-"""Only ever passed in by those who have them."""
+"""Imported only when the application already uses them."""
 WITH_AIOHTTP = {"yarl"}
 
 BLOCK = """
@@ -74,14 +74,14 @@ def run(script: str, *, path: Path | None = None, blocked: bool = True) -> subpr
 
 
 def test_the_client_is_the_standard_library_alone() -> None:
-    for room in LIGHT:
-        for path in (PROJECT / "ticketing" / room).rglob("*.py"):
+    for package in LIGHT:
+        for path in (PROJECT / "ticketing" / package).rglob("*.py"):
             assert not imported(path), path
     for path in (PROJECT / "ticketing" / "fencing").rglob("*.py"):
         assert imported(path) <= DRIVERS, path
 
 
-def test_the_extra_brings_all_that_the_rest_imports() -> None:
+def test_every_import_is_a_declared_dependency() -> None:
     needed: set[str] = set()
     for path in (PROJECT / "ticketing").rglob("*.py"):
         needed |= imported(path)
@@ -91,7 +91,7 @@ def test_the_extra_brings_all_that_the_rest_imports() -> None:
     assert modules(EXTRAS["test"]) >= DRIVERS
 
 
-def test_client_alias_and_fencing_load_without_the_extra() -> None:
+def test_client_alias_and_fencing_load_without_dependencies() -> None:
     done = run("""
 import sqlite3, ticketing, ticketing.client, saro_ticketing
 from ticketing.fencing import advance_mark, create_marks
@@ -105,7 +105,7 @@ print(ticketing.TicketBroker is saro_ticketing.TicketBroker)
 
 
 @pytest.mark.parametrize("words", [["status"], ["acquire", "--help"], ["node", "start"], ["--help"], []])
-def test_the_command_without_the_extra_says_what_to_install(words: list[str]) -> None:
+def test_the_command_without_dependencies_says_what_to_install(words: list[str]) -> None:
     done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
@@ -120,7 +120,7 @@ def test_acquire_from_a_command_line_needs_no_more_than_the_client() -> None:
     assert "not installed" not in done.stderr
 
 
-def test_every_package_of_the_extra_that_is_missing_is_told_so() -> None:
+def test_the_install_hint_covers_every_dependency() -> None:
     from ticketing.cli.main import _DEPENDENCIES
 
     assert set(_DEPENDENCIES) == modules(SETTINGS["dependencies"])

@@ -4,33 +4,29 @@ from __future__ import annotations
 
 import json
 import os
+import runpy
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Any
 
 PROJECT = Path(__file__).parents[2]
 COMPILED = PROJECT / ".compiled"
-"""What `make compiled` makes."""
+"""The output of `make compiled`."""
 
 _RUN = """
 import json, sys
 from tests.sim.run import run_seed
 from ticketing.native import is_compiled
-told = []
+results = []
 for seed in json.loads(sys.argv[1]):
     result = run_seed(seed, digest=True)
-    told.append([seed, result.digest, result.failure, result.events, result.grants])
-print(json.dumps({"compiled": is_compiled(), "runs": told}))
+    results.append([seed, result.digest, result.failure, result.events, result.grants])
+print(json.dumps({"compiled": is_compiled(), "runs": results}))
 """
 
 
-def modules() -> list[str]:
-    """What is compiled, as paths below the project."""
-    with (PROJECT / "pyproject.toml").open("rb") as file:
-        named: list[str] = tomllib.load(file)["tool"]["ticketing"]["compiled"]
-    return named
+modules = runpy.run_path(str(PROJECT / "setup.py"))["compiled_modules"]
 
 
 def is_current(tree: Path) -> bool:
@@ -55,7 +51,7 @@ class Runs:
             text=True,
         )
 
-    def told(self) -> dict[str, Any]:
+    def results(self) -> dict[str, Any]:
         """`compiled`, and for each seed its number, digest, violation, events and grants."""
         output, _ = self._process.communicate()
         assert self._process.returncode == 0, self._process.returncode
@@ -66,7 +62,7 @@ class Runs:
 def differences(seeds: list[int]) -> list[str]:
     """The seeds whose two runs differ, and how."""
     both = [Runs(tree, seeds) for tree in (PROJECT, COMPILED)]
-    pure, compiled = (runs.told() for runs in both)
+    pure, compiled = (runs.results() for runs in both)
     assert not pure["compiled"]
     assert compiled["compiled"]
     runs = zip(pure["runs"], compiled["runs"], strict=True)
