@@ -62,7 +62,7 @@ def test_what_is_wrong_is_told_with_what_to_do(planes: Planes, tell: Tell) -> No
     planes.statuses(facts(1), facts(2), None)
     code, out, err = tell("doctor")
     assert code == 9
-    assert "others may open it (mode 0644)" in out
+    assert "(mode 0644)" in out
     assert "node-3  does not answer" in " ".join(out.split("nodes")[1].split()).replace(" does", "  does")
     assert out.splitlines()[-1].endswith("1 to look at, 1 wrong")
     assert json.loads(tell("doctor", "-o", "json")[1])["ok"] is False
@@ -73,7 +73,7 @@ def test_without_admin_toml_the_rest_is_looked_at(planes: Planes, tell: Tell) ->
     Path("admin.toml").unlink()
     code, out, err = tell("doctor")
     assert code == 0
-    assert "no such file: this command asks the nodes' admin planes" in out
+    assert "admin.toml: no such file" in out
     assert "without it the nodes cannot be asked" in err
 
 

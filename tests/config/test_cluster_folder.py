@@ -135,7 +135,7 @@ def test_a_first_token_reaches_the_node(tmp_path: Path) -> None:
         ({"hosts": HOSTS[:2]}, "given 2 times for 3 nodes"),
         ({"hosts": ("a", "a", "b")}, "a is given twice"),
         ({"hosts": ("a", "0.0.0.0", "b")}, "every address of a machine"),
-        ({"hosts": ("a:1", "b", "c")}, "a port does not belong here"),
+        ({"hosts": ("a:1", "b", "c")}, "without a port"),
         ({"hosts": ("127.0.0.1", "b", "c")}, "some are on loopback"),
         ({"client_port": 63_534}, "must be from 1 to 63533"),
         ({"client_port": 0}, "must be from 1 to"),

@@ -102,9 +102,7 @@ def test_every_fault_is_told_at_once_with_line_and_key(tmp_path: Path) -> None:
     told = problems(tmp_path, text + SECRETS)
     assert any(line.startswith(":3: node.rejion: unknown key; did you mean `rejoin`?") for line in told)
     assert any(line.startswith(":2: node.place: 'node-9' is not among") for line in told)
-    assert any(
-        line.startswith(":6: cluster.nodes[1].client: '0.0.0.0:5225' is every address") for line in told
-    )
+    assert any(line.startswith(":6: cluster.nodes[1].client: '0.0.0.0:5225'") for line in told)
     assert any(line.startswith(":8: cluster.nodes[2].name: 'node-1' is also") for line in told)
     assert any(line.startswith(":9: cluster.nodes[2].client: ") and "brackets" in line for line in told)
     assert any(line.startswith(":12: cluster.nodes[3].client: ") and "from 1 to" in line for line in told)
@@ -144,7 +142,7 @@ def replaced(old: str, new: str) -> str:
         (GOOD + '[listen]\nclient = "0.0.0.0:5226"\n', "tls: is missing, and this node can be reached"),
         (GOOD + '[listen]\nadmin = "127.0.0.1:6226"\n', "listen.admin: 127.0.0.1:6226 is also listen.peer"),
         (GOOD + '[log]\nformat = "xml"\n', "must be one of auto, text, json"),
-        (GOOD + "[extra]\n", "unknown key; known here: node, cluster"),
+        (GOOD + "[extra]\n", "unknown key; valid keys: node, cluster"),
         (GOOD + 'cluster = "x"\n', "unknown key"),
         ("node = 1\n[cluster]\nnodes = 3\n", "cluster.nodes: must be a list, not 3"),
         ("[node\n", ":1: is not valid TOML"),
@@ -196,7 +194,7 @@ def test_a_file_with_secrets_that_others_may_read_is_warned_of(tmp_path: Path) -
     path = write(tmp_path, GOOD)
     path.chmod(0o644)
     told = [str(warning) for warning in load_node(path).warnings]
-    assert told == [f"{path}: holds secrets and others may open it (mode 0644): `chmod 600` closes it"]
+    assert told == [f"{path}: holds secrets but other users can access it (mode 0644); run `chmod 600`"]
 
 
 def test_of_a_secret_beside_it_the_warning_names_both_files_once(tmp_path: Path) -> None:
@@ -235,7 +233,7 @@ def test_files_that_cannot_be_read_are_named_with_the_reason(tmp_path: Path) -> 
     with pytest.raises(ConfigError, match="no such file"):
         load_node(tmp_path / "nowhere.toml")
     (tmp_path / "node.toml").mkdir()
-    with pytest.raises(ConfigError, match="is a folder"):
+    with pytest.raises(ConfigError, match="is a directory"):
         load_node(tmp_path / "node.toml" / "..")
     (tmp_path / "latin.toml").write_bytes(b"[node]\nplace = '\xe9'\n")
     with pytest.raises(ConfigError, match=r"latin\.toml:2: is not UTF-8"):

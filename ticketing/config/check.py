@@ -12,7 +12,7 @@ from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.inputs.reader import TomlFile, read_toml
 
 SECRET_KEYS = frozenset(("client_tokens", "peer_secrets", "admin_token", "admin_tokens", "token"))
@@ -44,7 +44,9 @@ def check_path(path: Path) -> list[Checked]:
     files = [path / name for name in (NODE_FILE, CLIENT_FILE, ADMIN_FILE) if (path / name).is_file()]
     files += node_files(path).values()
     if not files:
-        raise wrong(f"holds none of {NODE_FILE}, {CLIENT_FILE}, {ADMIN_FILE} and no node's folder", file=path)
+        raise config_error(
+            f"holds none of {NODE_FILE}, {CLIENT_FILE}, {ADMIN_FILE} and no node's folder", file=path
+        )
     found = [_check_file(file) for file in files]
     nodes = [loaded for _, loaded in found if loaded is not None]
     return [_agreeing(checked, loaded, nodes[0] if nodes else None) for checked, loaded in found]

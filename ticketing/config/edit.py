@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from ticketing.config.directory.ownership import keep_owner
+from ticketing.inputs.files import reason
 from ticketing.inputs.lines import find_lines
-from ticketing.inputs.problems import ConfigError, half_way, wrong
-from ticketing.inputs.reader import read_toml, reason
+from ticketing.inputs.problems import ConfigError, config_error, half_way
+from ticketing.inputs.reader import read_toml
 
 Scalar = str | int | bool
 _PART = re.compile(r"([^.\[\]]+)(?:\[(\d+)\])?")
@@ -70,7 +71,9 @@ def edited(path: Path, values: dict[str, Scalar | list[str]]) -> bytes:
             text = with_value(text, key, value)
     except ValueError as error:
         names = ", ".join(values)
-        raise wrong(f"cannot be changed by program ({error}): set {names} by hand", file=path) from None
+        raise config_error(
+            f"cannot be changed by program ({error}): set {names} by hand", file=path
+        ) from None
     return text.encode()
 
 
@@ -96,7 +99,7 @@ def replace_file(path: Path, content: bytes) -> None:
             fresh.unlink(missing_ok=True)
             raise
     except OSError as error:
-        raise wrong(f"cannot write: {reason(error)}", file=path) from None
+        raise config_error(f"cannot write: {reason(error)}", file=path) from None
 
 
 def _literal(value: Scalar | list[str]) -> str:

@@ -11,10 +11,11 @@ from ticketing import __version__
 from ticketing.config.models import NodeFile
 from ticketing.config.places import check_places, listen_addresses
 from ticketing.config.shared import cluster_digest
-from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
+from ticketing.inputs.files import reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import Problem
-from ticketing.inputs.reader import TomlFile, read_toml, reason
+from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.raft.types import RaftSettings
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
@@ -49,7 +50,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     model = file.read(NodeFile)
     if model is None:
         _check_what_is_there(file)
-        file.refuse_if_wrong()
+        file.raise_if_invalid()
         raise AssertionError("a model is missing only where a problem was noted")
     seen = signatures(_files(file, model)) | own
     places = check_places(file, model.cluster)
@@ -60,7 +61,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     _check_exposure(file, model, places, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
-    file.refuse_if_wrong()
+    file.raise_if_invalid()
     raft = model.raft
     node = NodeSettings(
         place=model.node.place,
@@ -112,7 +113,7 @@ def _check_what_is_there(file: TomlFile) -> None:
             text = table.get(key) if isinstance(table, dict) else None
             if isinstance(text, str) and text:
                 try:
-                    parse_address(text)
+                    parse_destination(text)
                 except ValueError as error:
                     file.problem(f"cluster.nodes[{number}].{key}", str(error))
 

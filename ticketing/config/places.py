@@ -7,13 +7,14 @@ import re
 from ticketing.config.models import ClusterTable, NodeEntry, NodeFile
 from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
+    CLIENT_PORT,
     PEER_OFFSET,
     PORT_MAX,
     Address,
+    address_key,
     is_loopback,
-    is_wildcard,
     parse_address,
-    same_place,
+    parse_destination,
 )
 from ticketing.inputs.reader import TomlFile
 from ticketing.node.settings import NodeSpec
@@ -54,9 +55,9 @@ def check_places(file: TomlFile, cluster: ClusterTable) -> tuple[NodeSpec, ...]:
                 complete = False
                 continue
             where = f"{key}.{which}"
-            if earlier := seen.get(same_place(address)):
+            if earlier := seen.get(address_key(address)):
                 file.problem(where, f"{address} is also {earlier}; every address needs its own host and port")
-            seen.setdefault(same_place(address), where)
+            seen.setdefault(address_key(address), where)
             hosts.append((where, address.host))
         if complete:
             text = {which: str(address) for which, address in found.items()}
@@ -94,9 +95,9 @@ def listen_addresses(file: TomlFile, model: NodeFile, places: tuple[NodeSpec, ..
         if address is None:
             chosen.append("")
             continue
-        if (earlier := seen.get(same_place(address))) and text:
+        if (earlier := seen.get(address_key(address))) and text:
             file.problem(key, f"{address} is also {earlier}; each listener needs its own port")
-        seen.setdefault(same_place(address), key)
+        seen.setdefault(address_key(address), key)
         chosen.append(str(address))
     return chosen[0], chosen[1], chosen[2]
 
@@ -129,7 +130,8 @@ def _addresses(file: TomlFile, key: str, table: NodeEntry, *, standalone: bool) 
 
 def _or_derived(file: TomlFile, key: str, text: str, client: Address | None, offset: int) -> Address | None:
     if text:
-        return _address(file, key, text)
+        port = (client.port if client else CLIENT_PORT) + offset
+        return _address(file, key, text, port if port <= PORT_MAX else 0)
     if client is None:
         return None
     if client.port + offset > PORT_MAX:
@@ -141,20 +143,12 @@ def _or_derived(file: TomlFile, key: str, text: str, client: Address | None, off
     return Address(client.host, client.port + offset)
 
 
-def _address(file: TomlFile, key: str, text: str) -> Address | None:
+def _address(file: TomlFile, key: str, text: str, default_port: int = CLIENT_PORT) -> Address | None:
     try:
-        address = parse_address(text)
+        return parse_destination(text, default_port=default_port)
     except ValueError as error:
         file.problem(key, str(error))
         return None
-    if is_wildcard(address.host):
-        file.problem(
-            key,
-            f"{text!r} is every address of a machine; others need one to dial, for example"
-            f" 10.0.0.1:{address.port} (a wildcard may stand under [listen])",
-        )
-        return None
-    return address
 
 
 def _check_mixed(file: TomlFile, hosts: list[tuple[str, str]]) -> None:

@@ -1,18 +1,21 @@
-"""`host:port` as people write it, in the one form in which it is compared, announced and shown."""
+"""Parse network addresses into the canonical form that is compared, advertised and displayed."""
 
 from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
+from ticketing.inputs.values import trim
+
 ADDRESS_BYTES_MAX = 120
-"""Longest address on the client wire (spec 3)."""
+"""Longest address on the client wire."""
 
 PORT_MAX = 65_535
 CLIENT_PORT = 5225
 PEER_OFFSET = 1000
-"""A peer port that is not given is the client port plus this (spec 9)."""
+"""The default peer port is the client port plus this offset."""
 ADMIN_OFFSET = 2000
 
 _NAME = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)(?:\.(?!-)[a-z0-9_-]{1,63}(?<!-))*\.?")
@@ -29,32 +32,73 @@ class Address(NamedTuple):
 
 
 def parse_address(text: str, *, default_port: int = 0) -> Address:
-    """Reads `host:port`; `ValueError` says what is wrong and shows the right form.
+    """Parse `host:port`, `[IPv6]:port` or a URL such as `tcp://host:port`.
 
-    Without `default_port` the port has to stand there. Ports are 1..65535: 0 would be
-    another one each time.
+    The scheme is ignored. `https://` is rejected so that nobody assumes that it enables TLS.
+
+    Args:
+        text: The address. Surrounding whitespace is ignored.
+        default_port: The port of an address that has none. With 0, the port is required.
+
+    Raises:
+        ValueError: The address is invalid. The message shows the correct form.
+
     """
-    if not text:
+    scheme, _, bare = trim(text).rpartition("://")
+    bare = bare.removesuffix("/")
+    if not bare:
         raise ValueError("is empty; write host:port, for example 10.0.0.1:5225")
-    if len(text.encode()) > ADDRESS_BYTES_MAX:
+    if len(bare.encode(errors="replace")) > ADDRESS_BYTES_MAX:
         raise ValueError(f"is longer than {ADDRESS_BYTES_MAX} bytes")
-    host, port = _split(text)
+    if "@" in bare:
+        raise ValueError("must not contain a user or password; write host:port and set the token separately")
+    if scheme.lower() not in ("", "tcp", "http", "ticketing"):
+        raise ValueError(f"{text!r} has an unsupported scheme; write {bare} (TLS is a separate setting)")
+    host, port = _split(bare)
     if not port and default_port:
         return Address(canonical_host(host), default_port)
     if not port:
-        raise ValueError(f"{text!r} has no port; write {text}:{CLIENT_PORT}")
-    if not (port.isascii() and port.isdigit()) or not 1 <= int(port[:6]) <= PORT_MAX:
+        raise ValueError(f"{text!r} has no port; write {Address(canonical_host(host), CLIENT_PORT)}")
+    if not (port.isascii() and port.isdigit()) or not 1 <= int(port) <= PORT_MAX:
         raise ValueError(f"{text!r}: the port must be from 1 to {PORT_MAX}, not {port!r}")
     return Address(canonical_host(host), int(port))
 
 
+def parse_destination(text: str, *, default_port: int = CLIENT_PORT) -> Address:
+    """Parse an address to connect to: like `parse_address`, but reject wildcard hosts."""
+    address = parse_address(text, default_port=default_port)
+    if is_wildcard(address.host):
+        raise ValueError(
+            f"{text!r} is a wildcard address, which is valid only under [listen];"
+            f" use the node's own address, for example 10.0.0.1:{address.port}"
+        )
+    return address
+
+
+def split_list(texts: str | Iterable[str]) -> list[str]:
+    """Split one or more strings at commas and whitespace, and drop empty items."""
+    joined = texts if isinstance(texts, str) else ",".join(texts)
+    return [item for item in map(trim, re.split(r"[,\s]+", joined)) if item]
+
+
+def parse_addresses(texts: str | Iterable[str], *, default_port: int = CLIENT_PORT) -> tuple[str, ...]:
+    """Parse a list of addresses into canonical `host:port` strings, in order and without duplicates.
+
+    Raises:
+        ValueError: An address is invalid, or the list is empty.
+
+    """
+    items = split_list(texts) or [""]
+    return tuple(dict.fromkeys(str(parse_address(item, default_port=default_port)) for item in items))
+
+
 def canonical_host(host: str) -> str:
-    """A host name or IP address (IPv6 with or without brackets) in its one form, else `ValueError`."""
+    """Normalize a host name or IP address (IPv6 with or without brackets), or raise `ValueError`."""
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     if not bare:
         raise ValueError("the host is missing; write host:port, for example 10.0.0.1:5225")
     if "://" in bare:
-        raise ValueError(f"{host!r} is a URL; write host:port without a scheme")
+        raise ValueError(f"{host!r} is a URL; give the host without a scheme")
     try:
         return str(ipaddress.ip_address(bare))
     except ValueError:
@@ -63,7 +107,7 @@ def canonical_host(host: str) -> str:
     if re.fullmatch(r"[0-9.]+", name):
         raise ValueError(f"{host!r} is not an IPv4 address")
     if name.count(":") == 1:
-        raise ValueError(f"{host!r}: a port does not belong here")
+        raise ValueError(f"{host!r}: give the host without a port")
     if ":" in name:
         raise ValueError(f"{host!r} is not an IPv6 address; write [fd00::1]:{CLIENT_PORT}")
     if not _NAME.fullmatch(name):
@@ -80,18 +124,18 @@ def is_loopback(host: str) -> bool:
 
 
 def is_name(host: str) -> bool:
-    """Whether a canonical host is a name and no IP address."""
+    """Whether a canonical host is a DNS name rather than an IP address."""
     return _ip(host) is None
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a canonical host means "every address of this machine": to listen on, never to be announced."""
+    """Whether a canonical host is `0.0.0.0` or `::`, which a node may listen on but never advertise."""
     ip = _ip(host)
     return ip is not None and ip.is_unspecified
 
 
-def same_place(address: Address) -> tuple[str, int]:
-    """A key that is equal for addresses that are spelt differently and mean the same (`::ffff:10.0.0.1`)."""
+def address_key(address: Address) -> tuple[str, int]:
+    """Return a key that is equal for all spellings of an address, such as `::ffff:10.0.0.1` and `10.0.0.1`."""
     ip = _ip(address.host)
     return (address.host.rstrip(".") if ip is None else str(ip), address.port)
 
@@ -112,6 +156,10 @@ def _split(text: str) -> tuple[str, str]:
             raise ValueError(f"{text!r}: write [fd00::1]:{CLIENT_PORT}")
         return host + bracket, rest[1:]
     if text.count(":") > 1:
+        # `fd00::1:5225` is a valid IPv6 address, but its last group is probably meant as a port.
+        head, _, tail = text.rpartition(":")
+        if _ip(text) and not (_ip(head) and tail.isdigit()):
+            return text, ""
         raise ValueError(f"{text!r}: an IPv6 address needs brackets, for example [fd00::1]:{CLIENT_PORT}")
     host, _, port = text.partition(":")
     return host, port

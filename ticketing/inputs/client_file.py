@@ -1,29 +1,29 @@
-"""How a command finds its cluster: flags beat the environment, and that beats `client.toml`.
+"""Find connection settings. Flags override the environment, which overrides `client.toml`.
 
-`client.toml` is the one that `--config` or `TICKETING_CONFIG` names (a file, or a folder that holds it), else
-the first of `./client.toml`, `./ticketing-cluster/client.toml` and the one in the user's own configuration
-folder. `admin.toml` is looked for beside it.
+`--config` or `TICKETING_CONFIG` names the file or its directory. Otherwise the search order is `./client.toml`,
+`./ticketing-cluster/client.toml` and the user's configuration directory. `admin.toml` is in the same directory.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.inputs.addresses import CLIENT_PORT, is_wildcard, parse_address
+from ticketing.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
 from ticketing.inputs.client_models import AdminFile, ClientFile
+from ticketing.inputs.files import read_secret_file
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.problems import ConfigError, Problem
-from ticketing.inputs.reader import TomlFile, read_secret_file, read_toml
+from ticketing.inputs.reader import TomlFile, read_toml
+from ticketing.inputs.values import parse_token, trim
 
 TLS_WORDS = ("off", "system-roots", "insecure-skip-verify")
-"""Everything else is the path of a CA file."""
+"""Any other `tls` value is the path of a CA file."""
 
 
 class ConnectionFlags(NamedTuple):
-    """What a person typed to find the cluster; None: not given."""
+    """The connection flags of a command. None means that the flag was not given."""
 
     config: str | None = None
     admin_config: str | None = None
@@ -33,53 +33,54 @@ class ConnectionFlags(NamedTuple):
 
 
 class Access(NamedTuple):
-    """How to reach a cluster's clients' port."""
+    """Connection settings for a cluster's client ports."""
 
     addrs: tuple[str, ...]
     token: str
+    """Exactly as configured; see `token_spellings`."""
     tls: str
     file: Path | None
-    """The `client.toml` that had a part in it."""
+    """The `client.toml` that was found, if any."""
     warnings: tuple[Problem, ...] = ()
     sources: tuple[tuple[str, str], ...] = ()
-    """Where each value came from: `addrs`, `token` and `tls` with a flag, a variable, a file, or `default`."""
+    """The source of `addrs`, `token` and `tls`: a flag, a variable, a file or `default`."""
 
     @property
     def token_from(self) -> str:
-        """The flag, variable or file that the token came from; empty where there is no token."""
+        """The flag, variable or file that supplied the client token, or an empty string without a token."""
         return dict(self.sources).get("token", str(self.file)) if self.token else ""
 
     @property
     def tls_from(self) -> str:
-        """The flag, variable or file that says which certificates are trusted."""
+        """The flag, variable or file that supplied the TLS setting."""
         return dict(self.sources).get("tls", str(self.file))
 
 
-class AdminFacts(NamedTuple):
-    """How to reach a cluster's admin planes."""
+class AdminSettings(NamedTuple):
+    """Connection settings for a cluster's admin API."""
 
     nodes: tuple[tuple[str, str], ...]
-    """Place and address, in configured order."""
+    """Node names and admin addresses, in configured order."""
     token: str
     tls: str
     file: Path
     warnings: tuple[Problem, ...] = ()
 
 
-def find_access(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
-    """Addresses, token and TLS of the cluster that is meant; `ConfigError` says where was looked."""
-    file = _client_file(typed, environment, here)
+def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
+    """Resolve addresses, client token and TLS, with paths relative to `here`, or raise `ConfigError`."""
+    file = _client_file(flags, environment, here)
     problems: list[Problem] = []
-    addrs_from, addrs = _addresses(typed, environment, problems)
-    token_from, token = _token(typed, environment, here, problems)
-    tls_from, tls = _tls(typed, environment, here, problems)
+    addrs_from, addrs = _addresses(flags, environment, problems)
+    token_from, token = _token(flags, environment, here, problems)
+    tls_from, tls = _tls(flags, environment, here, problems)
     needed = not addrs or token is None or tls is None
     if file is not None and needed and not file.exists():
-        problems.append(Problem(file, _named_by(typed, environment), "no such file"))
+        problems.append(Problem(file, _named_by(flags, environment), "no such file"))
     if problems:
         raise ConfigError(problems)
     if file is None and not addrs:
-        raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_NEXT)
+        raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_CLIENT_HINT)
     written = Access((), "", "off", None)
     rest = "default"
     if file is not None and needed:
@@ -101,78 +102,80 @@ def find_access(typed: ConnectionFlags, environment: Mapping[str, str], here: Pa
 
 
 def read_client_file(path: Path) -> Access:
-    """`client.toml` as it is; `ConfigError` has every fault."""
+    """Read `client.toml`, or raise `ConfigError` with all of its errors."""
     file = read_toml(path)
     model = file.read(ClientFile)
     if model is None:
-        file.refuse_if_wrong()
-        raise AssertionError("a model is missing only where a problem was noted")
-    if not model.addrs:
+        raise file.error()
+    if not split_list(model.addrs):
         file.problem("addrs", f'is empty; list the nodes, for example ["10.0.0.1:{CLIENT_PORT}"]')
-    addrs = [_checked(file, f"addrs[{n}]", text) for n, text in enumerate(model.addrs, start=1)]
+    addrs = [
+        _address(file, f"addrs[{n}]", text, CLIENT_PORT)
+        for n, item in enumerate(model.addrs, start=1)
+        for text in split_list(item)
+    ]
     token = _file_token(file, model.token, model.token_file)
     tls = _file_tls(file, model.tls)
-    file.refuse_if_wrong()
-    return Access(tuple(addrs), token, tls, path, tuple(file.warnings))
+    file.raise_if_invalid()
+    return Access(tuple(dict.fromkeys(addrs)), token, tls, path, tuple(file.warnings))
 
 
-def find_admin(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> AdminFacts:
-    """The admin planes of the cluster that is meant: `--admin-config`, or `admin.toml` beside `client.toml`."""
-    if typed.admin_config is not None:
-        return read_admin_file(_in_folder(Path(typed.admin_config), ADMIN_FILE))
-    client = _client_file(typed, environment, here)
+def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> AdminSettings:
+    """Read the file named by `--admin-config`, or the `admin.toml` next to `client.toml`."""
+    if flags.admin_config is not None:
+        return read_admin_file(_in_folder(Path(flags.admin_config), ADMIN_FILE))
+    client = _client_file(flags, environment, here)
     if client is None:
-        raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_NEXT_ADMIN)
+        raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_ADMIN_HINT)
     path = client.parent / ADMIN_FILE
     if not path.exists():
-        named_by = _named_by(typed, environment)
-        problem = Problem(path, named_by, "no such file: this command asks the nodes' admin planes")
-        raise ConfigError([problem], hint=_NEXT_ADMIN)
+        named_by = _named_by(flags, environment)
+        problem = Problem(path, named_by, "no such file; this command needs it to reach the admin API")
+        raise ConfigError([problem], hint=_ADMIN_HINT)
     return read_admin_file(path)
 
 
-def read_admin_file(path: Path) -> AdminFacts:
-    """`admin.toml` as it is; `ConfigError` has every fault."""
+def read_admin_file(path: Path) -> AdminSettings:
+    """Read `admin.toml`, or raise `ConfigError` with all of its errors."""
     file = read_toml(path)
     model = file.read(AdminFile)
     if model is None:
-        file.refuse_if_wrong()
-        raise AssertionError("a model is missing only where a problem was noted")
+        raise file.error()
     if not model.nodes:
         file.problem("nodes", "is empty; list each node's name and admin address")
     nodes = [
-        (table.name, _checked(file, f"nodes[{n}].admin", table.admin))
+        (table.name, _address(file, f"nodes[{n}].admin", table.admin, CLIENT_PORT + ADMIN_OFFSET))
         for n, table in enumerate(model.nodes, start=1)
     ]
     token = _file_token(file, model.token, model.token_file)
     tls = _file_tls(file, model.tls)
-    file.refuse_if_wrong()
-    return AdminFacts(tuple(nodes), token, tls, path, tuple(file.warnings))
+    file.raise_if_invalid()
+    return AdminSettings(tuple(nodes), parse_token(token), tls, path, tuple(file.warnings))
 
 
 def user_folder(environment: Mapping[str, str]) -> Path | None:
-    """The user's own configuration folder, where it can be told."""
+    """Return the user's configuration directory, if the environment defines one."""
     if base := environment.get("XDG_CONFIG_HOME"):
         return Path(base) / "ticketing"
     home = environment.get("HOME")
     return Path(home) / ".config" / "ticketing" if home else None
 
 
-def _client_file(typed: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Path | None:
-    named = typed.config if typed.config is not None else environment.get("TICKETING_CONFIG") or None
+def _client_file(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Path | None:
+    named = flags.config if flags.config is not None else environment.get("TICKETING_CONFIG") or None
     if named is not None:
         return _in_folder(here / named, CLIENT_FILE)
-    return next((path for path in _searched(environment, here) if path.is_file()), None)
+    return next((path for path in _search_path(environment, here) if path.is_file()), None)
 
 
-def _named_by(typed: ConnectionFlags, environment: Mapping[str, str]) -> str:
-    """What names the file; empty: it was looked for."""
-    if typed.config is not None:
+def _named_by(flags: ConnectionFlags, environment: Mapping[str, str]) -> str:
+    """Return the flag or variable that names the file, or an empty string."""
+    if flags.config is not None:
         return "--config"
     return "TICKETING_CONFIG" if environment.get("TICKETING_CONFIG") else ""
 
 
-def _searched(environment: Mapping[str, str], here: Path) -> list[Path]:
+def _search_path(environment: Mapping[str, str], here: Path) -> list[Path]:
     own = user_folder(environment)
     found = [here / CLIENT_FILE, here / CLUSTER_FOLDER / CLIENT_FILE]
     return [*found, own / CLIENT_FILE] if own is not None else found
@@ -183,44 +186,40 @@ def _in_folder(path: Path, name: str) -> Path:
 
 
 def _nothing_found(environment: Mapping[str, str], here: Path) -> str:
-    looked = ", ".join(str(path) for path in _searched(environment, here))
+    looked = ", ".join(str(path) for path in _search_path(environment, here))
     return f"no cluster is configured here (looked for {looked})"
 
 
-_NEXT = (
-    "name its file with --config or TICKETING_CONFIG, or its nodes with --addr or TICKETING_ADDRS;"
-    " `ticketing init` or `ticketing dev` makes one"
+_CLIENT_HINT = (
+    "pass --config or --addr (or set TICKETING_CONFIG or TICKETING_ADDRS),"
+    " or create a cluster with `ticketing init` or `ticketing dev`"
 )
-_NEXT_ADMIN = "name the cluster's admin.toml with --admin-config"
+_ADMIN_HINT = "pass the cluster's admin.toml with --admin-config"
 
 
 def _addresses(
-    typed: ConnectionFlags, environment: Mapping[str, str], problems: list[Problem]
+    flags: ConnectionFlags, environment: Mapping[str, str], problems: list[Problem]
 ) -> tuple[str, tuple[str, ...]]:
-    key, given = "--addr", list(typed.addrs)
+    key, given = "--addr", list(flags.addrs)
     if not given and (listed := environment.get("TICKETING_ADDRS", "").strip()):
         key, given = "TICKETING_ADDRS", [listed]
     found = []
-    for text in (part for words in given for part in re.split(r"[,\s]+", words.strip())):
+    for text in split_list(given) or given:
         try:
-            address = parse_address(text, default_port=CLIENT_PORT)
+            found.append(str(parse_destination(text)))
         except ValueError as error:
             problems.append(Problem(None, key, str(error)))
-            continue
-        if is_wildcard(address.host):
-            problems.append(Problem(None, key, f"{text!r} is no address that can be dialled"))
-        found.append(str(address))
     return key, tuple(dict.fromkeys(found))
 
 
 def _token(
-    typed: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
+    flags: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
 ) -> tuple[str, str | None]:
-    if typed.token_file is not None:
-        path = here / typed.token_file
-        token, fault = read_secret_file(path)
-        if fault:
-            problems.append(Problem(path, "--token-file", fault))
+    if flags.token_file is not None:
+        path = here / flags.token_file
+        token, error = read_secret_file(path)
+        if error:
+            problems.append(Problem(path, "--token-file", error))
         elif not token:
             problems.append(Problem(path, "--token-file", "is empty"))
         return "--token-file", token
@@ -228,33 +227,30 @@ def _token(
 
 
 def _tls(
-    typed: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
+    flags: ConnectionFlags, environment: Mapping[str, str], here: Path, problems: list[Problem]
 ) -> tuple[str, str | None]:
-    key, text = "--tls", typed.tls
+    key, text = "--tls", flags.tls
     if text is None:
         key, text = "TICKETING_TLS", environment.get("TICKETING_TLS") or None
-    if text is None or text in TLS_WORDS:
-        return key, text
+    if text is None or trim(text) in TLS_WORDS:
+        return key, text and trim(text)
     path = here / text
     if not path.is_file():
-        problems.append(Problem(None, key, _no_tls(text, path)))
+        problems.append(Problem(None, key, _invalid_tls(text, path)))
     return key, str(path.absolute())
 
 
-def _checked(file: TomlFile, key: str, text: str) -> str:
+def _address(file: TomlFile, key: str, text: str, default_port: int) -> str:
     try:
-        address = parse_address(text)
+        return str(parse_destination(text, default_port=default_port))
     except ValueError as error:
         file.problem(key, str(error))
         return text
-    if is_wildcard(address.host):
-        file.problem(key, f"{text!r} is no address that can be dialled")
-    return str(address)
 
 
 def _file_token(file: TomlFile, token: str, token_file: str) -> str:
     if token and token_file:
-        file.problem("token_file", "stands beside token; keep one of them")
+        file.problem("token_file", "cannot be combined with token; remove one of them")
     if token:
         file.check_mode(file.path)
     return (file.secret("token_file", token_file) or "") if token_file else token
@@ -265,9 +261,9 @@ def _file_tls(file: TomlFile, tls: str) -> str:
         return tls
     path = file.beside(tls)
     if not path.is_file():
-        file.problem("tls", _no_tls(tls, path))
+        file.problem("tls", _invalid_tls(tls, path))
     return str(path.absolute())
 
 
-def _no_tls(text: str, path: Path) -> str:
-    return f"{text!r} is none of {', '.join(TLS_WORDS)}, and there is no CA file {path}"
+def _invalid_tls(text: str, path: Path) -> str:
+    return f"{text!r} is not one of {', '.join(TLS_WORDS)}, and there is no CA file {path}"

@@ -1,9 +1,9 @@
-"""What the files and folders of a cluster are called."""
+"""Names of the files and subdirectories of a cluster directory."""
 
 from __future__ import annotations
 
 CLUSTER_FOLDER = "ticketing-cluster"
-"""What `init` writes when it is not told otherwise, and where commands look."""
+"""The default cluster directory: `init` creates it and other commands search it."""
 
 NODE_FILE = "node.toml"
 CLIENT_FILE = "client.toml"
@@ -12,6 +12,6 @@ STATE_FOLDER = "state"
 TLS_FOLDER = "tls"
 AUTHORITY_FOLDER = "ca"
 REPLACEMENTS_FOLDER = "replacements"
-"""In the cluster's folder: what `node replace` prepares."""
+"""Node directories that `node replace` has prepared."""
 FORMER_FOLDER = "former"
-"""Beside it: what the replaced nodes had."""
+"""Directories of nodes that have been replaced."""

@@ -1,25 +1,28 @@
-"""On which line of a TOML file a key stands; the standard reader does not say."""
+"""Find the line numbers of TOML keys, which tomllib does not report."""
 
 from __future__ import annotations
 
 import re
 
-_HEADER = re.compile(r"^\s*(\[\[?)\s*([^\[\]#]+?)\s*\]\]?\s*(?:#.*)?$")
+_LINE_CHARS_MAX = 1000
+"""Bounds the backtracking of the regular expressions below."""
+_HEADER = re.compile(r"^\s*(\[\[?)([^\[\]#]+)\]\]?\s*(?:#.*)?$")
 _KEY = re.compile(
     r"""^\s*((?:[A-Za-z0-9_-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[A-Za-z0-9_-]+|"[^"]*"|'[^']*'))*)\s*=(.*)$"""
 )
 
 
 def find_lines(text: str) -> dict[str, int]:
-    """The line, counted from 1, of every table and key, under the paths that `Problem.key` uses.
+    """Map every table and key, spelled as in `Problem.key`, to its 1-based line number.
 
-    Made for files that people write: one key a line. What it misreads costs a line number, never a verdict.
+    This assumes one key per line. A misreading affects only the line number in a message.
     """
     lines: dict[str, int] = {}
     counts: dict[str, int] = {}
     prefix = ""
     closing = ""
-    for number, line in enumerate(text.splitlines(), start=1):
+    for number, line in enumerate(text.split("\n"), start=1):
+        line = line[:_LINE_CHARS_MAX]
         if closing:
             if closing in line:
                 closing = ""
@@ -38,11 +41,11 @@ def find_lines(text: str) -> dict[str, int]:
 
 
 def line_of(lines: dict[str, int], key: str) -> int:
-    """The line of `key`, else of the nearest table or list around it, else 0."""
+    """Return the line of `key` or of the nearest enclosing table or list, or 0."""
     while key:
         if key in lines:
             return lines[key]
-        key = re.sub(r"(\.[^.\[]+|\[\d+\]|^[^.\[]+)$", "", key)
+        key = key[: max(key.rfind("."), key.rfind("["), 0)]
     return 0
 
 
@@ -63,7 +66,7 @@ def _numbered(name: str, counts: dict[str, int]) -> str:
 
 
 def _left_open(value: str) -> str:
-    """What ends a value that goes on below its own line, else an empty string."""
+    """Return the closing delimiter of a value that continues on the next line, or an empty string."""
     for quotes in ('"""', "'''"):
         if value.count(quotes) % 2:
             return quotes

@@ -1,4 +1,4 @@
-"""What is wrong with a configuration: every fault at once, each with its file, line and key."""
+"""Configuration errors, each with its file, line and key."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from typing import NamedTuple
 
 
 class Problem(NamedTuple):
-    """One fault of one file."""
+    """One error or warning in the configuration."""
 
     file: Path | None
-    """None: the fault is in what was typed, not in a file."""
+    """None for a flag or an environment variable."""
     key: str
-    """Dotted path, list items as `nodes[2]` counted from 1; empty: the file as a whole."""
+    """Dotted path with 1-based list indexes, such as `nodes[2].name`. Empty for the whole file."""
     message: str
     """The bad value and what is allowed."""
     line: int = 0
-    """Counted from 1; 0 where it is not known."""
+    """1-based, or 0 if unknown."""
 
     def __str__(self) -> str:
-        place = "" if self.file is None else str(self.file)
-        if place and self.line:
-            place += f":{self.line}"
-        return ": ".join(part for part in (place, self.key, self.message) if part)
+        location = "" if self.file is None else str(self.file)
+        if location and self.line:
+            location += f":{self.line}"
+        return ": ".join(part for part in (location, self.key, self.message) if part)
 
 
 class ConfigError(Exception):
-    """A configuration that cannot be used: every fault that was found, and in `hint` what to do next."""
+    """The configuration is unusable. `problems` lists every error and `hint` says what to do next."""
 
     def __init__(self, problems: Sequence[Problem], hint: str = "") -> None:
         assert problems, "a configuration error names at least one problem"
@@ -49,6 +49,9 @@ def half_way(error: ConfigError, done: Sequence[str], what: str = "") -> ConfigE
     )
 
 
-def wrong(message: str, *, key: str = "", file: Path | None = None, hint: str = "") -> ConfigError:
-    """An error of a single problem."""
+def config_error(message: str, *, key: str = "", file: Path | None = None, hint: str = "") -> ConfigError:
+    """Build a `ConfigError` with a single problem."""
     return ConfigError([Problem(file, key, message)], hint)
+
+
+wrong = config_error

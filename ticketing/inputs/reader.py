@@ -1,4 +1,4 @@
-"""TOML into typed models: unknown keys refused with a suggestion, all faults collected before any is told."""
+"""Validate TOML against a typed model and report all errors at once."""
 
 from __future__ import annotations
 
@@ -6,29 +6,27 @@ import functools
 import math
 import os
 import re
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 
+from ticketing.inputs.files import parse_toml, read_secret_file, read_text
 from ticketing.inputs.lines import find_lines, line_of
-from ticketing.inputs.problems import ConfigError, Problem
-
-if TYPE_CHECKING:
-    import msgspec
+from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.inputs.values import parse_duration, trim
 
 Model = TypeVar("Model")
-"""A `NamedTuple`, or a msgspec `Struct` where ranges are checked. The former does without loading msgspec."""
+"""A `NamedTuple` or a msgspec `Struct`. The client uses only the former, so it does not need msgspec."""
 
-FILE_BYTES_MAX = 1 << 20
-"""A configuration file is smaller; a larger one is something else."""
+PROBLEMS_MAX = 100
+"""Validation of a file stops after this many errors."""
 
 _KINDS: dict[type, str] = {str: "a string", int: "a whole number", float: "a number", bool: "true or false"}
 _MISSING = object()
 
 
 class TomlFile:
-    """One file that was read, and what is wrong with it so far."""
+    """A parsed file and the errors and warnings found in it so far."""
 
     def __init__(self, path: Path, data: dict[str, Any], text: str) -> None:
         self.path = path
@@ -38,50 +36,57 @@ class TomlFile:
         self._lines = find_lines(text)
 
     def line(self, key: str) -> int:
-        """The line on which this very key stands, 0 where it does not."""
+        """Return the line of exactly this key, or 0."""
         return self._lines.get(key, 0)
 
     def problem(self, key: str, message: str) -> None:
-        """Notes a fault of the value at `key`."""
+        """Record an error in the value of `key`."""
+        key = key[:200]
         self.problems.append(Problem(self.path, key, message, line_of(self._lines, key)))
+        if len(self.problems) >= PROBLEMS_MAX:
+            self.raise_if_invalid()
 
     def warning(self, key: str, message: str) -> None:
-        """Notes something that works and is unwise."""
+        """Record a warning about the value of `key`."""
         self.warnings.append(Problem(self.path, key, message, line_of(self._lines, key)))
 
-    def refuse_if_wrong(self) -> None:
-        """Raises `ConfigError` with everything noted, in the order of the file, if anything was."""
+    def raise_if_invalid(self) -> None:
+        """Raise `ConfigError` if any error was recorded."""
         if self.problems:
-            raise ConfigError(sorted(self.problems, key=lambda problem: problem.line))
+            raise self.error()
+
+    def error(self) -> ConfigError:
+        """Return the recorded errors, in line order, as an exception."""
+        return ConfigError(sorted(self.problems, key=lambda problem: problem.line))
 
     def read(self, model: type[Model]) -> Model | None:
-        """The file as `model`; None where a required key is missing, which is then among the problems."""
+        """Convert the file to `model`. Return None, and record why, if a required key is missing or invalid."""
         return self._table(model, self.data, "")
 
     def beside(self, text: str) -> Path:
-        """A path of the file, which is meant from the folder of the file."""
+        """Resolve a path relative to the directory of this file."""
         return self.path.parent / text
 
     def secret(self, key: str, text: str) -> str | None:
-        """The content of the file at `text`, without its closing line break. Loose modes are warned of."""
+        """Read the secret file that `key` names, and warn about loose permissions."""
         path = self.beside(text)
-        content, fault = read_secret_file(path)
-        if fault:
-            self.problem(key, f"cannot read {path}: {fault}")
+        content, error_text = read_secret_file(path)
+        if error_text:
+            self.problem(key, f"cannot read {path}: {error_text}")
             return None
         self.check_mode(path, key)
         return content
 
     def check_mode(self, path: Path, key: str = "") -> None:
-        """Warns of a file with secrets that others on this machine may read."""
+        """Warn if other users can access a file that holds secrets."""
         try:
             mode = path.stat().st_mode & 0o777
         except OSError:
             return
         if mode & 0o077 and os.name == "posix":
-            which = "" if path == self.path else f"{path} "  # a warning begins with our own path
+            which = "" if path == self.path else f"{path} "  # The warning already names this file.
             self.warning(
-                key, f"{which}holds secrets and others may open it (mode {mode:04o}): `chmod 600` closes it"
+                key, f"{which}holds secrets but other users can access it (mode {mode:04o}); run `chmod 600`"
             )
 
     def _table(self, model: type[Model], data: Mapping[str, Any], path: str) -> Model | None:
@@ -104,81 +109,61 @@ class TomlFile:
                 complete = False
         return model(**values) if complete else None
 
-    def _value(self, kind: Any, limits: msgspec.Meta | None, value: Any, path: str) -> Any:
+    def _value(self, kind: Any, limits: Any, value: Any, path: str) -> Any:
         if get_origin(kind) is tuple:
             return self._items(get_args(kind)[0], limits, value, path)
         if hasattr(kind, "_fields") or hasattr(kind, "__struct_fields__"):
             if isinstance(value, dict):
                 table = self._table(kind, value, path)
                 return _MISSING if table is None else table
-            self.problem(path, f"must be a table ([{path}]), not {_shown(value)}")
+            self.problem(path, f"must be a table ([{path}]), not {_describe(value)}")
             return _MISSING
-        if not _is(kind, value):
-            self.problem(path, f"must be {_KINDS[kind]}, not {_shown(value)}")
+        if isinstance(value, str) and "\0" in value and not _is_secret(path):
+            self.problem(path, "must not contain a NUL character")
             return _MISSING
-        if fault := _out_of_range(value, limits):
-            self.problem(path, fault)
+        if kind is int and isinstance(value, str) and path.endswith(("_s", "_ms")):
+            try:
+                value = _duration(value, path)
+            except ValueError as error:
+                self.problem(path, str(error))
+                return _MISSING
+        if not _has_type(kind, value):
+            self.problem(
+                path,
+                f"must be {_KINDS[kind]}"
+                + ("; put it in quotes" if _is_secret(path) else f", not {_describe(value)}"),
+            )
+            return _MISSING
+        if error_text := _out_of_range(value, limits):
+            self.problem(path, error_text)
             return _MISSING
         return value
 
-    def _items(self, kind: Any, limits: msgspec.Meta | None, value: Any, path: str) -> Any:
+    def _items(self, kind: Any, limits: Any, value: Any, path: str) -> Any:
+        if isinstance(value, str) and kind is str:
+            value = [value]
         if not isinstance(value, list):
-            self.problem(path, f"must be a list, not {_shown(value)}")
+            self.problem(path, f"must be a list, not {_describe(value)}")
             return _MISSING
         items = [self._value(kind, limits, item, f"{path}[{n}]") for n, item in enumerate(value, start=1)]
         return _MISSING if any(item is _MISSING for item in items) else tuple(items)
 
 
 def read_toml(path: Path) -> TomlFile:
-    """Reads a file; `ConfigError` where it is not there, not a file, not UTF-8 or not TOML."""
-
-    def fail(message: str, line: int = 0) -> ConfigError:
-        return ConfigError([Problem(path, "", message, line)])
-
-    try:
-        if path.is_dir():
-            raise fail("is a folder, not a file")
-        with path.open("rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise fail(reason(error)) from None
-    if len(content) > FILE_BYTES_MAX:
-        raise fail("is larger than 1 MiB: not a configuration file")
-    try:
-        text = content.decode("utf-8-sig").replace("\r\n", "\n")
-        data = tomllib.loads(text)
-    except UnicodeDecodeError as error:
-        line = content[: error.start].count(b"\n") + 1
-        raise fail(f"is not UTF-8 (byte 0x{content[error.start]:02x})", line) from None
-    except tomllib.TOMLDecodeError as error:
-        found = re.search(r"at line (\d+)", str(error))
-        raise fail(f"is not valid TOML: {error}", int(found[1]) if found else 0) from None
+    """Read a TOML file. Raise `ConfigError` if it is unreadable, over the limits, invalid or empty."""
+    text = read_text(path).removeprefix("\ufeff")
+    data = parse_toml(path, text)
     if not data:
-        raise fail("is empty")
+        raise config_error("is empty", file=path)
     return TomlFile(path, data, text)
 
 
-def read_secret_file(path: Path) -> tuple[str, str]:
-    """The content of a file without its closing line break, and what is wrong where it cannot be read."""
-    try:
-        return path.read_text(encoding="utf-8").rstrip("\r\n"), ""
-    except (OSError, UnicodeDecodeError) as error:
-        return "", reason(error)
-
-
-def reason(error: OSError | UnicodeDecodeError) -> str:
-    """An error of the system in a few words, without its number."""
-    if isinstance(error, OSError):
-        return (error.strerror or str(error)).lower()
-    return "it is not UTF-8"
-
-
 @functools.cache
-def _fields(model: type[Any]) -> dict[str, tuple[Any, msgspec.Meta | None, bool]]:
+def _fields(model: type[Any]) -> dict[str, tuple[Any, Any, bool]]:
     hints = get_type_hints(model, include_extras=True)
     names: tuple[str, ...] = getattr(model, "_fields", ()) or model.__struct_fields__
     required = _required(model)
-    found: dict[str, tuple[Any, msgspec.Meta | None, bool]] = {}
+    found: dict[str, tuple[Any, Any, bool]] = {}
     for name in names:
         kind, limits = hints[name], None
         if hasattr(kind, "__metadata__"):
@@ -191,16 +176,31 @@ def _fields(model: type[Any]) -> dict[str, tuple[Any, msgspec.Meta | None, bool]
 
 
 def _required(model: type[Any]) -> frozenset[str]:
-    """The fields without a default."""
+    """Return the names of the fields that have no default."""
     if hasattr(model, "_field_defaults"):
         return frozenset(model._fields) - frozenset(model._field_defaults)
-    import msgspec
+    import inspect  # Slow to import, and only node.toml needs it.
 
-    return frozenset(field.name for field in msgspec.structs.fields(model) if field.required)
+    parameters = inspect.signature(model).parameters.values()
+    return frozenset(field.name for field in parameters if field.default is field.empty)
 
 
-def _is(kind: type, value: Any) -> bool:
-    """Whether `value` may stand where `kind` is asked for: true is no number, 1 is a good enough 1.0."""
+def _duration(text: str, key: str) -> int:
+    """Convert a duration such as `2s` to the unit in which `key` ends. A bare number is in that unit."""
+    value = parse_duration(text)
+    if key.endswith("_ms") and trim(text)[-1].isalpha():
+        value = round(value * 1000, 6)
+    if not value.is_integer():
+        raise ValueError(f"must be a whole number of {key.rpartition('_')[2]}, not {text!r}")
+    return int(value)
+
+
+def _is_secret(key: str) -> bool:
+    return bool(re.search(r"(^token|(admin|client)_tokens?|peer_secrets)(\[\d+\])?$", key))
+
+
+def _has_type(kind: type, value: Any) -> bool:
+    """Whether `value` is valid for `kind`. A boolean is not a number; an integer is a valid float."""
     if isinstance(value, bool):
         return kind is bool
     if kind is float:
@@ -208,7 +208,7 @@ def _is(kind: type, value: Any) -> bool:
     return isinstance(value, kind)
 
 
-def _out_of_range(value: Any, limits: msgspec.Meta | None) -> str:
+def _out_of_range(value: Any, limits: Any) -> str:
     if limits is None:
         return ""
     low, high = limits.ge, limits.le
@@ -217,7 +217,7 @@ def _out_of_range(value: Any, limits: msgspec.Meta | None) -> str:
     allowed = (
         f"at least {low}" if high is None else f"at most {high}" if low is None else f"from {low} to {high}"
     )
-    return f"must be {allowed}, not {_shown(value)}"
+    return f"must be {allowed}, not {_describe(value)}"
 
 
 def _unknown(key: str, known: list[str]) -> str:
@@ -227,17 +227,19 @@ def _unknown(key: str, known: list[str]) -> str:
     return (
         f"unknown key; did you mean `{close[0]}`?"
         if close
-        else f"unknown key; known here: {', '.join(known)}"
+        else f"unknown key; valid keys: {', '.join(known)}"
     )
 
 
-def _shown(value: Any) -> str:
-    """A value for a message, short. Values of the wrong type are never secrets that were written as such."""
+def _describe(value: Any) -> str:
+    """Abbreviate a value for an error message."""
     if isinstance(value, dict):
         return "a table"
     if isinstance(value, list):
         return "a list"
     if isinstance(value, bool):
         return "true" if value else "false"
+    if isinstance(value, int) and value.bit_length() > 128:
+        return "a number this large"
     text = repr(value)
     return text if len(text) <= 60 else text[:57] + "..."

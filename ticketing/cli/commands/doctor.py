@@ -19,7 +19,7 @@ from ticketing.cli.options import AdminConfig, Config, Output, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.inputs.client_file import Access, AdminFacts, ConnectionFlags, find_access, find_admin
+from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags, find_access, find_admin
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError
 
@@ -58,7 +58,7 @@ def doctor(
 
 
 def examine(
-    access: Access, admin: AdminFacts | None, problems: list[Finding], folder: Path | None
+    access: Access, admin: AdminSettings | None, problems: list[Finding], folder: Path | None
 ) -> list[Finding]:
     """Everything, from what lies in `folder` to what the nodes say."""
     found = list(problems)
@@ -87,7 +87,7 @@ def examine(
     return found
 
 
-def _admin(typed: ConnectionFlags) -> tuple[AdminFacts | None, list[Finding]]:
+def _admin(typed: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
     try:
         return find_admin(typed, os.environ, Path.cwd()), []
     except ConfigError as error:
@@ -106,7 +106,7 @@ def _node_here() -> LoadedNode | None:
     return load_node(Path.cwd())
 
 
-def _as_the_node(loaded: LoadedNode) -> tuple[Access, AdminFacts]:
+def _as_the_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
     """A way to the cluster by what a node knows itself."""
     settings = loaded.settings
     tls = "off" if settings.tls is None else str(settings.tls.ca)
@@ -120,7 +120,7 @@ def _as_the_node(loaded: LoadedNode) -> tuple[Access, AdminFacts]:
             None,
             sources=(("token", str(loaded.file)),),
         ),
-        AdminFacts(
+        AdminSettings(
             tuple((place.name, place.admin) for place in places), settings.admin_token, tls, loaded.file
         ),
     )

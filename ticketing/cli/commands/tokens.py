@@ -37,9 +37,10 @@ from ticketing.config.credentials.secret_files import (
 from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.client_file import Access, read_admin_file, read_client_file
+from ticketing.inputs.files import read_secret_file
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
 from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.reader import read_secret_file, read_toml
+from ticketing.inputs.reader import read_toml
 
 app = new_app(no_args_is_help=True)
 

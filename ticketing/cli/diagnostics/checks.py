@@ -20,7 +20,7 @@ from ticketing.config.check import check_path
 from ticketing.config.credentials.secret_files import fingerprint
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.addresses import is_name, parse_address
-from ticketing.inputs.client_file import Access, AdminFacts
+from ticketing.inputs.client_file import Access, AdminSettings
 from ticketing.inputs.problems import ConfigError
 
 OK, WARN, FAIL = "ok", "warn", "fail"
@@ -190,7 +190,7 @@ def certificates(nodes: Sequence[LoadedNode]) -> list[Finding]:
     return found
 
 
-def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminFacts | None) -> list[Finding]:
+def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | None) -> list[Finding]:
     """Whether the files that lie here agree about tokens and secrets."""
     if not nodes:
         return []

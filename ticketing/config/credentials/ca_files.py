@@ -19,7 +19,7 @@ from ticketing.config.credentials.issuing import make_authority
 from ticketing.config.edit import replace_file, replace_files
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.layout import AUTHORITY_FOLDER
-from ticketing.inputs.problems import wrong
+from ticketing.inputs.problems import config_error
 from ticketing.server.fingerprints import fingerprint
 
 NEXT_CERTIFICATE, NEXT_KEY = "next.pem", "next.key"
@@ -45,7 +45,7 @@ def add_next(cluster: Path, nodes: Sequence[LoadedNode], now: datetime.datetime)
         replace_file(certificate, made.certificate)
     fresh = load_certificates(certificate)[0] if certificate.is_file() else present
     if not set(load_certificates(folder / "ca.pem")) <= {present, fresh}:
-        raise wrong(
+        raise config_error(
             "holds a former authority: the last change is not over",
             file=folder / "ca.pem",
             hint="end it first: `ticketing cert remove-ca`",
@@ -64,14 +64,14 @@ def promote_next(cluster: Path, nodes: Sequence[LoadedNode]) -> tuple[str, list[
     if not key.is_file():
         known = load_certificates(folder / "ca.pem")
         if len(known) < 2:
-            raise wrong(
+            raise config_error(
                 "there is no new authority", file=certificate, hint="begin with `ticketing cert add-ca`"
             )
         return name_of(x509.load_pem_x509_certificate(signing_authority(cluster).certificate)), []
     (fresh,) = load_certificates(certificate)
     for file in _trusting(cluster, nodes):
         if fresh not in load_certificates(file):
-            raise wrong(
+            raise config_error(
                 "does not hold the new authority yet", file=file, hint="go on with `ticketing cert add-ca`"
             )
     replace_file(folder / "ca.key", key.read_bytes())
@@ -93,7 +93,7 @@ def remove_former(
         assert loaded.settings.tls is not None, "only with TLS"
         own = load_certificates(loaded.settings.tls.certificate)[0]
         if not signed_by(own, present):
-            raise wrong(
+            raise config_error(
                 "is still signed by the former authority",
                 file=loaded.settings.tls.certificate,
                 hint="`ticketing cert renew` signs it anew",

@@ -16,9 +16,9 @@ from ticketing.config.directory.create import certificate_hosts
 from ticketing.config.edit import replace_file
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.files import reason
 from ticketing.inputs.layout import AUTHORITY_FOLDER
-from ticketing.inputs.problems import ConfigError, wrong
-from ticketing.inputs.reader import reason
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.server.net.tls import certifies
 
 SOON_DAYS = 30
@@ -84,11 +84,13 @@ def sign_anew(loaded: LoadedNode, cluster: Path, now: datetime.datetime) -> Pem:
     try:
         pair = make_node_certificate(authority, place.name, hosts, now)
     except (ValueError, TypeError) as error:
-        raise wrong(f"cannot sign with it: {error}", file=folder / "ca.key") from None
+        raise config_error(f"cannot sign with it: {error}", file=folder / "ca.key") from None
     authorities = load_certificates(files.ca) if files.ca.is_file() else []
     made = x509.load_pem_x509_certificate(pair.certificate)
     if not any(signed_by(made, known) for known in authorities):
-        raise wrong(f"does not hold the authority {folder / 'ca.pem'}: nobody would trust it", file=files.ca)
+        raise config_error(
+            f"does not hold the authority {folder / 'ca.pem'}: nobody would trust it", file=files.ca
+        )
     return pair
 
 
@@ -118,7 +120,7 @@ def signing_authority(cluster: Path) -> Pem:
     try:
         found = Pem(file.read_bytes(), key.read_bytes())
     except OSError as error:
-        raise wrong(
+        raise config_error(
             f"cannot be read ({reason(error)})",
             file=Path(error.filename or key),
             hint="run this where the cluster's certificate authority is kept",
@@ -126,7 +128,7 @@ def signing_authority(cluster: Path) -> Pem:
     for certificate in load_certificates(file):
         if _belongs(certificate, key):
             return found._replace(certificate=certificate.public_bytes(serialization.Encoding.PEM))
-    raise wrong(f"belongs to no certificate in {file}", file=key)
+    raise config_error(f"belongs to no certificate in {file}", file=key)
 
 
 def _dates(shown: Shown, now: datetime.datetime) -> list[str]:
@@ -147,9 +149,9 @@ def load_certificates(path: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(path.read_bytes())
     except OSError as error:
-        raise wrong(reason(error), file=path) from None
+        raise config_error(reason(error), file=path) from None
     except ValueError:
-        raise wrong("holds no certificate that can be read", file=path) from None
+        raise config_error("holds no certificate that can be read", file=path) from None
 
 
 def _shown(path: Path, certificate: x509.Certificate) -> Shown:

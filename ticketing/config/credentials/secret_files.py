@@ -14,7 +14,7 @@ from ticketing.config.directory.find import node_files
 from ticketing.config.edit import edited, replace_file
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem, half_way, wrong
+from ticketing.inputs.problems import ConfigError, Problem, config_error, half_way
 from ticketing.server.fingerprints import fingerprint
 
 __all__ = [
@@ -107,7 +107,7 @@ def with_secret(nodes: Sequence[NodeSecrets], secret: str) -> list[Change]:
     lacking = [node for node in nodes if secret not in node.values]
     for node in lacking:
         if node.kind == "peer" and len(node.values) >= PEER_SECRETS_MAX:
-            raise wrong(
+            raise config_error(
                 "two peer secrets are accepted already: a rotation is under way",
                 file=node.loaded.file,
                 hint="end it first: `ticketing token remove --kind peer --old`",
@@ -125,13 +125,13 @@ def without_secrets(
     lacking = [node for node in nodes if kept is not None and node.values and kept not in node.values]
     if kept is not None and lacking:
         kind = lacking[0].kind
-        raise wrong(
+        raise config_error(
             f"{fingerprint(kept)}, which would be kept, is missing on {_listed(lacking)}",
             hint=f"add it there first: `ticketing token add --kind {kind}`",
         )
     for node, values in zip(nodes, left, strict=True):
         if node.values and not values:
-            raise wrong(
+            raise config_error(
                 "would be left without any: then " + _WITHOUT[node.kind],
                 file=node.loaded.file,
                 key=f"secrets.{KINDS[node.kind]}",
@@ -165,7 +165,7 @@ def _refuse_parting(nodes: Sequence[NodeSecrets], left: Sequence[tuple[str, ...]
             if prover.values and prover.values[0] in other.values and proof[0] not in accepted
         ]
         if deaf:
-            raise wrong(
+            raise config_error(
                 f"{prover.place} would prove itself with {fingerprint(proof[0])}, which is missing on"
                 f" {_listed(deaf)}",
                 hint="`ticketing token list --kind peer` tells what each node has: keep one that all have",

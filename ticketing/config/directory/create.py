@@ -27,6 +27,7 @@ from ticketing.inputs.addresses import (
     is_wildcard,
     parse_address,
 )
+from ticketing.inputs.files import reason
 from ticketing.inputs.layout import (
     ADMIN_FILE,
     AUTHORITY_FOLDER,
@@ -35,8 +36,7 @@ from ticketing.inputs.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.inputs.problems import ConfigError, Problem, wrong
-from ticketing.inputs.reader import reason
+from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.node.settings import NodeSpec
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.node.state_files import PERMIT
@@ -73,7 +73,7 @@ def plan_cluster(
     """
     problems: list[Problem] = []
     if fault := count_fault(nodes):
-        raise wrong(fault, key="--nodes")
+        raise config_error(fault, key="--nodes")
     names = _hosts(hosts, nodes, problems)
     ports = [client_port] * nodes if hosts else [client_port + n for n in range(nodes)]
     if client_port < 1 or ports[-1] + ADMIN_OFFSET > PORT_MAX:
@@ -126,7 +126,7 @@ def write_cluster(cluster: Cluster, folder: Path) -> None:
     """
     folder = folder.absolute()
     if problem := _occupied(folder):
-        raise wrong(
+        raise config_error(
             problem, file=folder, hint="choose another folder with --dir, or move this one away first"
         )
     try:
@@ -138,7 +138,7 @@ def write_cluster(cluster: Cluster, folder: Path) -> None:
         finally:
             shutil.rmtree(draft, ignore_errors=True)
     except OSError as error:
-        raise wrong(f"cannot write: {reason(error)}", file=Path(error.filename or folder)) from None
+        raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or folder)) from None
 
 
 def _occupied(folder: Path) -> str:

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.inputs.problems import ConfigError, Problem, wrong
+from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.inputs.reader import read_toml
+from ticketing.inputs.values import parse_node_name
 from ticketing.server.state_dir import running_pid
 
 
@@ -19,9 +20,7 @@ class Chosen(NamedTuple):
     note: str = ""
 
 
-def place_name(text: str) -> str:
-    """`2` and `node-2` both name the place node-2."""
-    return f"node-{int(text)}" if text.isascii() and text.isdigit() else text
+place_name = parse_node_name
 
 
 def choose_node(here: Path, config: Path | None = None, node: str | None = None) -> Chosen:
@@ -53,7 +52,7 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
 
 def node_files(folder: Path) -> dict[str, Path]:
     """The nodes whose folders stand in `folder`, by place, lowest first."""
-    found = {child.name: child / NODE_FILE for child in _children(folder) if (child / NODE_FILE).is_file()}
+    found = {child.name: child / NODE_FILE for child in _children(folder) if _has_node_file(child)}
     return dict(sorted(found.items(), key=lambda item: _order(item[0])))
 
 
@@ -67,8 +66,10 @@ def is_running(file: Path) -> bool:
 def _named(file: Path, node: str | None) -> Path:
     if node is not None and file.is_file():
         place = _node_table(file).get("place")
-        if isinstance(place, str) and place != place_name(node):
-            raise wrong(f"is the file of {place}, not of {place_name(node)}", file=file, key="node.place")
+        if isinstance(place, str) and place != parse_node_name(node):
+            raise config_error(
+                f"is the file of {place}, not of {parse_node_name(node)}", file=file, key="node.place"
+            )
     return file
 
 
@@ -79,14 +80,14 @@ def _node_table(file: Path) -> dict[str, Any]:
 
 def _of_several(folder: Path, files: dict[str, Path], node: str | None) -> Chosen:
     if node is not None:
-        name = place_name(node)
+        name = parse_node_name(node)
         if name not in files:
-            raise wrong(f"has no {name}; there are {', '.join(files)}", file=folder, key="--node")
+            raise config_error(f"has no {name}; there are {', '.join(files)}", file=folder, key="--node")
         return Chosen(files[name])
     running = [name for name, file in files.items() if is_running(file)]
     free = [name for name in files if name not in running]
     if not free:
-        raise wrong(f"every node here is running already ({', '.join(running)})", file=folder)
+        raise config_error(f"every node here is running already ({', '.join(running)})", file=folder)
     verb = "run" if len(running) > 1 else "runs"
     beside = f" ({', '.join(running)} {verb} already)" if running else ""
     return Chosen(
@@ -94,9 +95,18 @@ def _of_several(folder: Path, files: dict[str, Path], node: str | None) -> Chose
     )
 
 
+def _has_node_file(folder: Path) -> bool:
+    try:
+        return (folder / NODE_FILE).is_file()
+    except OSError:
+        # Skip unreadable directories such as lost+found. Keep an unreadable node directory, so that
+        # reading it fails with a clear error and no command mistakes the other nodes for the whole cluster.
+        return bool(re.fullmatch(r"node-\d+", folder.name))
+
+
 def _children(folder: Path) -> list[Path]:
     try:
-        return [child for child in folder.iterdir() if child.is_dir()]
+        return list(folder.iterdir())
     except OSError:
         return []
 

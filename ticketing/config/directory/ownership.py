@@ -8,8 +8,8 @@ import pwd
 import stat
 from pathlib import Path
 
-from ticketing.inputs.problems import wrong
-from ticketing.inputs.reader import reason
+from ticketing.inputs.files import reason
+from ticketing.inputs.problems import config_error
 
 
 def keep_owner(descriptor: int, path: Path) -> None:
@@ -30,7 +30,7 @@ def keep_owner(descriptor: int, path: Path) -> None:
             os.fchown(descriptor, former.st_uid, former.st_gid)
         except OSError as error:
             user = user_name(former.st_uid)
-            raise wrong(
+            raise config_error(
                 f"cannot write: it belongs to {user}, and would not any more ({reason(error)})",
                 file=path,
                 hint=f"run this as {user}" + ("" if by_root or former.st_uid == 0 else ", or as root"),

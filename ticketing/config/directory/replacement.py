@@ -27,6 +27,7 @@ from ticketing.inputs.addresses import (
     parse_address,
 )
 from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.files import reason
 from ticketing.inputs.layout import (
     ADMIN_FILE,
     CLIENT_FILE,
@@ -36,8 +37,7 @@ from ticketing.inputs.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.inputs.problems import ConfigError, Problem, wrong
-from ticketing.inputs.reader import reason
+from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.node.state_files import RECORD
 
@@ -88,7 +88,7 @@ def prepare(
     loaded = load_node(source)
     own = next((p for p in loaded.settings.node.places if p.name == place), None)
     if own is None:
-        raise wrong(f"has no place {place}", file=source)
+        raise config_error(f"has no place {place}", file=source)
     moved = _moved(own, host)
     try:
         _make_beside(target.parent, cluster)
@@ -100,7 +100,7 @@ def prepare(
         finally:
             shutil.rmtree(draft, ignore_errors=True)
     except OSError as error:
-        raise wrong(f"cannot write: {reason(error)}", file=Path(error.filename or target)) from None
+        raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or target)) from None
     load_node(target)
     return Prepared(target, moved, command, resumed=False)
 
@@ -113,7 +113,7 @@ def read_command(folder: Path) -> OperatorCommand | None:
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:
-        raise wrong(f"cannot be read: {error}", file=path) from None
+        raise config_error(f"cannot be read: {error}", file=path) from None
 
 
 def announce_move(cluster: Path, place: NodeSpec) -> list[Path]:
@@ -165,7 +165,7 @@ def _source(cluster: Path, place: str) -> Path:
 def _resumed(target: Path, place: str, host: str | None) -> Prepared:
     command = read_command(target)
     if command is None and not (target / STATE_FOLDER / RECORD).is_file():
-        raise wrong(
+        raise config_error(
             "is there already and was not prepared for a replacement",
             file=target,
             hint="move it away, or choose another folder with --dir",
@@ -173,10 +173,10 @@ def _resumed(target: Path, place: str, host: str | None) -> Prepared:
     loaded = load_node(target)
     settings = loaded.settings.node
     if settings.place != place:
-        raise wrong(f"was prepared for {settings.place}, not for {place}", file=target)
+        raise config_error(f"was prepared for {settings.place}, not for {place}", file=target)
     own = next(p for p in settings.places if p.name == place)
     if host is not None and _moved(own, host) != own:
-        raise wrong(
+        raise config_error(
             f"was prepared with the address {own.client}, not for {host}",
             file=target,
             hint="undo that replacement first (--undo)",
@@ -190,9 +190,9 @@ def _moved(place: NodeSpec, host: str | None) -> NodeSpec:
     try:
         name = canonical_host(host)
     except ValueError as error:
-        raise wrong(f"{error} (only the host; the ports stay)", key="--host") from None
+        raise config_error(f"{error} (only the host; the ports stay)", key="--host") from None
     if is_wildcard(name):
-        raise wrong(f"{host!r} is every address of a machine", key="--host")
+        raise config_error(f"{host!r} is every address of a machine", key="--host")
 
     def at(address: str) -> str:
         return str(Address(name, parse_address(address).port)) if address else ""

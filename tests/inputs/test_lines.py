@@ -22,7 +22,7 @@ a.b = 1
 '''
 
 
-def test_keys_and_tables_stand_where_they_are_written() -> None:
+def test_keys_and_tables_map_to_their_lines() -> None:
     lines = find_lines(TEXT)
     assert lines == {
         "node": 2,
@@ -37,9 +37,10 @@ def test_keys_and_tables_stand_where_they_are_written() -> None:
     }
 
 
-def test_a_key_that_is_not_there_is_told_with_the_table_around_it() -> None:
+def test_missing_key_uses_the_enclosing_table() -> None:
     lines = find_lines(TEXT)
     assert line_of(lines, "cluster.nodes[2].client") == 12
     assert line_of(lines, "cluster.nodes[1].hosts[2]") == 8
     assert line_of(lines, "node.missing.deep") == 2
     assert line_of(lines, "nowhere.at.all") == 0
+    assert line_of(lines, "node.[.") == 2

@@ -28,7 +28,7 @@ def addr(number: int) -> str:
     return f'addrs = ["10.0.0.{number}:5225"]\n'
 
 
-def test_the_first_file_that_is_there_is_taken(tmp_path: Path) -> None:
+def test_search_order(tmp_path: Path) -> None:
     environment = {"HOME": str(tmp_path / "home")}
     own = put(tmp_path / "home/.config/ticketing/client.toml", addr(3))
     assert find_access(ConnectionFlags(), environment, tmp_path).file == own
@@ -44,13 +44,13 @@ def test_the_first_file_that_is_there_is_taken(tmp_path: Path) -> None:
     assert find_access(ConnectionFlags(config=str(typed)), environment, tmp_path).file != named
 
 
-def test_the_users_folder_follows_xdg(tmp_path: Path) -> None:
+def test_user_directory_follows_xdg(tmp_path: Path) -> None:
     own = put(tmp_path / "xdg/ticketing/client.toml", addr(1))
     environment = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path / "xdg")}
     assert find_access(ConnectionFlags(), environment, tmp_path / "nowhere").file == own
 
 
-def test_flags_beat_the_environment_and_that_beats_the_file(tmp_path: Path) -> None:
+def test_flags_override_environment_which_overrides_the_file(tmp_path: Path) -> None:
     put(tmp_path / "client.toml", CLIENT)
     put(tmp_path / "token", "from-a-file-of-its-own\n")
     put(tmp_path / "ca.pem", "x")
@@ -73,7 +73,7 @@ def test_flags_beat_the_environment_and_that_beats_the_file(tmp_path: Path) -> N
     assert {source for _, source in file.sources} == {str(tmp_path / "client.toml")}
 
 
-def test_an_empty_variable_is_none(tmp_path: Path) -> None:
+def test_empty_variables_are_ignored(tmp_path: Path) -> None:
     put(tmp_path / "client.toml", CLIENT)
     names = ("TICKETING_ADDRS", "TICKETING_TOKEN", "TICKETING_TLS", "TICKETING_CONFIG")
     access = find_access(ConnectionFlags(), dict.fromkeys(names, ""), tmp_path)
@@ -81,28 +81,28 @@ def test_an_empty_variable_is_none(tmp_path: Path) -> None:
     assert access.token_from == str(tmp_path / "client.toml")
 
 
-def test_each_value_is_found_on_its_own(tmp_path: Path) -> None:
+def test_each_setting_is_resolved_separately(tmp_path: Path) -> None:
     put(tmp_path / "client.toml", CLIENT)
     access = find_access(ConnectionFlags(addrs=["10.0.0.9"]), {}, tmp_path)
     assert (access.addrs, access.token) == (("10.0.0.9:5225",), "from-the-file")
 
 
-def test_without_any_file_addresses_are_enough(tmp_path: Path) -> None:
+def test_addresses_suffice_without_a_file(tmp_path: Path) -> None:
     access = find_access(ConnectionFlags(), {"TICKETING_ADDRS": "127.0.0.1:5225"}, tmp_path)
     assert (access.addrs, access.token, access.tls, access.file) == (("127.0.0.1:5225",), "", "off", None)
 
 
-def test_where_nothing_is_found_it_is_told_where_was_looked_and_what_to_do(tmp_path: Path) -> None:
+def test_missing_configuration_lists_the_search_path(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as error:
         find_access(ConnectionFlags(), {"HOME": "/home/me"}, tmp_path)
-    for place in ("client.toml", "ticketing-cluster/client.toml", "/home/me/.config/ticketing/client.toml"):
-        assert place in str(error.value)
+    for name in ("client.toml", "ticketing-cluster/client.toml", "/home/me/.config/ticketing/client.toml"):
+        assert name in str(error.value)
     assert "ticketing init" in error.value.hint
     with pytest.raises(ConfigError, match="no such file"):
         find_access(ConnectionFlags(config="nowhere.toml"), {}, tmp_path)
 
 
-def test_a_file_that_is_not_there_is_told_with_who_names_it(tmp_path: Path) -> None:
+def test_missing_file_error_names_the_flag_or_variable(tmp_path: Path) -> None:
     gone = tmp_path / "gone.toml"
     for typed, environment, name in (
         (ConnectionFlags(config="gone.toml"), {"TICKETING_CONFIG": "other.toml"}, "--config"),
@@ -118,16 +118,16 @@ def test_a_file_that_is_not_there_is_told_with_who_names_it(tmp_path: Path) -> N
         assert find_access(typed, environment | everything, tmp_path).addrs == ("10.0.0.9:1",)
 
 
-def test_every_wrong_flag_is_told_at_once(tmp_path: Path) -> None:
+def test_all_invalid_flags_are_reported(tmp_path: Path) -> None:
     typed = ConnectionFlags(addrs=["0.0.0.0:1", "a:x"], token_file="none", tls="of")
     with pytest.raises(ConfigError) as error:
         find_access(typed, {}, tmp_path)
-    told = [problem.key for problem in error.value.problems]
-    assert told == ["--addr", "--addr", "--token-file", "--tls"]
+    keys = [problem.key for problem in error.value.problems]
+    assert keys == ["--addr", "--addr", "--token-file", "--tls"]
 
 
-def test_every_fault_of_the_file_is_told_with_its_line(tmp_path: Path) -> None:
-    path = put(tmp_path / "client.toml", 'addrs = ["10.0.0.1"]\ntokn = "x"\ntls = "/no/such/ca.pem"\n')
+def test_all_file_errors_have_line_numbers(tmp_path: Path) -> None:
+    path = put(tmp_path / "client.toml", 'addrs = ["10.0.0.1:x"]\ntokn = "x"\ntls = "/no/such/ca.pem"\n')
     with pytest.raises(ConfigError) as error:
         read_client_file(path)
     lines = str(error.value).splitlines()
@@ -136,35 +136,49 @@ def test_every_fault_of_the_file_is_told_with_its_line(tmp_path: Path) -> None:
     assert lines[2].startswith(f"{path}:3: tls: ")
 
 
-def test_a_token_may_have_a_file_of_its_own_but_not_both(tmp_path: Path) -> None:
+def test_token_and_token_file_are_exclusive(tmp_path: Path) -> None:
     put(tmp_path / "token", "secret\n")
     path = put(tmp_path / "client.toml", 'addrs = ["a:1"]\ntoken_file = "token"\n')
     assert read_client_file(path).token == "secret"
     put(path, 'addrs = ["a:1"]\ntoken = "x"\ntoken_file = "token"\n')
-    with pytest.raises(ConfigError, match="beside token"):
+    with pytest.raises(ConfigError, match="token_file"):
         read_client_file(path)
 
 
-def test_a_file_with_a_token_that_others_may_read_is_warned_of(tmp_path: Path) -> None:
+def test_loose_permissions_cause_a_warning(tmp_path: Path) -> None:
     path = put(tmp_path / "client.toml", CLIENT, 0o644)
     assert "chmod 600" in read_client_file(path).warnings[0].message
 
 
-def test_the_admin_file_is_looked_for_beside_the_clients(tmp_path: Path) -> None:
+def test_admin_file_is_found_next_to_the_client_file(tmp_path: Path) -> None:
     put(tmp_path / "ticketing-cluster/client.toml", CLIENT)
     with pytest.raises(ConfigError, match="no such file"):
         find_admin(ConnectionFlags(), {}, tmp_path)
     put(tmp_path / "ticketing-cluster/admin.toml", ADMIN)
-    facts = find_admin(ConnectionFlags(), {}, tmp_path)
-    assert (facts.nodes, facts.token, facts.tls) == ((("node-1", "10.0.0.1:7225"),), "an-admin", "off")
+    admin = find_admin(ConnectionFlags(), {}, tmp_path)
+    assert (admin.nodes, admin.token, admin.tls) == ((("node-1", "10.0.0.1:7225"),), "an-admin", "off")
     other = put(tmp_path / "other.toml", ADMIN.replace("node-1", "node-9"))
     assert find_admin(ConnectionFlags(admin_config=str(other)), {}, tmp_path).nodes[0][0] == "node-9"
 
 
-def test_an_admin_file_without_nodes_or_with_a_bad_address_is_refused(tmp_path: Path) -> None:
-    path = put(tmp_path / "admin.toml", ADMIN.replace(":7225", ""))
-    with pytest.raises(ConfigError, match=r"nodes\[1\]\.admin: .* has no port"):
+def test_admin_file_needs_nodes_with_valid_addresses(tmp_path: Path) -> None:
+    path = put(tmp_path / "admin.toml", ADMIN.replace(":7225", ":x"))
+    with pytest.raises(ConfigError, match=r"nodes\[1\]\.admin:"):
         read_admin_file(path)
     put(path, "nodes = []\n")
     with pytest.raises(ConfigError, match="nodes: is empty"):
         read_admin_file(path)
+
+
+@pytest.mark.parametrize("text", ["a", "tcp://a:5225", "a:5225,", " A , a "])
+def test_flags_environment_and_files_accept_the_same_addresses(tmp_path, text):
+    assert find_access(ConnectionFlags(addrs=[text]), {}, tmp_path).addrs == ("a:5225",)
+    assert find_access(ConnectionFlags(), {"TICKETING_ADDRS": text}, tmp_path).addrs == ("a:5225",)
+    for value in (f'"{text}"', f'["{text}"]'):
+        assert read_client_file(put(tmp_path / "client.toml", f"addrs = {value}")).addrs == ("a:5225",)
+
+
+def test_admin_file_defaults_the_port_and_trims_the_token(tmp_path):
+    text = ADMIN.replace(":7225", "").replace("an-admin", "\ufeffan-admin ")
+    admin = read_admin_file(put(tmp_path / "admin.toml", text))
+    assert (admin.nodes, admin.token) == ((("node-1", "10.0.0.1:7225"),), "an-admin")

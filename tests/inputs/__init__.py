@@ -1,0 +1,1 @@
+"""Tests of the parsers for flags, environment variables and files."""

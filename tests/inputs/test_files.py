@@ -1,0 +1,69 @@
+import subprocess
+import sys
+
+import pytest
+
+from ticketing.inputs.client_file import read_client_file
+from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.reader import PROBLEMS_MAX, read_toml
+
+OVERSIZED = {
+    "arrays": "a = " + "[" * 50_000,
+    "inline tables": "a = " + "{a=" * 50_000,
+    "dotted key": "a." * 20_000 + "a = 1",
+    "quoted dotted key": '"=".' * 20_000 + "a = 1",
+    "table header": "[" + "a." * 20_000 + "a]",
+    "after a multi-line string": 'a = ["""x"""", ' + "[" * 50_000,
+    "integer": "addrs = " + "9" * 50_000,
+    "hexadecimal integer": "addrs = 0x" + "f" * 50_000,
+    "unknown keys": "".join(f"key{n} = 1\n" for n in range(5000)),
+    "size": "#" * (2 << 20),
+}
+
+
+@pytest.mark.parametrize("kind", OVERSIZED)
+def test_oversized_input_gives_a_bounded_error_that_names_the_file(tmp_path, kind):
+    path = tmp_path / "client.toml"
+    path.write_text(OVERSIZED[kind])
+    with pytest.raises(ConfigError) as error:
+        read_client_file(path)
+    assert {problem.file for problem in error.value.problems} == {path}
+    assert len(error.value.problems) <= PROBLEMS_MAX
+
+
+@pytest.mark.parametrize("kind", ["arrays", "dotted key", "token"])
+def test_command_exits_2_under_a_memory_limit(tmp_path, kind):
+    path = tmp_path / "input"
+    with path.open("w") as file:
+        if kind == "token":
+            file.truncate(2 << 30)
+        else:
+            file.write(OVERSIZED[kind])
+    flag = "--token-file" if kind == "token" else "--config"
+    command = [sys.executable, "-m", "ticketing", "acquire", "key", flag, str(path)]
+    result = subprocess.run(
+        ["sh", "-c", 'ulimit -v 800000; exec "$@"', "sh", *command],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert result.returncode == 2
+    assert str(path) in result.stderr
+
+
+@pytest.mark.parametrize("character", ["\u00a0", "\u200b", "\u3000", "\u201c", "\ufeff"])
+def test_stray_character_is_named_with_its_line(tmp_path, character):
+    path = tmp_path / "client.toml"
+    path.write_text(f'addrs = ["a"]\ntoken ={character}"x"\n')
+    with pytest.raises(ConfigError, match=f"{ord(character):04X}") as error:
+        read_toml(path)
+    assert error.value.problems[0].line == 2
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"' * 3, "'" * 3])
+def test_strings_and_comments_do_not_count_as_nesting(tmp_path, quote):
+    value = "[{.\u00a0#" * 50
+    path = tmp_path / "client.toml"
+    path.write_text(f"\ufefftoken = {quote}{value}{quote} # {value}\r\n")
+    assert read_toml(path).data == {"token": value}
