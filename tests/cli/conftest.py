@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.planes import Planes, facts, running
+from tests.cli.fake_admin import FakeAdmin, facts, running
 from ticketing.cli.main import main
 
-Tell = Callable[..., tuple[int, str, str]]
+RunCli = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture
-def planes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Planes]:
+def fake_admin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAdmin]:
     """Three healthy nodes, and a folder from which commands find them."""
     for name in [name for name in os.environ if name.startswith("TICKETING_")]:
         monkeypatch.delenv(name)
@@ -26,7 +26,7 @@ def planes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Planes]:
 
 
 @pytest.fixture
-def tell(capsys: pytest.CaptureFixture[str]) -> Tell:
+def run_cli(capsys: pytest.CaptureFixture[str]) -> RunCli:
     """Runs a command in this process: exit code, standard output, standard error."""
 
     def run(*words: str) -> tuple[int, str, str]:
@@ -35,13 +35,3 @@ def tell(capsys: pytest.CaptureFixture[str]) -> Tell:
         return code, captured.out, captured.err
 
     return run
-
-
-@pytest.fixture(autouse=True)
-def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is polled is polled without waiting, where a test does not say otherwise."""
-    monkeypatch.setattr("ticketing.cli.commands.node.stop._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.commands.node.restart._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.commands.node.replace._POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.cli.commands.form.POLL_S", 0.001)
-    monkeypatch.setattr("ticketing.admin.leader.AGAIN_S", 0.001)

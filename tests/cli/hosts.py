@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from tests.cli.planes import TOKEN, Asked, Planes, Reply, error, facts
+from tests.cli.fake_admin import TOKEN, Asked, FakeAdmin, Reply, error, facts
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets
@@ -21,8 +21,10 @@ class Hosts:
     A host that shares its files with the folder (`shared`) is the machine where the commands are typed.
     """
 
-    def __init__(self, planes: Planes, folder: Path, *, tls: bool = False, shared: bool = False) -> None:
-        self.planes = planes
+    def __init__(
+        self, fake_admin: FakeAdmin, folder: Path, *, tls: bool = False, shared: bool = False
+    ) -> None:
+        self.fake_admin = fake_admin
         self.folder = folder
         self._copies = folder if shared else folder.with_name("hosts")
         self.loaded: dict[str, Loaded] = {}
@@ -34,14 +36,14 @@ class Hosts:
         for file in [folder / "admin.toml", *(folder / place / "node.toml" for place in PLACES)]:
             text = file.read_text()
             for number, place in enumerate(PLACES):
-                text = text.replace(f'"127.0.0.1:{7225 + number}"', f'"{planes.address(place)}"')
+                text = text.replace(f'"127.0.0.1:{7225 + number}"', f'"{fake_admin.address(place)}"')
             text = re.sub(r'^(token|admin_token) = ".*"$', rf'\1 = "{TOKEN}"', text, flags=re.MULTILINE)
             file.write_text(text)
         for place in PLACES:
             self.copy(place)
             self.reload(place)
-            planes.on("POST", "/v1/reload", self._reload)
-            planes.on("GET", "/v1/status", self._status, place)
+            fake_admin.on("POST", "/v1/reload", self._reload)
+            fake_admin.on("GET", "/v1/status", self._status, place)
 
     def copy(self, place: str) -> None:
         """The operator's `scp`."""

@@ -12,7 +12,7 @@ import sys
 import time
 from pathlib import Path
 
-from ticketing.cli.errors import tell
+from ticketing.cli.errors import report_error
 from ticketing.cli.locking.run_under_lock import Run, Supervisor
 from ticketing.cli.locking.signal_relay import SignalRelay
 
@@ -77,7 +77,7 @@ async def main(options: dict[str, float | bool | str], command: list[str]) -> in
             supervisor.on_signal(int(options["stopped_by"]), False)
         return await supervisor.run(lock, relay)
     except Exception as error:
-        return tell(error)
+        return report_error(error)
     finally:
         relay.close()
 

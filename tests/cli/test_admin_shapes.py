@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Planes, facts, lock, member
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import FakeAdmin, facts, lock, member
 from ticketing.admin.client import Answer
 from ticketing.admin.health import cluster_status
 from ticketing.admin.models import sound
@@ -71,13 +71,13 @@ def test_any_answer_at_all_gives_a_status(first: dict[str, Any], second: dict[st
 )
 @pytest.mark.parametrize("value", [5, "x", [None, [1]], {"a": 1}], ids=json.dumps)
 def test_nonsense_ends_no_command_in_a_way_that_nobody_expected(
-    planes: Planes, tell: Tell, command: list[str], value: object
+    fake_admin: FakeAdmin, run_cli: RunCli, command: list[str], value: object
 ) -> None:
     named = ("locks", "lock", "waiters", "waiting", "members", "changes", "can_stop", "reason")
     reply: dict[str, Any] = {"next": None, **dict.fromkeys(named, value)}
     for path in ("/v1/locks", "/v1/locks/k", "/v1/members", "/v1/can-stop"):
-        planes.on("GET", path, reply)
+        fake_admin.on("GET", path, reply)
     spoilt = {key: value for key in facts(2) if key not in ("place", "serving")}
-    planes.statuses(facts(1), facts(2) | spoilt, facts(3))
-    _, _, err = tell(*command)
+    fake_admin.statuses(facts(1), facts(2) | spoilt, facts(3))
+    _, _, err = run_cli(*command)
     assert "unexpected" not in err

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Planes
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import FakeAdmin
 from ticketing.cli.local.bench_load import Load, Result, histogram, percentiles, report, run_load
 from ticketing.client import TicketError
 
@@ -91,7 +91,7 @@ def fake(monkeypatch: pytest.MonkeyPatch, result: Result) -> None:
 
 
 def test_the_figures_for_people_and_programs(
-    planes: Planes, tell: Tell, monkeypatch: pytest.MonkeyPatch
+    fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = Result()
     result.acquire_ns = array("q", [MS // 2, MS, 3 * MS])
@@ -99,7 +99,7 @@ def test_the_figures_for_people_and_programs(
     result.took_ns = 2_000_000_000
     result.failed("busy")
     fake(monkeypatch, result)
-    code, out, _ = tell("bench", "--time", "2")
+    code, out, _ = run_cli("bench", "--time", "2")
     assert code == 0
     assert out == (
         "3 locks taken and given back, 2 a second\n"
@@ -111,26 +111,30 @@ def test_the_figures_for_people_and_programs(
         f"  below        4 ms         1  {'#' * 40}\n"
         "failed: busy 1\n"
     )
-    code, out, _ = tell("bench", "-o", "json")
+    code, out, _ = run_cli("bench", "-o", "json")
     told = json.loads(out)
     assert (code, told["pairs"], told["pairs_per_s"], told["failures"]) == (0, 3, 1.5, {"busy": 1})
 
 
-def test_not_one_lock_is_a_failure(planes: Planes, tell: Tell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_not_one_lock_is_a_failure(
+    fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     result = Result()
     result.took_ns = 1
     result.failed("busy")
     fake(monkeypatch, result)
-    code, _, err = tell("bench")
+    code, _, err = run_cli("bench")
     assert code == 1
     assert "not one lock was had (busy: 1)" in err
 
 
-def test_nobody_there_is_unreachable(planes: Planes, tell: Tell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_there_is_unreachable(
+    fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("ticketing.cli.commands.bench.REACH_S", 0.05)
-    assert tell("bench")[0] == 7
+    assert run_cli("bench")[0] == 7
 
 
 @pytest.mark.parametrize("words", [["--clients", "0"], ["--keys", "x"], ["--time", "301"], ["--hold", "-1"]])
-def test_mistakes_are_told(planes: Planes, tell: Tell, words: list[str]) -> None:
-    assert tell("bench", *words)[0] == 2
+def test_mistakes_are_told(fake_admin: FakeAdmin, run_cli: RunCli, words: list[str]) -> None:
+    assert run_cli("bench", *words)[0] == 2

@@ -3,8 +3,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Planes, facts
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import FakeAdmin, facts
 
 SHOWN = """\
 gate open  Δ 500 ms (within 250 ms of the leader)  leader node-1
@@ -27,37 +27,37 @@ def off() -> dict[str, Any]:
     return leader
 
 
-def test_every_view_of_every_clock_is_shown(planes: Planes, tell: Tell) -> None:
-    code, out, err = tell("clock")
+def test_every_view_of_every_clock_is_shown(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    code, out, err = run_cli("clock")
     assert (code, err) == (0, "")
     assert [line.split() for line in out.splitlines()] == [line.split() for line in SHOWN.splitlines()]
-    code, out, _ = tell("clock", "-o", "json")
+    code, out, _ = run_cli("clock", "-o", "json")
     told = json.loads(out)
     assert (code, told["gate"], told["delta_ms"], told["faults"]) == (0, "open", 500, [])
     assert told["nodes"][0]["peers"][0]["difference_ms"] == 1.5
 
 
-def test_a_closed_gate_names_the_clock_that_is_off(planes: Planes, tell: Tell) -> None:
-    planes.statuses(off(), facts(2), facts(3))
-    code, out, err = tell("clock")
+def test_a_closed_gate_names_the_clock_that_is_off(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.statuses(off(), facts(2), facts(3))
+    code, out, err = run_cli("clock")
     assert code == 0
     assert "node-1: its own wall clock was stepped 2 times, the last by -700.0 ms" in out
     assert "warning: the gate is closed" in err
     assert "warning: node-3 is outside for the leader (+812.0 ms ± 0.2)" in err
-    assert tell("clock", "--check")[0] == 9
-    assert tell("clock", "--check", "-o", "json")[0] == 9
+    assert run_cli("clock", "--check")[0] == 9
+    assert run_cli("clock", "--check", "-o", "json")[0] == 9
 
 
-def test_a_node_that_does_not_answer_is_a_row(planes: Planes, tell: Tell) -> None:
-    planes.statuses(facts(1), facts(2), None)
-    code, out, err = tell("clock")
+def test_a_node_that_does_not_answer_is_a_row(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.statuses(facts(1), facts(2), None)
+    code, out, err = run_cli("clock")
     assert code == 0
     assert any(line.startswith("node-3") and "unreachable" in line for line in out.splitlines())
     assert "node-3 does not answer" in err
 
 
-def test_without_a_leader_or_any_node_the_code_says_so(planes: Planes, tell: Tell) -> None:
-    planes.statuses(facts(1, leads=0), facts(2, leads=0), facts(3, leads=0))
-    assert tell("clock")[0] == 7
-    planes.statuses(None, None, None)
-    assert tell("clock")[0] == 7
+def test_without_a_leader_or_any_node_the_code_says_so(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.statuses(facts(1, leads=0), facts(2, leads=0), facts(3, leads=0))
+    assert run_cli("clock")[0] == 7
+    fake_admin.statuses(None, None, None)
+    assert run_cli("clock")[0] == 7

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import typer
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Planes, error, lock
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import FakeAdmin, error, lock
 from ticketing.cli.app import COMMANDS, app
 from ticketing.cli.commands.complete import complete
 from ticketing.cli.commands.completion import SCRIPTS
@@ -81,25 +81,27 @@ def test_every_command_and_option_is_offered(candidates: Callable[..., list[str]
     assert {"--wait", "--lease", "--extend", "--addr", "--help"} <= set(candidates("acquire", "--"))
 
 
-def test_keys_and_places_come_from_the_cluster(planes: Planes, tell: Tell) -> None:
-    planes.on("GET", "/v1/locks", {"locks": [lock("stock/1")], "next": None})
-    planes.on("GET", "/v1/locks/stock%2F1", {"lock": lock("stock/1", 99)})
-    assert tell("__complete", "acquire", "st") == (0, "stock/1\n", "")
-    assert tell("__complete", "release", "stock/1", "") == (0, "99\n", "")
-    assert tell("__complete", "node", "stop", "--node", "") == (0, "node-1\nnode-2\nnode-3\n", "")
+def test_keys_and_places_come_from_the_cluster(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.on("GET", "/v1/locks", {"locks": [lock("stock/1")], "next": None})
+    fake_admin.on("GET", "/v1/locks/stock%2F1", {"lock": lock("stock/1", 99)})
+    assert run_cli("__complete", "acquire", "st") == (0, "stock/1\n", "")
+    assert run_cli("__complete", "release", "stock/1", "") == (0, "99\n", "")
+    assert run_cli("__complete", "node", "stop", "--node", "") == (0, "node-1\nnode-2\nnode-3\n", "")
 
 
-def test_a_cluster_that_does_not_answer_or_is_not_there_is_no_word(planes: Planes, tell: Tell) -> None:
-    planes.on("GET", "/v1/locks", error(500, "internal", "oops"))
-    assert tell("__complete", "acquire", "st") == (0, "", "")
-    planes.statuses(None, None, None)
-    assert tell("__complete", "acquire", "st") == (0, "", "")
-    assert tell("__complete", "acquire", "--config", "/nowhere", "st") == (0, "", "")
+def test_a_cluster_that_does_not_answer_or_is_not_there_is_no_word(
+    fake_admin: FakeAdmin, run_cli: RunCli
+) -> None:
+    fake_admin.on("GET", "/v1/locks", error(500, "internal", "oops"))
+    assert run_cli("__complete", "acquire", "st") == (0, "", "")
+    fake_admin.statuses(None, None, None)
+    assert run_cli("__complete", "acquire", "st") == (0, "", "")
+    assert run_cli("__complete", "acquire", "--config", "/nowhere", "st") == (0, "", "")
 
 
 @pytest.mark.parametrize("shell", list(SCRIPTS))
-def test_the_script_is_one_that_the_shell_reads(tell: Tell, shell: str) -> None:
-    code, out, err = tell("completion", shell)
+def test_the_script_is_one_that_the_shell_reads(run_cli: RunCli, shell: str) -> None:
+    code, out, err = run_cli("completion", shell)
     assert (code, err) == (0, "")
     assert "ticketing __complete" in out
     if shutil.which(shell):
@@ -108,11 +110,11 @@ def test_the_script_is_one_that_the_shell_reads(tell: Tell, shell: str) -> None:
         )
 
 
-def test_bash_completes(tell: Tell, tmp_path: Any) -> None:
+def test_bash_completes(run_cli: RunCli, tmp_path: Any) -> None:
     """The script with a `ticketing` that says what it was asked."""
     if not shutil.which("bash"):
         pytest.skip("no bash here")
-    script = tell("completion", "bash")[1]
+    script = run_cli("completion", "bash")[1]
     program = (
         f'ticketing() {{ printf "%s\\n" "asked:$#:$4" "event:7"; }}\n{script}\n'
         "COMP_WORDS=(ticketing locks show ev); COMP_CWORD=3; _ticketing\n"
@@ -122,7 +124,7 @@ def test_bash_completes(tell: Tell, tmp_path: Any) -> None:
     assert done.stdout == "asked:4:ev|event:7|"
 
 
-def test_an_unknown_shell_is_a_mistake(tell: Tell) -> None:
-    code, _, err = tell("completion", "csh")
+def test_an_unknown_shell_is_a_mistake(run_cli: RunCli) -> None:
+    code, _, err = run_cli("completion", "csh")
     assert code == 2
     assert "SHELL must be one of bash, zsh, fish, not 'csh'" in err

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Asked, Planes, Reply, error, facts
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, facts
 from ticketing.admin.client import AdminError, Answer
 from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import Finding
@@ -32,18 +32,18 @@ def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
     return [(finding.check, finding.subject, finding.verdict) for finding in found if finding.verdict != "ok"]
 
 
-def test_a_healthy_cluster_is_one_line(planes: Planes, tell: Tell) -> None:
-    code, out, err = tell("doctor")
+def test_a_healthy_cluster_is_one_line(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    code, out, err = run_cli("doctor")
     assert (code, err) == (0, "")
     assert out.endswith(" well, 0 to look at, 0 wrong\n")
     assert out.count("\n") == 1
 
 
-def test_everything_is_shown_on_request_and_as_json(planes: Planes, tell: Tell) -> None:
-    code, out, _ = tell("doctor", "--all")
+def test_everything_is_shown_on_request_and_as_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    code, out, _ = run_cli("doctor", "--all")
     assert code == 0
     assert "all run 0.1.0" in out
-    code, out, _ = tell("doctor", "-o", "json")
+    code, out, _ = run_cli("doctor", "-o", "json")
     told = json.loads(out)
     assert (code, told["ok"], out.count("\n")) == (0, True, 1)
     assert set(told["findings"][0]) == {"check", "subject", "verdict", "detail", "hint"}
@@ -57,41 +57,41 @@ def test_everything_is_shown_on_request_and_as_json(planes: Planes, tell: Tell) 
     }
 
 
-def test_what_is_wrong_is_told_with_what_to_do(planes: Planes, tell: Tell) -> None:
+def test_what_is_wrong_is_told_with_what_to_do(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     Path("admin.toml").chmod(0o644)
-    planes.statuses(facts(1), facts(2), None)
-    code, out, err = tell("doctor")
+    fake_admin.statuses(facts(1), facts(2), None)
+    code, out, err = run_cli("doctor")
     assert code == 9
     assert "(mode 0644)" in out
     assert "node-3  does not answer" in " ".join(out.split("nodes")[1].split()).replace(" does", "  does")
     assert out.splitlines()[-1].endswith("1 to look at, 1 wrong")
-    assert json.loads(tell("doctor", "-o", "json")[1])["ok"] is False
+    assert json.loads(run_cli("doctor", "-o", "json")[1])["ok"] is False
     assert err == ""
 
 
-def test_without_admin_toml_the_rest_is_looked_at(planes: Planes, tell: Tell) -> None:
+def test_without_admin_toml_the_rest_is_looked_at(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     Path("admin.toml").unlink()
-    code, out, err = tell("doctor")
+    code, out, err = run_cli("doctor")
     assert code == 0
     assert "admin.toml: no such file" in out
     assert "without it the nodes cannot be asked" in err
 
 
 def test_without_any_configuration_it_is_a_mistake(
-    tmp_path: Path, tell: Tell, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    assert tell("doctor")[0] == 2
+    assert run_cli("doctor")[0] == 2
 
 
 def test_on_a_nodes_host_it_goes_by_the_nodes_own_file(
-    tmp_path: Path, tell: Tell, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_cluster(plan_cluster(nodes=3, tls=False, client_port=61_000, now_ms=1), tmp_path / "c")
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path / "c/node-2")
-    code, out, _ = tell("doctor", "-o", "json")
+    code, out, _ = run_cli("doctor", "-o", "json")
     told = json.loads(out)["findings"]
     assert code == 9
     assert {row["subject"] for row in told if row["check"] == "nodes"} == {"node-1", "node-2", "node-3"}
@@ -260,29 +260,29 @@ def test_silence_and_nobody_are_told_apart(listener: socket.socket) -> None:
 class TestReplicas:
     """All members are asked for their state's checksum at one index (field report F086)."""
 
-    def finding(self, tell: Tell, code: int = 0) -> dict[str, Any]:
-        ended, out, _ = tell("doctor", "-o", "json")
+    def finding(self, run_cli: RunCli, code: int = 0) -> dict[str, Any]:
+        ended, out, _ = run_cli("doctor", "-o", "json")
         assert ended == code
         (found,) = [row for row in json.loads(out)["findings"] if row["check"] == "state"]
         return found  # type: ignore[no-any-return]
 
-    def test_equal_states_are_well(self, planes: Planes, tell: Tell) -> None:
-        found = self.finding(tell)
+    def test_equal_states_are_well(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+        found = self.finding(run_cli)
         assert (found["verdict"], found["subject"]) == ("ok", "replicas")
         assert found["detail"] == "node-1, node-2, node-3 are equal at index 40, 2 locks held"
 
     def test_one_that_differs_is_a_failure_with_every_nodes_checksum(
-        self, planes: Planes, tell: Tell
+        self, fake_admin: FakeAdmin, run_cli: RunCli
     ) -> None:
         other = {"index": "40", "checksum": "ffffffffffffffff", "held": 2}
-        planes.on("GET", "/v1/checksum", other, "node-3")
-        found = self.finding(tell, 9)
+        fake_admin.on("GET", "/v1/checksum", other, "node-3")
+        found = self.finding(run_cli, 9)
         assert found["verdict"] == "fail"
         assert "differ at index 40: node-1 00112233445566ff, " in found["detail"]
         assert "node-3 ffffffffffffffff" in found["detail"]
 
     def test_while_entries_come_a_later_index_is_asked_for_until_all_meet(
-        self, planes: Planes, tell: Tell
+        self, fake_admin: FakeAdmin, run_cli: RunCli
     ) -> None:
         asked_for: list[int] = []
 
@@ -293,27 +293,29 @@ class TestReplicas:
             now = 1000 + 10 * int(asked.place[-1])
             return {"index": str(max(at, now)), "checksum": "00112233445566ff", "held": 2}
 
-        planes.on("GET", "/v1/checksum", busy)
-        assert self.finding(tell)["verdict"] == "ok"
+        fake_admin.on("GET", "/v1/checksum", busy)
+        assert self.finding(run_cli)["verdict"] == "ok"
         assert asked_for[:3] == [40, 40, 40]
         assert len(set(asked_for[3:])) == 1
         assert asked_for[3] > 1030
 
     def test_nodes_that_never_meet_and_former_versions_are_worth_a_look(
-        self, planes: Planes, tell: Tell
+        self, fake_admin: FakeAdmin, run_cli: RunCli
     ) -> None:
-        planes.on("GET", "/v1/checksum", {"index": "7", "checksum": "00112233445566ff", "held": 2}, "node-1")
-        found = self.finding(tell)
+        fake_admin.on(
+            "GET", "/v1/checksum", {"index": "7", "checksum": "00112233445566ff", "held": 2}, "node-1"
+        )
+        found = self.finding(run_cli)
         assert (found["verdict"], found["detail"]) == (
             "warn",
             "were never met at the same index (node-1 at 7, node-2 at 40, node-3 at 40)",
         )
-        planes.on("GET", "/v1/checksum", error(404, "not_found", "nothing at /v1/checksum"), "node-1")
-        found = self.finding(tell)
+        fake_admin.on("GET", "/v1/checksum", error(404, "not_found", "nothing at /v1/checksum"), "node-1")
+        found = self.finding(run_cli)
         assert found["verdict"] == "warn"
         assert "cannot be compared: node-1" in found["detail"]
 
-    def test_a_member_that_is_alone_is_not_compared(self, planes: Planes, tell: Tell) -> None:
-        planes.statuses(facts(1), facts(2, raft=None), facts(3, raft=None))
-        out = tell("doctor", "-o", "json")[1]
+    def test_a_member_that_is_alone_is_not_compared(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+        fake_admin.statuses(facts(1), facts(2, raft=None), facts(3, raft=None))
+        out = run_cli("doctor", "-o", "json")[1]
         assert "state" not in {row["check"] for row in json.loads(out)["findings"]}

@@ -1,126 +1,353 @@
-"""Every command, in both forms, ends with each exit code that docs/reference/cli.md gives it, and with its
-output as promised.
-
-The document's table is what is tested: a command or a code in it without a scene fails here, and so does a command
-that the table has not.
-"""
+"""Exit codes and JSON keys of the lock, node and development commands."""
 
 from __future__ import annotations
 
-import ast
-import json
-import re
-from collections.abc import Iterator
+from array import array
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
-import pytest
-import typer
+from tests.cli.fake_admin import error, lock
+from tests.cli.hosts import Hosts
+from tests.cli.scenarios import Scenarios
+from tests.cli.test_nodes import Rolling, lead_moves
+from ticketing.admin import client as admin_client
+from ticketing.cli.diagnostics.port_probe import Knock
+from ticketing.cli.errors import CommandFailed, ExitCode
+from ticketing.cli.local.bench_load import Result
+from ticketing.client import TicketError
+from ticketing.config.directory.create import plan_cluster, write_cluster
 
-from tests.cli.conftest import Tell
-from tests.cli.exit_code_scenes import ELSEWHERE, JSON_KEYS, SCENES, Scene
-from tests.cli.planes import Planes
-from ticketing.cli.app import app
-
-PROJECT = Path(__file__).parents[2]
-EVERY_COMMAND = ("0", "2")
-"""Codes that the table leaves out, since every command ends with them."""
-
-
-def leaves(command: Any, path: str = "") -> Iterator[tuple[str, Any]]:
-    """Every command that does something, by its words."""
-    if not hasattr(command, "list_commands"):
-        yield path, command
-        return
-    context = typer.Context(command)
-    for name in command.list_commands(context):
-        found = command.get_command(context, name)
-        assert found is not None
-        yield from leaves(found, f"{path} {name}".strip())
-
-
-COMMANDS = dict(leaves(typer.main.get_command(app)))
-REPORTING = {
-    name for name, command in COMMANDS.items() if any("--output" in option.opts for option in command.params)
-}
+scenario = Scenarios(
+    {
+        "acquire": {"domain", "key", "lease_seconds", "token"},
+        "release": {"key", "released", "token"},
+        "node stop": {"stopped"},
+        "node can-stop": {"nodes"},
+        "node transfer-leader": {"before", "leader"},
+        "node restart": {"restarted"},
+        "bench": {"acquire_ms", "clients", "failures", "histogram", "keys", "pairs", "pairs_per_s"},
+    }
+)
+scenario.needs_admin_api("node can-stop")
+scenario.needs_admin_api("node stop", "--node", "2")
+scenario.needs_admin_api("node transfer-leader")
+scenario.needs_admin_api("node restart", "--rolling")
 
 
-def documented() -> dict[str, tuple[str, ...]]:
-    """The table "Which command ends with which" of docs/reference/cli.md."""
-    text = (PROJECT / "docs" / "reference/cli.md").read_text()
-    table = text.split("### Which command ends with which")[1].split("\n\n")[1]
-    found: dict[str, tuple[str, ...]] = {}
-    for row in table.splitlines()[2:]:
-        names, codes = (cell.strip() for cell in row.strip("|").split("|"))
-        for name in re.findall(r"`([^`]+)`", names):
-            found[name] = EVERY_COMMAND + tuple(re.findall(r"\w+", codes))
-    return found
+TOKEN = "1883295816089600"
 
 
-def test_the_table_has_exactly_the_commands_that_there_are() -> None:
-    assert set(documented()) == set(COMMANDS)
+def _cluster(s, **options: bool) -> Hosts:
+    """A cluster's folder as `init` writes it, whose nodes run here."""
+    hosts = Hosts(s.admin, s.folder / "ticketing-cluster", shared=True, **options)
+    s.patch.chdir(s.folder)
+    s.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
+    s.patch.setattr("ticketing.cli.diagnostics.reload.call", _without_tls)
+    return hosts
 
 
-def test_every_code_of_the_table_has_its_scene_and_no_other_has() -> None:
-    wanted = {(name, code) for name, codes in documented().items() for code in codes}
-    shown = {(name, str(code)) for name, code in SCENES} | set(ELSEWHERE)
-    assert shown == wanted
+def _without_tls(access: admin_client.AdminAccess, *words: Any, **options: Any) -> dict[str, Any]:
+    return admin_client.call(access._replace(tls="off"), *words, **options)
 
 
-def test_every_command_that_reports_has_its_keys_written_down() -> None:
-    told_elsewhere = {"dev"}
-    assert set(JSON_KEYS) | told_elsewhere == REPORTING
+@scenario("node start", 1)
+def _(s):
+    def refuses(*_: object, **__: object) -> NoReturn:
+        raise CommandFailed("127.0.0.1:5225 is in use")
+
+    write_cluster(plan_cluster(nodes=1, now_ms=1), s.folder / "one")
+    s.patch.setattr("ticketing.server.run.run_node", refuses)
+    return ["--config", str(s.folder / "one")]
 
 
-@pytest.mark.parametrize("where", sorted(set(ELSEWHERE.values())))
-def test_what_is_shown_elsewhere_is_there(where: str) -> None:
-    file, _, name = where.partition("::")
-    tree = ast.parse((PROJECT / file).read_text())
-    assert name in {n.name for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)}
+@scenario("node start", 2)
+def _(s):
+    return ["--config", str(s.folder / "nowhere")]
 
 
-FORMS = [
-    (name, code, form)
-    for name, code in SCENES
-    for form in (("text", "json") if name in REPORTING else ("text",))
-]
+@scenario("dev", 2)
+def _(s):
+    return ["--nodes", "2"]
 
 
-@pytest.mark.parametrize(("name", "code", "form"), FORMS, ids=lambda part: str(part))
-def test_a_command_ends_as_the_table_says(
-    planes: Planes,
-    tell: Tell,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    name: str,
-    code: int,
-    form: str,
-) -> None:
-    words = SCENES[name, code](Scene(planes, tmp_path, monkeypatch))
-    output = ["-o", "json"] if form == "json" else []
-    ended, out, err = tell(*name.split(), *words, *output)
-    assert ended == code, (out, err)
-    assert "Traceback" not in err
-    if code == 0:
-        assert out, "a result"
-    elif not out:
-        assert err.startswith(("error: ", "warning: ")) or "\nerror: " in err, "why, where there is no result"
-    if form == "json":
-        told = [json.loads(line) for line in out.splitlines()]
-        assert all(isinstance(line, dict) for line in told)
-        assert all(JSON_KEYS[name] <= set(line) for line in told), told
-    else:
-        assert not out.startswith("{"), "for people"
+class _NoElection:
+    """A throw-away cluster that never elects a leader."""
+
+    def __init__(self, *_: object, **__: object) -> None:
+        self.folder = Path()
+
+    def __enter__(self) -> _NoElection:
+        return self
+
+    def __exit__(self, *_: object) -> None: ...
+
+    def view(self) -> None: ...
+
+    def wait_for(self, _ready: object, what: str, **_: object) -> NoReturn:
+        raise CommandFailed(f"{what} did not happen within 30 s", ExitCode.UNREACHABLE)
 
 
-@pytest.mark.parametrize("name", sorted(set(COMMANDS) - {"acquire", "release"}))
-def test_ctrl_c_ends_every_command_quietly(
-    tell: Tell, monkeypatch: pytest.MonkeyPatch, planes: Planes, name: str
-) -> None:
-    """`acquire` leaves its queue by it: test_real_cluster."""
+@scenario("dev", 7)
+def _(s):
+    s.patch.setattr("ticketing.cli.commands.dev.DevCluster", _NoElection)
+    return []
 
-    def interrupted(*_: object, **__: object) -> None:
-        raise KeyboardInterrupt
 
-    monkeypatch.setattr(type(COMMANDS[name]), "make_context", interrupted)
-    assert tell(*name.split()) == (130, "", "")
+class _PortTaken(_NoElection):
+    """One whose first node ends at once."""
+
+    def wait_for(self, *_: object, **__: object) -> NoReturn:
+        raise CommandFailed(
+            "node-1 ended with status 1:\nclient address 127.0.0.1:5225: in use by another process"
+        )
+
+
+@scenario("dev", 1)
+def _(s):
+    s.patch.setattr("ticketing.cli.commands.dev.DevCluster", _PortTaken)
+    return ["--client-port", "5225"]
+
+
+@scenario("demo", 7)
+def _(s):
+    s.patch.setattr("ticketing.cli.commands.demo.DevCluster", _NoElection)
+    return []
+
+
+class _Elected(_NoElection):
+    def wait_for(self, *_: object, **__: object) -> Any:
+        return {"domain": "1.00112233445566ff"}
+
+
+@scenario("demo", 1)
+def _(s):
+    async def fails(_cluster: object) -> None:
+        raise CommandFailed("Ben waits while Anna holds the key: that is not so")
+
+    s.patch.setattr("ticketing.cli.commands.demo.DevCluster", _Elected)
+    s.patch.setattr("ticketing.cli.commands.demo._play", fails)
+    return []
+
+
+@scenario("demo", 2)
+@scenario("completion", 2)
+def _(s):
+    return ["--nonsense"]
+
+
+@scenario("completion", 0)
+def _(s):
+    return ["bash"]
+
+
+class _Ticket:
+    token = int(TOKEN)
+    domain = "1.00112233445566ff"
+
+    def conservative_remaining(self) -> float:
+        return 29.9
+
+    async def release(self) -> bool:
+        return True
+
+
+class _Broker:
+    """A cluster that answers as it is told."""
+
+    def __init__(self, answer: object = None, *, ready: bool = True) -> None:
+        self._answer = answer
+        self._ready = ready
+
+    async def wait_ready(self, _within_s: float) -> bool:
+        if isinstance(self._answer, TicketError) and self._answer.kind == "auth":
+            raise self._answer
+        return self._ready
+
+    async def acquire(self, *_: object) -> object:
+        if isinstance(self._answer, BaseException):
+            raise self._answer
+        return self._answer
+
+    async def release(self, *_: object) -> object:
+        if isinstance(self._answer, BaseException):
+            raise self._answer
+        return self._answer
+
+    async def settled(self, _within_s: float) -> bool:
+        return False
+
+    async def aclose(self) -> None: ...
+
+
+def _answers(s, where: str, answer: object = None, *, ready: bool = True) -> None:
+    s.patch.setattr(f"ticketing.cli.{where}.open_broker", lambda *_, **__: _Broker(answer, ready=ready))
+
+
+@scenario("acquire", 0)
+def _(s):
+    _answers(s, "locking.acquire", _Ticket())
+    return ["k"]
+
+
+@scenario("acquire", 2)
+def _(s):
+    return ["k", "--wait", "256"]
+
+
+_KINDS = {1: "closed", 3: "timeout", 4: "busy", 5: "indeterminate", 6: "insufficient_lease", 8: "auth"}
+
+
+def _acquire_kinds() -> None:
+    for code, kind in _KINDS.items():
+
+        def arrange(s, kind: str = kind):
+            _answers(s, "locking.acquire", TicketError(kind, "so it is"))
+            s.admin.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0})
+            return ["k"]
+
+        scenario("acquire", code)(arrange)
+
+
+_acquire_kinds()
+
+
+@scenario("acquire", 7)
+def _(s):
+    _answers(s, "locking.acquire", ready=False)
+    return ["k"]
+
+
+@scenario("release", 0)
+def _(s):
+    _answers(s, "locking.release", True)
+    return ["k", TOKEN]
+
+
+@scenario("release", 1)
+def _(s):
+    _answers(s, "locking.release", TicketError("closed", "so it is"))
+    return ["k", TOKEN]
+
+
+@scenario("release", 2)
+def _(s):
+    return ["k", "0x12"]
+
+
+@scenario("release", 7)
+def _(s):
+    _answers(s, "locking.release", ready=False)
+    return ["k", TOKEN]
+
+
+@scenario("release", 8)
+def _(s):
+    _answers(s, "locking.release", TicketError("auth", "the token is refused"))
+    return ["k", TOKEN]
+
+
+@scenario("release", 10)
+def _(s):
+    _answers(s, "locking.release", False)
+    return ["k", TOKEN]
+
+
+@scenario("node can-stop", 2)
+@scenario("node stop", 2)
+@scenario("node transfer-leader", 2)
+@scenario("node restart", 2)
+def _(s):
+    return ["--admin-config", str(s.folder / "nowhere.toml"), "--config", str(s.folder / "nowhere.toml")]
+
+
+def _may(s, *, can_stop: bool):
+    s.admin.on("GET", "/v1/can-stop", {"can_stop": can_stop, "reason": "why", "redundancy_after": 0})
+    return ["--node", "2"]
+
+
+scenario("node can-stop", 0)(lambda s: _may(s, can_stop=True))
+
+
+scenario("node can-stop", 9)(lambda s: _may(s, can_stop=False))
+
+
+@scenario("node stop", 0)
+def _(s):
+    s.patch.setattr("ticketing.cli.commands.node.stop.wait_until_gone", lambda *_: None)
+    s.admin.on("POST", "/v1/leave", {"leave": True, "stopping": True})
+    return ["--node", "2"]
+
+
+@scenario("node stop", 1)
+def _(s):
+    s.admin.on("POST", "/v1/leave", error(409, "no_leave", "1 of 3 voters would be left living"))
+    return ["--node", "2"]
+
+
+@scenario("node transfer-leader", 0)
+def _(s):
+    s.admin.on("POST", "/v1/transfer", lead_moves(s.admin, 3))
+    return ["--to", "3"]
+
+
+@scenario("node transfer-leader", 1)
+def _(s):
+    s.admin.on("POST", "/v1/transfer", error(409, "no_transfer", "no other voter is fit"))
+    return []
+
+
+@scenario("node restart", 0)
+def _(s):
+    Rolling(s.admin, s.patch)
+    return ["--rolling", "--supervised"]
+
+
+@scenario("node restart", 1)
+def _(s):
+    s.admin.on("POST", "/v1/leave", error(409, "no_leave", "another leave is under way"))
+    s.admin.on("GET", "/v1/can-stop", {"can_stop": True, "reason": None})
+    return ["--node", "2", "--wait", "1"]
+
+
+@scenario("node restart", 9)
+def _(s):
+    s.admin.stop("node-3")
+    return ["--rolling"]
+
+
+def _measured(s, *pairs: int):
+    async def run(*_: object, **__: object) -> Result:
+        result = Result()
+        result.acquire_ns = array("q", pairs)
+        result.release_ns = array("q", pairs)
+        result.took_ns = 1_000_000_000
+        return result
+
+    s.patch.setattr("ticketing.cli.commands.bench._run", run)
+    return []
+
+
+scenario("bench", 0)(lambda s: _measured(s, 1_000_000, 2_000_000))
+
+
+scenario("bench", 1)(lambda s: _measured(s))
+
+
+@scenario("bench", 2)
+def _(s):
+    return ["--clients", "0"]
+
+
+@scenario("bench", 7)
+def _(s):
+    _answers(s, "commands.bench", ready=False)
+    return []
+
+
+@scenario("bench", 8)
+def _(s):
+    _answers(s, "commands.bench", TicketError("auth", "the token is refused"))
+    return []
+
+
+test_exit_code = scenario.as_test()

@@ -13,7 +13,7 @@ import pytest
 from ticketing.cli.app import COMMANDS
 from ticketing.cli.errors import CommandFailed
 from ticketing.cli.local.cluster import free_ports
-from ticketing.cli.local.processes import running_here, start_detached
+from ticketing.cli.local.processes import node_pid, start_detached
 from ticketing.cli.main import main
 from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
@@ -314,4 +314,4 @@ def test_a_node_that_cannot_start_detached_says_why(tmp_path: Path) -> None:
         with pytest.raises(CommandFailed, match="did not start") as failed:
             start_detached(tmp_path / "c/node-1")
     assert "in use" in str(failed.value)
-    assert running_here(tmp_path / "c/node-1") is None
+    assert node_pid(tmp_path / "c/node-1") is None

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Planes
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import FakeAdmin
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.client import IndeterminateCancelledError, TicketError
@@ -176,9 +176,11 @@ def refusing() -> str:
     return f"{host}:{port}"
 
 
-def test_where_every_address_refuses_it_ends_with_its_wait_and_names_them(planes: Planes, tell: Tell) -> None:
+def test_where_every_address_refuses_it_ends_with_its_wait_and_names_them(
+    fake_admin: FakeAdmin, run_cli: RunCli
+) -> None:
     first, second = refusing(), refusing()
-    code, out, err = tell("acquire", "k", "--wait", "1", "--addr", f"{first},{second}")
+    code, out, err = run_cli("acquire", "k", "--wait", "1", "--addr", f"{first},{second}")
     assert (code, out) == (7, "")
     line = err.splitlines()[0]
     assert line.startswith("error: no leader was reached within 1 s at ")
@@ -209,9 +211,9 @@ async def test_certificates_that_are_trusted_nowhere_are_no_outage(tmp_path: Pat
     )
 
 
-def test_an_address_that_is_silent_may_still_answer(planes: Planes, tell: Tell) -> None:
+def test_an_address_that_is_silent_may_still_answer(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host, port = silent.getsockname()
-        code, _, err = tell("acquire", "k", "--wait", "0", "--addr", f"{refusing()},{host}:{port}")
+        code, _, err = run_cli("acquire", "k", "--wait", "0", "--addr", f"{refusing()},{host}:{port}")
     assert code == 7
     assert "no banner of the server within 3 s" in err

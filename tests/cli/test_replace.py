@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.conftest import Tell
-from tests.cli.planes import Asked, Planes, Reply, error, member
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, member
 from ticketing.config.credentials.certificate_files import node_certificate, read_certificates
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.replacement import (
@@ -29,7 +29,7 @@ COMMAND = OperatorCommand(command_id="c1", who="me@here", why="disk broken")
 
 
 @pytest.fixture
-def cluster(planes: Planes, monkeypatch: pytest.MonkeyPatch) -> Path:
+def cluster(fake_admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> Path:
     """What `init` wrote, with the scripted nodes' admin addresses."""
     folder = Path.cwd().parent / "written"
     write_cluster(plan_cluster(nodes=3, tls=False, now_ms=1), folder)
@@ -42,12 +42,12 @@ def cluster(planes: Planes, monkeypatch: pytest.MonkeyPatch) -> Path:
 class Scene:
     """The leader's side: told of a replacement, and stepping through it whenever it is asked."""
 
-    def __init__(self, planes: Planes, stages: list[str]) -> None:
+    def __init__(self, fake_admin: FakeAdmin, stages: list[str]) -> None:
         self._stages = stages
         self.announced: list[Any] = []
-        planes.on("POST", "/v1/members/node-2/replace", self._announce)
-        planes.on("DELETE", "/v1/members/node-2/replace", {"undone": True})
-        planes.on("GET", "/v1/members", self._members)
+        fake_admin.on("POST", "/v1/members/node-2/replace", self._announce)
+        fake_admin.on("DELETE", "/v1/members/node-2/replace", {"undone": True})
+        fake_admin.on("GET", "/v1/members", self._members)
         self.node_id = 2
 
     def _announce(self, asked: Asked) -> Reply:
@@ -66,11 +66,11 @@ class Scene:
 
 
 def test_a_replacement_is_prepared_announced_followed_and_settled(
-    planes: Planes, cluster: Path, tell: Tell
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
 ) -> None:
-    scene = Scene(planes, ["announced", "waiting", "catching_up", "swapping"])
-    planes.stop("node-2")
-    code, out, err = tell("node", "replace", "--node", "2", "--reason", "disk broken")
+    scene = Scene(fake_admin, ["announced", "waiting", "catching_up", "swapping"])
+    fake_admin.stop("node-2")
+    code, out, err = run_cli("node", "replace", "--node", "2", "--reason", "disk broken")
     assert (code, out) == (0, "node-2 is filled by node 4\n")
     (body,) = scene.announced
     assert body["reason"] == "disk broken"
@@ -83,91 +83,97 @@ def test_a_replacement_is_prepared_announced_followed_and_settled(
     assert [path.name[:7] for path in (cluster / "former").iterdir()] == ["node-2-"]
 
 
-def test_progress_as_json_is_an_object_a_line(planes: Planes, cluster: Path, tell: Tell) -> None:
-    Scene(planes, ["waiting", "catching_up", "catching_up"])
-    code, out, _ = tell("node", "replace", "--node", "2", "--yes", "-o", "json")
+def test_progress_as_json_is_an_object_a_line(fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli) -> None:
+    Scene(fake_admin, ["waiting", "catching_up", "catching_up"])
+    code, out, _ = run_cli("node", "replace", "--node", "2", "--yes", "-o", "json")
     told = [json.loads(line) for line in out.splitlines()]
     assert code == 0
     assert [line["state"] for line in told][-2:] == ["catching_up", "done"]
     assert told[-1] == {"place": "node-2", "state": "done", "node_id": "4"}
 
 
-def test_a_second_call_goes_on_with_the_same_command(planes: Planes, cluster: Path, tell: Tell) -> None:
-    scene = Scene(planes, ["waiting"] * 3)
-    code, out, _ = tell("node", "replace", "--node", "2", "--yes", "--no-wait")
+def test_a_second_call_goes_on_with_the_same_command(
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
+) -> None:
+    scene = Scene(fake_admin, ["waiting"] * 3)
+    code, out, _ = run_cli("node", "replace", "--node", "2", "--yes", "--no-wait")
     assert (code, out.startswith("node-2 waits for its new process")) == (0, True)
-    code, _, err = tell("node", "replace", "--node", "2")
+    code, _, err = run_cli("node", "replace", "--node", "2")
     assert code == 0
     assert "going on with" in err
     first, second = scene.announced
     assert first["id"] == second["id"]
 
 
-def test_what_is_over_already_is_only_settled(planes: Planes, cluster: Path, tell: Tell) -> None:
-    Scene(planes, [])
-    tell("node", "replace", "--node", "2", "--yes", "--no-wait")
+def test_what_is_over_already_is_only_settled(fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli) -> None:
+    Scene(fake_admin, [])
+    run_cli("node", "replace", "--node", "2", "--yes", "--no-wait")
     refusal = error(409, "no_replace", "node-2 was replaced by this command already")
-    planes.on("POST", "/v1/members/node-2/replace", refusal)
-    code, out, _ = tell("node", "replace", "--node", "2")
+    fake_admin.on("POST", "/v1/members/node-2/replace", refusal)
+    code, out, _ = run_cli("node", "replace", "--node", "2")
     assert (code, out) == (0, "node-2 is filled by node 4\n")
     assert read_command(cluster / "node-2") is not None
 
 
 def test_a_call_that_comes_after_the_swap_sees_that_it_is_over(
-    planes: Planes, cluster: Path, tell: Tell
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
 ) -> None:
     """The leader gives the first answer again; the voter came by this very command."""
-    scene = Scene(planes, [])
-    tell("node", "replace", "--node", "2", "--yes", "--no-wait")
+    scene = Scene(fake_admin, [])
+    run_cli("node", "replace", "--node", "2", "--yes", "--no-wait")
     new = {**member(2, 4), "command_id": scene.announced[0]["id"]}
-    planes.on(
+    fake_admin.on(
         "GET",
         "/v1/members",
         {"members": [member(1), new, member(3)], "changes": [], "highest_node_id": "4"},
     )
-    code, out, _ = tell("node", "replace", "--node", "2")
+    code, out, _ = run_cli("node", "replace", "--node", "2")
     assert (code, out) == (0, "node-2 is filled by node 4\n")
 
 
 def test_undoing_names_the_command_and_removes_what_was_prepared(
-    planes: Planes, cluster: Path, tell: Tell
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
 ) -> None:
-    scene = Scene(planes, ["waiting"] * 9)
-    tell("node", "replace", "--node", "2", "--yes", "--no-wait")
-    code, out, _ = tell("node", "replace", "--node", "2", "--undo", "-o", "json")
+    scene = Scene(fake_admin, ["waiting"] * 9)
+    run_cli("node", "replace", "--node", "2", "--yes", "--no-wait")
+    code, out, _ = run_cli("node", "replace", "--node", "2", "--undo", "-o", "json")
     assert (code, json.loads(out)) == (0, {"place": "node-2", "state": "undone"})
-    assert planes.commands()[-1].body["command_id"] == scene.announced[0]["id"]
+    assert fake_admin.commands()[-1].body["command_id"] == scene.announced[0]["id"]
     assert list((cluster / "replacements").iterdir()) == []
-    planes.on("DELETE", "/v1/members/node-2/replace", error(409, "no_undo", "it can no longer be undone"))
-    code, _, err = tell("node", "replace", "--node", "2", "--undo")
+    fake_admin.on("DELETE", "/v1/members/node-2/replace", error(409, "no_undo", "it can no longer be undone"))
+    code, _, err = run_cli("node", "replace", "--node", "2", "--undo")
     assert code == 1
     assert "it can no longer be undone" in err
 
 
-def test_a_refused_replacement_leaves_nothing_behind(planes: Planes, cluster: Path, tell: Tell) -> None:
-    Scene(planes, [])
+def test_a_refused_replacement_leaves_nothing_behind(
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
+) -> None:
+    Scene(fake_admin, [])
     reason = "node-3 is not heard from: only that place may be filled now"
-    planes.on("POST", "/v1/members/node-2/replace", error(409, "no_replace", reason))
-    code, _, err = tell("node", "replace", "--node", "2", "--yes")
+    fake_admin.on("POST", "/v1/members/node-2/replace", error(409, "no_replace", reason))
+    code, _, err = run_cli("node", "replace", "--node", "2", "--yes")
     assert code == 1
     assert reason in err
     assert list((cluster / "replacements").iterdir()) == []
 
 
 def test_a_living_node_is_replaced_after_a_confirmation_only(
-    planes: Planes, cluster: Path, tell: Tell
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
 ) -> None:
-    Scene(planes, [])
-    planes.on("GET", "/livez", {"live": True})
-    code, _, err = tell("node", "replace", "--node", "2")
+    Scene(fake_admin, [])
+    fake_admin.on("GET", "/livez", {"live": True})
+    code, _, err = run_cli("node", "replace", "--node", "2")
     assert code == 2
     assert "is ended for good" in err
-    assert planes.commands() == []
+    assert fake_admin.commands() == []
 
 
-def test_a_place_that_moves_is_written_into_every_file(planes: Planes, cluster: Path, tell: Tell) -> None:
-    Scene(planes, ["waiting"])
-    code, _, err = tell("node", "replace", "--node", "2", "--host", "127.0.0.2", "--yes")
+def test_a_place_that_moves_is_written_into_every_file(
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
+) -> None:
+    Scene(fake_admin, ["waiting"])
+    code, _, err = run_cli("node", "replace", "--node", "2", "--host", "127.0.0.2", "--yes")
     assert code == 0
     assert "127.0.0.2:5226" in read_client_file(cluster / "client.toml").addrs
     assert dict(read_admin_file(cluster / "admin.toml").nodes)["node-2"] == "127.0.0.2:7226"
@@ -178,12 +184,12 @@ def test_a_place_that_moves_is_written_into_every_file(planes: Planes, cluster: 
 
 
 def test_a_file_that_the_new_address_does_not_get_into_is_told_with_those_that_have_it(
-    planes: Planes, cluster: Path, tell: Tell
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli
 ) -> None:
-    Scene(planes, ["waiting"])
+    Scene(fake_admin, ["waiting"])
     obstacle = cluster / "node-3/.node.toml.new"
     obstacle.mkdir()
-    code, _, err = tell("node", "replace", "--node", "2", "--host", "127.0.0.2", "--yes")
+    code, _, err = run_cli("node", "replace", "--node", "2", "--host", "127.0.0.2", "--yes")
     assert code == 2
     assert "node-3/node.toml: cannot write: " in err
     assert "node-1/node.toml were changed\n" in err
@@ -193,20 +199,18 @@ def test_a_file_that_the_new_address_does_not_get_into_is_told_with_those_that_h
 
 
 def test_a_process_that_ends_is_told_with_its_last_words(
-    planes: Planes, cluster: Path, tell: Tell, monkeypatch: pytest.MonkeyPatch
+    fake_admin: FakeAdmin, cluster: Path, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Scene(planes, ["waiting"] * 9)
+    Scene(fake_admin, ["waiting"] * 9)
     running = iter([None, None, 7, None])
-    monkeypatch.setattr(
-        "ticketing.cli.commands.node.replace.running_here", lambda _folder: next(running, None)
-    )
+    monkeypatch.setattr("ticketing.cli.commands.node.replace.node_pid", lambda _folder: next(running, None))
 
     def start(folder: Path) -> int:
         (folder / "node.log").write_text("a reason\n")
         return 7
 
     monkeypatch.setattr("ticketing.cli.commands.node.replace.start_detached", start)
-    code, _, err = tell("node", "replace", "--node", "2", "--yes", "--start")
+    code, _, err = run_cli("node", "replace", "--node", "2", "--yes", "--start")
     assert code == 1
     assert "the new process has ended:\na reason" in err
     assert "run this again with --start" in err
@@ -214,24 +218,24 @@ def test_a_process_that_ends_is_told_with_its_last_words(
 
 @pytest.mark.parametrize(("host", "code"), [(None, 1), ("127.0.0.2", 0)])
 def test_two_processes_of_one_address_are_not_started_on_one_machine(
-    planes: Planes,
+    fake_admin: FakeAdmin,
     cluster: Path,
-    tell: Tell,
+    run_cli: RunCli,
     monkeypatch: pytest.MonkeyPatch,
     host: str | None,
     code: int,
 ) -> None:
-    Scene(planes, ["waiting"] * 9)
+    Scene(fake_admin, ["waiting"] * 9)
     started: list[Path] = []
 
     def running(folder: Path) -> int | None:
         return 7 if folder.name == "node-2" or folder in started else None
 
-    monkeypatch.setattr("ticketing.cli.commands.node.replace.running_here", running)
+    monkeypatch.setattr("ticketing.cli.commands.node.replace.node_pid", running)
     monkeypatch.setattr("ticketing.cli.commands.node.replace.start_detached", started.append)
     to = ["--host", host] if host else []
-    tell("node", "replace", "--node", "2", "--yes", "--no-wait", *to)
-    found, _, err = tell("node", "replace", "--node", "2", "--no-wait", "--start")
+    run_cli("node", "replace", "--node", "2", "--yes", "--no-wait", *to)
+    found, _, err = run_cli("node", "replace", "--node", "2", "--no-wait", "--start")
     assert (found, len(started)) == (code, 1 - code)
     assert ("two cannot" in err) is (code == 1)
 

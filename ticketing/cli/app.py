@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import difflib
 import errno
-import importlib
 import io
 import sys
 import traceback
@@ -12,62 +10,38 @@ from collections.abc import Sequence
 from typing import Any
 
 import typer
-from typer.core import TyperGroup
 
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.errors import CommandFailed, ExitCode, say, tell
+from ticketing.cli.errors import CommandFailed, ExitCode, report_error, say
 from ticketing.cli.exit import ended
+from ticketing.cli.lazy_group import lazy_group
 from ticketing.cli.options import example
 from ticketing.cli.output import silence, unwritten, write_line
 
 COMMANDS: dict[str, str] = {
-    "init": "ticketing.cli.commands.init",
-    "node": "ticketing.cli.commands.node.group",
-    "form": "ticketing.cli.commands.form",
-    "config": "ticketing.cli.commands.config",
-    "dev": "ticketing.cli.commands.dev",
-    "demo": "ticketing.cli.commands.demo",
-    "acquire": "ticketing.cli.commands.acquire",
-    "release": "ticketing.cli.commands.release",
-    "locks": "ticketing.cli.commands.locks",
-    "status": "ticketing.cli.commands.status",
-    "clock": "ticketing.cli.commands.clock",
-    "doctor": "ticketing.cli.commands.doctor",
-    "token": "ticketing.cli.commands.tokens",
-    "cert": "ticketing.cli.commands.cert",
-    "bench": "ticketing.cli.commands.bench",
-    "completion": "ticketing.cli.commands.completion",
-    "top": "ticketing.cli.commands.top",
+    "init": "init",
+    "node": "node.group",
+    "form": "form",
+    "config": "config",
+    "dev": "dev",
+    "demo": "demo",
+    "acquire": "acquire",
+    "release": "release",
+    "locks": "locks",
+    "status": "status",
+    "clock": "clock",
+    "doctor": "doctor",
+    "token": "tokens",
+    "cert": "cert",
+    "bench": "bench",
+    "completion": "completion",
+    "top": "top",
 }
 """Each sub-command's module, which has it as `app`. Nothing is imported that the called one does not need."""
 
 
-class LazyGroup(TyperGroup):
-    """Sub-commands that are imported when they are called."""
-
-    def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 - the framework's signature
-        """The names, in the order in which they are told."""
-        return list(COMMANDS)
-
-    def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ARG002
-        """The sub-command itself, or None."""
-        module = COMMANDS.get(cmd_name)
-        if module is None:
-            return None
-        command = typer.main.get_command(importlib.import_module(module).app)
-        command.name = cmd_name
-        return command
-
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """The sub-command that is called. The framework knows names to suggest of those alone that are imported."""
-        close = difflib.get_close_matches(args[0], COMMANDS, n=1)
-        if close and args[0] not in COMMANDS and not ctx.resilient_parsing:
-            ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
-        return super().resolve_command(ctx, args)
-
-
 app = typer.Typer(
-    cls=LazyGroup,
+    cls=lazy_group(COMMANDS),
     name="ticketing",
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
@@ -177,4 +151,6 @@ def _usage(error: Any, words: list[str]) -> int:
     hint = f"see `{path} --help`"
     if words[:1] == ["acquire"] and "unexpected extra argument" in message:
         hint = "put -- before the command that is to run under the lock: ticketing acquire KEY -- CMD ARG..."
-    return tell(CommandFailed(message[:1].lower() + message[1:].rstrip("."), ExitCode.USAGE, hint=hint))
+    return report_error(
+        CommandFailed(message[:1].lower() + message[1:].rstrip("."), ExitCode.USAGE, hint=hint)
+    )

@@ -21,7 +21,7 @@ class Invocation(NamedTuple):
     debug: bool = False
 
 
-def access_of(typed: ConnectionFlags) -> Access:
+def client_access(typed: ConnectionFlags) -> Access:
     """The cluster that is meant, with its warnings told."""
     access = find_access(typed, os.environ, Path.cwd())
     for problem in access.warnings:
@@ -47,7 +47,7 @@ def whole_number(text: str, option: str, low: int, high: int) -> int:
     return value
 
 
-def key_given(argument: str | None, option: str | None) -> str:
+def parse_key(argument: str | None, option: str | None) -> str:
     """The key, from either place; refused before anything is sent if it can be no key."""
     if argument is not None and option is not None:
         raise usage_error("the key is given twice, as an argument and with --key")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.cli.output import shown
+from ticketing.cli.output import printable
 
 
 def cell(value: object) -> str:
@@ -12,7 +12,7 @@ def cell(value: object) -> str:
 
 def text(value: object) -> str:
     """What somebody else has named: what could move the cursor is escaped, and it stays one word's place."""
-    return shown(str(value)) if value not in (None, "") else "-"
+    return printable(str(value)) if value not in (None, "") else "-"
 
 
 def seconds(milliseconds: object) -> str:

@@ -68,7 +68,7 @@ def warn(text: str) -> None:
     say(f"warning: {text}")
 
 
-def tell(error: BaseException, *, debug: bool = False) -> int:
+def report_error(error: BaseException, *, debug: bool = False) -> int:
     """Tells of an error in one line each for what is wrong and what to do; returns the exit code.
 
     Never a traceback without `debug`, and never the values of variables: they may be secrets.
@@ -104,6 +104,6 @@ def _error(message: str, hint: str) -> None:
         say(f"hint: {hint}")
 
 
-def coloured(stream_is_terminal: bool) -> bool:
+def use_color(stream_is_terminal: bool) -> bool:
     """Whether colour may be used: on a terminal that can, unless `NO_COLOR` is set."""
     return stream_is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"

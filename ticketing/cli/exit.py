@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ticketing.cli.errors import ExitCode, tell
-from ticketing.cli.output import ReaderGone, silence
+from ticketing.cli.errors import ExitCode, report_error
+from ticketing.cli.output import OutputClosed, silence
 
 
 def ended(command: Callable[[], object], *, debug: bool) -> int:
     """Runs a command. What the user or the network got wrong is told in a line, never in a traceback."""
     try:
         result = command()
-    except ReaderGone:
+    except OutputClosed:
         return ExitCode.READER_GONE
     except BrokenPipeError:
         silence()
@@ -20,5 +20,5 @@ def ended(command: Callable[[], object], *, debug: bool) -> int:
     except KeyboardInterrupt:
         return ExitCode.INTERRUPTED
     except Exception as error:
-        return tell(error, debug=debug)
+        return report_error(error, debug=debug)
     return result if isinstance(result, int) else ExitCode.DONE

@@ -10,7 +10,7 @@ import typer
 
 from ticketing.admin.client import AdminAccess
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.errors import warn
+from ticketing.cli.errors import usage_error, warn
 from ticketing.inputs.client_file import ConnectionFlags, find_admin
 
 Output = Annotated[str, typer.Option("--output", "-o", metavar="FORMAT", help="text or json.")]
@@ -50,7 +50,7 @@ def invocation_of(context: typer.Context) -> Invocation:
     return invocation
 
 
-def admin_of(typed: ConnectionFlags) -> AdminAccess:
+def admin_access(typed: ConnectionFlags) -> AdminAccess:
     """The admin planes of the cluster that is meant, with the file's warnings told."""
     facts = find_admin(typed, os.environ, Path.cwd())
     for problem in facts.warnings:
@@ -58,7 +58,7 @@ def admin_of(typed: ConnectionFlags) -> AdminAccess:
     return AdminAccess(facts.nodes, facts.token, facts.tls)
 
 
-def admin_and_folder(typed: ConnectionFlags) -> tuple[AdminAccess, Path]:
+def admin_access_and_directory(typed: ConnectionFlags) -> tuple[AdminAccess, Path]:
     """The same, and the folder of `admin.toml`: the cluster's, where `init` wrote it."""
     facts = find_admin(typed, os.environ, Path.cwd())
     for problem in facts.warnings:
@@ -83,3 +83,15 @@ def new_app(**settings: object) -> typer.Typer:
         context_settings=context,
         **settings,  # type: ignore[arg-type]
     )
+
+
+def find_node(access: AdminAccess, text: str) -> tuple[str, str]:
+    """Name and admin address of the place that `2` or `node-2` means."""
+    from ticketing.config.directory.find import place_name
+
+    name = place_name(text)
+    for place, address in access.nodes:
+        if place == name:
+            return place, address
+    known = ", ".join(place for place, _ in access.nodes)
+    raise usage_error(f"there is no place {name}; admin.toml has {known}")

@@ -18,19 +18,19 @@ most commands take.
 """
 
 
-class ReaderGone(Exception):  # noqa: N818 - not an error of ours
+class OutputClosed(Exception):  # noqa: N818 - not an error of ours
     """Whoever read our output has closed the pipe: the command ends quietly."""
 
 
 def write_line(text: str = "") -> None:
-    """One line of a result, written at once; `ReaderGone` or `CommandFailed` where it cannot be."""
+    """One line of a result, written at once; `OutputClosed` or `CommandFailed` where it cannot be."""
     try:
         sys.stdout.write(text + "\n")
         sys.stdout.flush()
     except OSError as error:
         silence()
         if error.errno == errno.EPIPE:
-            raise ReaderGone from None
+            raise OutputClosed from None
         raise unwritten(error) from None
 
 
@@ -64,7 +64,7 @@ def _width(text: str) -> int:
     return cell_len(text)
 
 
-def shown(text: str) -> str:
+def printable(text: str) -> str:
     """A key or name of a user's for a person's eyes: what could move the cursor is escaped."""
     return escaped(text.encode("utf-8", "surrogateescape"))
 

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from ticketing.cli.errors import CommandFailed, ExitCode, coloured, say, usage_error
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, use_color
 from ticketing.cli.output import write_line
 
 INTERVAL_S = 2.0
@@ -24,7 +24,7 @@ def watch(
 
     On a terminal each report takes the place of the one before; elsewhere, and as JSON, they follow each other.
     """
-    clear = not as_json and coloured(sys.stdout.isatty())
+    clear = not as_json and use_color(sys.stdout.isatty())
     first = True
     told = ""
     while True:

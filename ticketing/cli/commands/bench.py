@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.cli.arguments import access_of, seconds, wants_json, whole_number
+from ticketing.cli.arguments import client_access, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.bench_load import Load, Result, report, run_load
 from ticketing.cli.locking.obtain import REACH_S, open_broker, reach
@@ -66,7 +66,7 @@ def bench(
             result = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
     else:
         typed = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
-        result = asyncio.run(_run(access_of(typed), load, debug=debug))
+        result = asyncio.run(_run(client_access(typed), load, debug=debug))
     facts = report(load, result)
     if as_json:
         write_json(facts)

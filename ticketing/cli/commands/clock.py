@@ -13,7 +13,7 @@ from ticketing.admin.health import cluster_status
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, difference, seconds
 from ticketing.cli.errors import ExitCode, warn
-from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_of, example, new_app
+from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
 from ticketing.inputs.client_file import ConnectionFlags
@@ -37,7 +37,7 @@ def clock(
     Grants need a majority within Δ/2 of the leader. Exit code 7 where no leader serves.
     """
     as_json = wants_json(output)
-    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
 
     def report() -> dict[str, Any]:
         answers = ask_all(access, "/v1/status")

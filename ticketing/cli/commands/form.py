@@ -13,7 +13,7 @@ from ticketing.admin.leader import new_id
 from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_of, example, new_app
+from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
@@ -48,7 +48,7 @@ def form(
     """
     as_json = wants_json(output)
     number = whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX)
-    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
     answers = ask_all(access, "/v1/status")
     refuse_if_hindered(answers)
     confirm(_question(answers, first=first), yes=yes)

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from ticketing.admin.leader import Leader, key_path
-from ticketing.cli.arguments import fencing_token, key_given, wants_json, whole_number
+from ticketing.cli.arguments import fencing_token, parse_key, wants_json, whole_number
 from ticketing.cli.cells import cell, seconds, text
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
@@ -19,11 +19,11 @@ from ticketing.cli.options import (
     Output,
     Watch,
     Yes,
-    admin_of,
+    admin_access,
     example,
     new_app,
 )
-from ticketing.cli.output import shown, write_json, write_line, write_table
+from ticketing.cli.output import printable, write_json, write_line, write_table
 from ticketing.cli.watch import interval, watch
 from ticketing.inputs.client_file import ConnectionFlags
 
@@ -70,7 +70,7 @@ def list_locks(
     if sort != "key" and not 0 < count <= PAGE:
         raise usage_error(f"--limit must be from 1 to {PAGE} with --sort {sort}")
     every_s = interval(every)
-    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
+    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def report() -> None:
         found, more = held_locks(leader, prefix, ORDERS[sort], count)
@@ -99,10 +99,10 @@ def show(
 ) -> int:
     """One key in full, with those who wait, in their order. Exit code 10 where nobody holds or wants it."""
     as_json = wants_json(output)
-    name = key_given(key, key_option)
+    name = parse_key(key, key_option)
     count = whole_number(limit, "--limit", 0, 100_000_000)
     every_s = interval(every)
-    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
+    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def report() -> bool:
         found = one_lock(leader, name, count)
@@ -144,11 +144,11 @@ def revoke(
     given = list(words or ())
     if len(given) != (1 if key is not None else 2):
         raise usage_error("KEY and TOKEN are wanted", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
-    name = key_given(given[0] if key is None else None, key)
+    name = parse_key(given[0] if key is None else None, key)
     token = fencing_token(given[-1])
     if not (reason or "").strip():
         raise usage_error("--reason is missing: the audit tells why a lock was taken away")
-    leader = Leader(admin_of(ConnectionFlags(config=config, admin_config=admin_config)))
+    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
     lock = one_lock(leader, name, 1)["lock"] or {}
     if lock.get("token") == str(token):
         say(describe(name, lock))
@@ -167,7 +167,7 @@ def revoke(
     elif revoked:
         write_line("revoked")
     if not revoked:
-        raise CommandFailed(f"{shown(name)} is not held by {token} any more", ExitCode.NOTHING_HELD)
+        raise CommandFailed(f"{printable(name)} is not held by {token} any more", ExitCode.NOTHING_HELD)
     warn("the holder was not told; only fencing stops it")
     return ExitCode.DONE
 
@@ -233,7 +233,7 @@ def show_list(found: list[dict[str, Any]], *, more: bool) -> None:
 def show_one(key: str, found: dict[str, Any]) -> None:
     """One key for people."""
     lock = found["lock"]
-    write_line(describe(key, lock) if lock else f"{shown(key)} is free")
+    write_line(describe(key, lock) if lock else f"{printable(key)} is free")
     if lock:
         for name, value in (("remotes", lock.get("remotes")), ("renewal", lock.get("renewal"))):
             if value:
@@ -268,7 +268,7 @@ def describe(key: str, lock: dict[str, Any]) -> str:
         # The wall clock of the leader of then, and ours: for people alone.
         since = f" for {seconds(max(0, time.time_ns() // 1_000_000 - granted))}"
     return (
-        f"{shown(key)} is held by {who} (token {cell(lock.get('token'))}){since},"
+        f"{printable(key)} is held by {who} (token {cell(lock.get('token'))}){since},"
         f" {seconds(lock.get('lease_left_ms'))} of its lease left"
     )
 

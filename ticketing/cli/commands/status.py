@@ -11,7 +11,7 @@ from ticketing.admin.health import cluster_status
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import failures_left
 from ticketing.cli.errors import ExitCode, warn
-from ticketing.cli.options import AdminConfig, Config, Output, admin_of, example, new_app
+from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.inputs.client_file import ConnectionFlags
 
@@ -29,7 +29,7 @@ def status(
 ) -> int:
     """Nodes, roles, term, commit, lag, clocks, locks, versions. Exit code 7 where no leader serves."""
     as_json = wants_json(output)
-    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
     answers = ask_all(access, "/v1/status")
     if all(answer.facts is None for answer in answers):
         raise all_failed(answers)

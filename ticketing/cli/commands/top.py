@@ -12,7 +12,7 @@ import typer
 from ticketing.admin.client import AdminAccess, AdminError, failed
 from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
-from ticketing.cli.options import AdminConfig, Config, Output, admin_of, example, new_app
+from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import ConnectionFlags
 
@@ -45,7 +45,7 @@ def top(
         raise usage_error(f"--sort must be one of {', '.join(ORDERS)}, not {sort!r}")
     interval_s = _seconds(interval)
     count = whole_number(rows, "--rows", 1, ROWS_MAX)
-    access = admin_of(ConnectionFlags(config=config, admin_config=admin_config))
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
     from ticketing.tui.want import Want
 
     want = Want(order=ORDERS[sort], prefix=prefix)

@@ -38,10 +38,10 @@ class Reloaded(NamedTuple):
 
 def reload_node(loaded: LoadedNode, reason: str) -> Reloaded:
     """Asks the node that a file configures, by what stood in that file, and compares with what stands there now."""
-    place = place_of(loaded)
+    place = find_node(loaded)
     try:
         body = {"id": new_id(), "reason": reason}
-        answer = call(access_of(loaded), place.admin, "POST", "/v1/reload", body)
+        answer = call(client_access(loaded), place.admin, "POST", "/v1/reload", body)
     except AdminError as error:
         outcome = "unreachable" if error.code in ("unreachable", "tls") else "refused"
         return Reloaded(place.name, outcome, str(error))
@@ -62,23 +62,23 @@ def loaded_here(loaded: LoadedNode) -> Loaded:
 
 def loaded_there(loaded: LoadedNode) -> dict[str, Any]:
     """What a node says that it has loaded now. `AdminError` where it does not answer or does not say."""
-    place = place_of(loaded)
-    process = call(access_of(loaded), place.admin, "GET", "/v1/status").get("process")
+    place = find_node(loaded)
+    process = call(client_access(loaded), place.admin, "GET", "/v1/status").get("process")
     found = process.get("loaded") if isinstance(process, dict) else None
     if not isinstance(found, dict):
         raise AdminError("unknown", f"{place.admin}: does not say what it has loaded")
     return found
 
 
-def place_of(loaded: LoadedNode) -> NodeSpec:
+def find_node(loaded: LoadedNode) -> NodeSpec:
     """The place that a node's file is for."""
     node = loaded.settings.node
     return next(place for place in node.places if place.name == node.place)
 
 
-def access_of(loaded: LoadedNode) -> AdminAccess:
+def client_access(loaded: LoadedNode) -> AdminAccess:
     """How to reach the node that a file configures."""
-    place = place_of(loaded)
+    place = find_node(loaded)
     tls = "off" if loaded.settings.tls is None else str(loaded.settings.tls.ca)
     return AdminAccess(((place.name, place.admin),), loaded.settings.admin_token, tls)
 

@@ -24,7 +24,7 @@ START_S = 20.0
 _LINES = 5
 
 
-def running_here(folder: Path) -> int | None:
+def node_pid(folder: Path) -> int | None:
     """The pid of the process that runs on a node's folder, 0 where it cannot be read, None where none runs."""
     file = folder / NODE_FILE
     if not file.is_file():
@@ -34,10 +34,10 @@ def running_here(folder: Path) -> int | None:
     return running_pid(folder / STATE_FOLDER)
 
 
-def home_here(cluster: Path, place: str) -> Path | None:
+def running_directory(cluster: Path, place: str) -> Path | None:
     """The folder of a cluster in which a process of this place runs on this machine; None where none does."""
     for folder in (cluster / place, default_folder(cluster, place)):
-        if running_here(folder) is not None:
+        if node_pid(folder) is not None:
             return folder
     return None
 

@@ -8,11 +8,11 @@ import os
 import signal
 from typing import TYPE_CHECKING, NamedTuple
 
-from ticketing.cli.arguments import Invocation, access_of, key_given, seconds, wants_json, whole_number
+from ticketing.cli.arguments import Invocation, client_access, parse_key, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.locking.obtain import Ask, obtain, open_broker
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
-from ticketing.cli.output import shown, write_json, write_line
+from ticketing.cli.output import printable, write_json, write_line
 from ticketing.client import Ticket
 from ticketing.inputs.client_file import Access, ConnectionFlags
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
@@ -44,7 +44,7 @@ def acquire(words: AcquireWords, invocation: Invocation) -> int:
     """The exit code; `CommandFailed` or `ConfigError` where it comes to nothing."""
     as_json = wants_json(words.output)
     ask = Ask(
-        key=key_given(words.key, words.key_option),
+        key=parse_key(words.key, words.key_option),
         wait_s=seconds(words.wait, "--wait", 0, WAIT_MAX),
         lease_s=seconds(words.lease, "--lease", LEASE_MIN, LEASE_MAX, above_zero=True),
         budget_s=seconds(words.budget, "--budget", 0, LEASE_MAX),
@@ -63,7 +63,7 @@ def acquire(words: AcquireWords, invocation: Invocation) -> int:
         )
     own_code = None if words.fail_code is None else whole_number(words.fail_code, "--fail-code", 0, 255)
     typed = ConnectionFlags(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
-    access = access_of(typed)
+    access = client_access(typed)
     try:
         return asyncio.run(_acquire(ask, access, run, as_json=as_json, debug=invocation.debug))
     except CommandFailed as error:
@@ -82,7 +82,7 @@ def _with_holder(failed: CommandFailed, access: Access, ask: Ask) -> CommandFail
         return failed
     if ask.wait_s:
         return CommandFailed(f"{failed}: it is held by {holder}", failed.code)
-    return CommandFailed(f"{shown(ask.key)} is held by {holder}", failed.code)
+    return CommandFailed(f"{printable(ask.key)} is held by {holder}", failed.code)
 
 
 class Stop:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.output import shown
+from ticketing.cli.output import printable
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access
 
@@ -167,9 +167,9 @@ _CODES: dict[str, tuple[ExitCode, str]] = {
 def _not_acquired(ask: Ask) -> CommandFailed:
     if ask.wait_s:
         return CommandFailed(
-            f"{shown(ask.key)} was not granted within {ask.wait_s:g} s", ExitCode.NOT_ACQUIRED
+            f"{printable(ask.key)} was not granted within {ask.wait_s:g} s", ExitCode.NOT_ACQUIRED
         )
-    return CommandFailed(f"{shown(ask.key)} is held by another", ExitCode.NOT_ACQUIRED)
+    return CommandFailed(f"{printable(ask.key)} is held by another", ExitCode.NOT_ACQUIRED)
 
 
 async def _may_ask_again(broker: TicketBroker, error: TicketError, within_s: float) -> bool:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from ticketing.cli.arguments import Invocation, access_of, fencing_token, key_given, wants_json
+from ticketing.cli.arguments import Invocation, client_access, fencing_token, parse_key, wants_json
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.obtain import REACH_S, failure, open_broker, reach
-from ticketing.cli.output import shown, write_json, write_line
+from ticketing.cli.output import printable, write_json, write_line
 from ticketing.client import TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
@@ -31,16 +31,16 @@ def release(words: ReleaseWords, invocation: Invocation) -> int:
     given = words.words
     if len(given) != (1 if words.key is not None else 2):
         raise usage_error("KEY and TOKEN are wanted", hint="ticketing release KEY TOKEN")
-    name = key_given(given[0] if words.key is None else None, words.key)
+    name = parse_key(given[0] if words.key is None else None, words.key)
     token = fencing_token(given[-1])
     typed = ConnectionFlags(config=words.config, addrs=words.addr, token_file=words.token_file, tls=words.tls)
-    released = asyncio.run(_release(access_of(typed), name, token, debug=invocation.debug))
+    released = asyncio.run(_release(client_access(typed), name, token, debug=invocation.debug))
     if as_json:
         write_json({"key": name, "token": str(token), "released": released})
     elif released:
         write_line("released")
     if not released:
-        raise CommandFailed(f"{shown(name)} is not held by {token} any more", ExitCode.NOTHING_HELD)
+        raise CommandFailed(f"{printable(name)} is not held by {token} any more", ExitCode.NOTHING_HELD)
     return ExitCode.DONE
 
 

@@ -9,13 +9,25 @@ from typing import Any
 from ticketing.admin.client import AdminAccess, AdminError, Answer, all_failed, ask_all
 from ticketing.admin.health import cluster_status
 from ticketing.admin.leader import Leader
+from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, failures_left, seconds, text
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
+from ticketing.cli.options import (
+    AdminConfig,
+    Config,
+    Interval,
+    Output,
+    Watch,
+    admin_access,
+    example,
+    new_app,
+)
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.cli.watch import watch
+from ticketing.cli.watch import interval, watch
+from ticketing.inputs.client_file import ConnectionFlags
 
 
-def list_nodes(access: AdminAccess, *, as_json: bool, watched: bool, every_s: float) -> int:
+def _list_nodes(access: AdminAccess, *, as_json: bool, watched: bool, every_s: float) -> int:
     """The command. Exit code 7 where no leader serves: then the nodes' own words are all there is."""
 
     def report() -> bool:
@@ -119,3 +131,23 @@ def describe_change(change: dict[str, Any]) -> str:
     progress = "" if percent is None else f" (snapshot {percent} %)"
     who = f", node {learner['node_id']}" if learner.get("node_id") else ""
     return f"{change.get('place')}: {text(change.get('state'))}{who}{progress}: {text(change.get('why'))}"
+
+
+app = new_app()
+
+
+@app.command("list", epilog=example("ticketing node list --watch"))
+def list_nodes(
+    watched: Watch = False,
+    every: Interval = "2",
+    config: Config = None,
+    admin_config: AdminConfig = None,
+    output: Output = "text",
+) -> int:
+    """Who fills which place, and what is being changed. Exit code 7 where no leader serves."""
+    return _list_nodes(
+        admin_access(ConnectionFlags(config=config, admin_config=admin_config)),
+        as_json=wants_json(output),
+        watched=watched,
+        every_s=interval(every),
+    )

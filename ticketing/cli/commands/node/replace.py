@@ -10,15 +10,28 @@ import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
+
+import typer
 
 from ticketing.admin.client import AdminAccess, AdminError, call, failed, operator
 from ticketing.admin.leader import Leader, new_id
+from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.node.list import describe_change
-from ticketing.cli.commands.node.stop import place_of
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.local.processes import LOG, last_lines, running_here, start_detached
+from ticketing.cli.local.processes import LOG, last_lines, node_pid, start_detached
+from ticketing.cli.options import (
+    AdminConfig,
+    Config,
+    Output,
+    Reason,
+    Yes,
+    admin_access_and_directory,
+    example,
+    find_node,
+    new_app,
+)
 from ticketing.cli.output import write_json, write_line
 from ticketing.config.directory.replacement import (
     Prepared,
@@ -31,6 +44,7 @@ from ticketing.config.directory.replacement import (
 )
 from ticketing.config.load import load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
+from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.node.settings import NodeSpec, OperatorCommand
 
@@ -81,7 +95,7 @@ class Replace:
         self._clock_s = clock_s
         self._sleep = sleep
         self._leader = Leader(access)
-        self._place = place_of(access, wanted.node)[0]
+        self._place = find_node(access, wanted.node)[0]
         self._target = wanted.folder or default_folder(cluster, self._place)
 
     def run(self) -> int:
@@ -108,7 +122,7 @@ class Replace:
         known = read_command(self._target) if self._target.exists() else None
         body = {"command_id": known.command_id if known is not None else "", "reason": self._wanted.reason}
         self._leader.post(f"/v1/members/{self._place}/replace", body, method="DELETE")
-        if self._target.exists() and running_here(self._target) is None and known is not None:
+        if self._target.exists() and node_pid(self._target) is None and known is not None:
             shutil.rmtree(self._target)
             say(f"removed {self._target}")
         if self._wanted.as_json:
@@ -165,11 +179,11 @@ class Replace:
     def _begin(self, prepared: Prepared) -> None:
         what = "going on with" if prepared.resumed else "prepared"
         say(f"{what} {prepared.folder}")
-        if running_here(prepared.folder) is not None:
+        if node_pid(prepared.folder) is not None:
             say("its process runs here")
         elif self._wanted.start:
             home = self._cluster / self._place
-            if _place_in(home, self._place) == prepared.place and running_here(home) is not None:
+            if _place_in(home, self._place) == prepared.place and node_pid(home) is not None:
                 raise CommandFailed(
                     f"{self._place} runs on this machine and has the same addresses: two cannot",
                     hint=f"`ticketing node restart --node {self._place}` starts it anew; --host moves it",
@@ -195,7 +209,7 @@ class Replace:
         """
         command_id = prepared.command.command_id if prepared.command is not None else ""
         told = ""
-        started = running_here(prepared.folder) is not None
+        started = node_pid(prepared.folder) is not None
         while True:
             voter, came_by, change = self._look()
             other = voter is not None and (voter != old_id or (came_by == command_id != ""))
@@ -209,7 +223,7 @@ class Replace:
                         write_json(change)
                     else:
                         say(line)
-            if started and running_here(prepared.folder) is None:
+            if started and node_pid(prepared.folder) is None:
                 raise CommandFailed(
                     f"the new process has ended:\n{last_lines(prepared.folder / LOG)}",
                     hint="when its reason is mended, run this again with --start; --undo takes it back",
@@ -227,7 +241,7 @@ class Replace:
             say("copy the changed files to their hosts and programs: running nodes know already")
         if self._wanted.folder is None:
             self._until_ended(home)
-            running = running_here(prepared.folder) is not None
+            running = node_pid(prepared.folder) is not None
             former = settle(self._cluster, self._place, prepared.folder, running=running)
             say(f"{home} is the new node's now" + (f"; the former one is {former}" if former else ""))
         self._tell({"place": self._place, "state": "done", "node_id": self._look().node_id})
@@ -235,7 +249,7 @@ class Replace:
     def _until_ended(self, home: Path) -> None:
         """The process that was replaced ends by itself; its folder is left to it until then."""
         deadline_s = self._clock_s() + ENDED_S
-        while running_here(home) is not None and self._clock_s() < deadline_s:
+        while node_pid(home) is not None and self._clock_s() < deadline_s:
             self._sleep(_POLL_S)
 
     def _tell(self, result: dict[str, Any]) -> None:
@@ -252,3 +266,42 @@ def _place_in(folder: Path, name: str) -> NodeSpec | None:
         return None
     places = load_node(folder).settings.node.places
     return next((place for place in places if place.name == name), None)
+
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing node replace --node 2 --host d.example --reason 'bad disk'"))
+def replace(
+    node: Annotated[str, typer.Option("--node", metavar="N", help="The node: 2 or node-2.")],
+    host: Annotated[
+        str | None, typer.Option("--host", metavar="HOST", help="Where the place moves to; none: it stays.")
+    ] = None,
+    folder: Annotated[
+        Path | None,
+        typer.Option(
+            "--dir", metavar="DIR", help="The folder to prepare. [default: replacements/node-N here]"
+        ),
+    ] = None,
+    begin: Annotated[
+        bool, typer.Option("--start", help="Start the new node on this machine, detached.")
+    ] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Take a replacement back, up to its swap.")] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait/--no-wait", help="Follow it until the new process votes.")
+    ] = True,
+    reason: Reason = "",
+    yes: Yes = False,
+    config: Config = None,
+    admin_config: AdminConfig = None,
+    output: Output = "text",
+) -> int:
+    """Prepare a new node for a place, say how to start it (or start it), and show join, catch-up and swap.
+
+    Run again it goes on where it stood. For a node whose folder and disk are whole, starting it is enough.
+    """
+    as_json = wants_json(output)
+    access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    wanted = Wanted(node, host, folder, reason, start=begin, undo=undo, wait=wait, yes=yes, as_json=as_json)
+    command = Replace(access, cluster, wanted)
+    return command.undo() if undo else command.run()

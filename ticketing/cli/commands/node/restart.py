@@ -9,15 +9,30 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
+
+import typer
 
 from ticketing.admin.client import AdminAccess, Answer, all_failed, ask_all
 from ticketing.admin.health import cluster_status
 from ticketing.admin.leader import Leader
-from ticketing.cli.commands.node.stop import place_of, serving, stop_node, wait_for_leader
+from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.commands.node.stop import serving, stop_node, wait_for_leader
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
-from ticketing.cli.local.processes import home_here, start_detached
+from ticketing.cli.local.processes import running_directory, start_detached
+from ticketing.cli.options import (
+    AdminConfig,
+    Config,
+    Node,
+    Output,
+    Reason,
+    admin_access_and_directory,
+    example,
+    find_node,
+    new_app,
+)
 from ticketing.cli.output import write_json, write_line
+from ticketing.inputs.client_file import ConnectionFlags
 
 MAY_STOP_S = 60.0
 """A replacement or an election that is under way is waited for."""
@@ -64,7 +79,7 @@ class Restart:
             after = wait_for_leader(self._access, lambda found: found != place)
             say(f"{place}: gave the lead to {after}")
         self._until_it_may_stop(place)
-        home = None if self._supervised else home_here(self._folder, place)
+        home = None if self._supervised else running_directory(self._folder, place)
         stop_node(self._access, place, address, reason=self._reason, again=home is None)
         if home is not None:
             start_detached(home)
@@ -143,7 +158,7 @@ class Restart:
         )
 
 
-def restart(
+def _restart(
     access: AdminAccess,
     folder: Path,
     node: str | None,
@@ -157,10 +172,46 @@ def restart(
     """The command."""
     if rolling == (node is not None):
         raise usage_error("either --rolling (every node, one after the other) or --node N is wanted")
-    places = list(access.nodes) if node is None else [place_of(access, node)]
+    places = list(access.nodes) if node is None else [find_node(access, node)]
     done = Restart(access, folder, supervised=supervised, wait_s=wait_s, reason=reason).run(places)
     if as_json:
         write_json({"restarted": done})
     else:
         write_line(f"restarted {', '.join(row['place'] for row in done)}")
     return ExitCode.DONE
+
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing node restart --rolling"))
+def restart(
+    node: Node = None,
+    rolling: Annotated[bool, typer.Option("--rolling", help="Every node, one after the other.")] = False,
+    supervised: Annotated[
+        bool, typer.Option("--supervised", help="Start none here: something else starts them again.")
+    ] = False,
+    wait: Annotated[
+        str, typer.Option(metavar="SECONDS", help="How long a node may take to be back in its place.")
+    ] = "300",
+    reason: Reason = "",
+    config: Config = None,
+    admin_config: AdminConfig = None,
+    output: Output = "text",
+) -> int:
+    """Stop a node with leave, have it started again, and wait until it votes in its place.
+
+    A node that runs from this cluster's folder on this machine is started by this command; of any other it is
+    awaited that a supervisor, or you, starts it.
+    """
+    access, folder = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    return _restart(
+        access,
+        folder,
+        node,
+        rolling=rolling,
+        supervised=supervised,
+        wait_s=whole_number(wait, "--wait", 1, 86_400),
+        reason=reason,
+        as_json=wants_json(output),
+    )

@@ -5,15 +5,30 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Annotated, Any
+
+import typer
 
 from ticketing.admin.client import AdminAccess, AdminError, Answer, all_failed, ask_all, call, failed
 from ticketing.admin.health import cluster_status
 from ticketing.admin.leader import Leader, new_id
+from ticketing.cli.arguments import wants_json
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.options import (
+    AdminConfig,
+    Config,
+    Node,
+    Output,
+    Reason,
+    Yes,
+    admin_access,
+    example,
+    find_node,
+    new_app,
+)
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.config.directory.find import place_name
+from ticketing.inputs.client_file import ConnectionFlags
 
 LEAVE_S = 45.0
 """A node decides within its `stop_wait_s` (25 s by default) whether it may go."""
@@ -25,17 +40,7 @@ MOVED_S = 10.0
 _POLL_S = 0.2
 
 
-def place_of(access: AdminAccess, text: str) -> tuple[str, str]:
-    """Name and admin address of the place that `2` or `node-2` means."""
-    name = place_name(text)
-    for place, address in access.nodes:
-        if place == name:
-            return place, address
-    known = ", ".join(place for place, _ in access.nodes)
-    raise usage_error(f"there is no place {name}; admin.toml has {known}")
-
-
-def stop(
+def _stop(
     access: AdminAccess, node: str | None, *, everything: bool, yes: bool, reason: str, as_json: bool
 ) -> int:
     """The command."""
@@ -46,7 +51,7 @@ def stop(
     if everything:
         return _stop_all(access, yes=yes, reason=reason, as_json=as_json)
     assert node is not None, "checked"
-    place, address = place_of(access, node)
+    place, address = find_node(access, node)
     stop_node(access, place, address, reason=reason)
     if as_json:
         write_json({"stopped": [place]})
@@ -164,7 +169,7 @@ def _stop_at_once(access: AdminAccess, answer: Answer, reason: str) -> CommandFa
 
 def can_stop(access: AdminAccess, node: str | None, *, as_json: bool) -> int:
     """The command. Nothing is changed. Exit code 9 where one of those that were asked about may not."""
-    places = [place_of(access, node)[0]] if node is not None else [place for place, _ in access.nodes]
+    places = [find_node(access, node)[0]] if node is not None else [place for place, _ in access.nodes]
     leader = Leader(access)
     rows: list[dict[str, Any]] = [
         {"place": place, **leader.get("/v1/can-stop", {"place": place})} for place in places
@@ -189,7 +194,7 @@ def can_stop(access: AdminAccess, node: str | None, *, as_json: bool) -> int:
 
 def transfer_leader(access: AdminAccess, to: str | None, *, reason: str, as_json: bool) -> int:
     """The command: gives the lead to a place, or to whoever is fit, and waits until it serves there."""
-    target = place_of(access, to)[0] if to is not None else None
+    target = find_node(access, to)[0] if to is not None else None
     answers = ask_all(access, "/v1/status")
     before = serving(answers)
     if before is None:
@@ -243,3 +248,29 @@ def _nobody_serves(answers: Sequence[Answer]) -> CommandFailed:
 def _reason(error: AdminError) -> str:
     """Without the address that stands before it: the place is named."""
     return str(error).partition(": ")[2] or str(error)
+
+
+app = new_app()
+
+
+@app.command(epilog=example("ticketing node stop --node 2"))
+def stop(
+    node: Node = None,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Every node at once. This ends the domain with all its locks.")
+    ] = False,
+    reason: Reason = "",
+    yes: Yes = False,
+    config: Config = None,
+    admin_config: AdminConfig = None,
+    output: Output = "text",
+) -> int:
+    """Stop a node with the leader's leave; refused where less than a majority would be left."""
+    return _stop(
+        admin_access(ConnectionFlags(config=config, admin_config=admin_config)),
+        node,
+        everything=everything,
+        yes=yes,
+        reason=reason,
+        as_json=wants_json(output),
+    )

@@ -31,7 +31,7 @@ Reply = dict[str, Any] | tuple[int, dict[str, Any]]
 Route = Reply | Callable[[Asked], Reply]
 
 
-class Planes:
+class FakeAdmin:
     """Nodes `node-1`, `node-2`, `node-3`; `routes` by place (or `*`), method and path. What is missing is 404."""
 
     def __init__(self, count: int = 3) -> None:
@@ -98,7 +98,7 @@ class Planes:
         return reply if isinstance(reply, tuple) else (200, reply)
 
     def _server(self, place: str) -> ThreadingTCPServer:
-        planes = self
+        fake_admin = self
 
         class Handler(BaseHTTPRequestHandler):
             def _any(self) -> None:
@@ -113,7 +113,7 @@ class Planes:
                     json.loads(body) if body else None,
                     {name.lower(): value for name, value in self.headers.items()},
                 )
-                status, value = planes.answer(asked)
+                status, value = fake_admin.answer(asked)
                 content = json.dumps(value).encode()
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(content)))
@@ -136,12 +136,12 @@ class Planes:
 
 
 @contextmanager
-def running(count: int = 3) -> Iterator[Planes]:
-    planes = Planes(count)
+def running(count: int = 3) -> Iterator[FakeAdmin]:
+    fake_admin = FakeAdmin(count)
     try:
-        yield planes
+        yield fake_admin
     finally:
-        planes.close()
+        fake_admin.close()
 
 
 def error(status: int, code: str, message: str, **more: Any) -> tuple[int, dict[str, Any]]:

@@ -1,0 +1,151 @@
+"""Exit codes and JSON keys of the inspection commands."""
+
+from __future__ import annotations
+
+from tests.cli.fake_admin import Reply, error, facts, lock, member
+from tests.cli.scenarios import Scenarios
+from tests.cli.test_form import forms, waiting
+
+scenario = Scenarios(
+    {
+        "form": {"domain", "first_token", "serves_in_s"},
+        "locks list": {"locks", "more"},
+        "locks show": {"key", "lock", "waiters", "waiting"},
+        "locks revoke": {"key", "revoked", "token"},
+        "status": {"domain", "faults", "leader", "nodes", "redundancy", "served", "warnings"},
+        "top": {"format"},
+        "node list": {"changes", "domain", "highest_node_id", "leader", "nodes", "redundancy", "served"},
+        "clock": {"delta_ms", "faults", "gate", "leader", "nodes"},
+    }
+)
+scenario.needs_admin_api("form", "--yes")
+scenario.needs_admin_api("locks list")
+scenario.needs_admin_api("locks show", "k")
+scenario.needs_admin_api("locks revoke", "k", "1883295816089600", "--reason", "r", "--yes")
+scenario.needs_admin_api("status")
+scenario.needs_admin_api("top", "--once")
+scenario.needs_admin_api("node list")
+scenario.needs_admin_api("clock")
+
+
+TOKEN = "1883295816089600"
+
+
+@scenario("form", 0)
+def _(s):
+    forms(s.admin, serves_in_s=0)
+    return ["--yes"]
+
+
+@scenario("form", 1)
+def _(s):
+    return ["--yes"]  # a domain lives
+
+
+@scenario("form", 2)
+def _(s):
+    s.admin.statuses(waiting(1), waiting(2), waiting(3))
+    return ["--first-token", "x"]
+
+
+@scenario("locks list", 0)
+def _(s):
+    s.admin.on("GET", "/v1/locks", {"locks": [lock("k")], "next": None})
+    return []
+
+
+@scenario("locks list", 1)
+def _(s):
+    s.admin.on("GET", "/v1/locks", error(403, "no_admin_token", "this node has no admin token"))
+    return []
+
+
+@scenario("locks list", 2)
+def _(s):
+    return ["--sort", "colour"]
+
+
+def _held(s, reply: Reply):
+    held = {"lock": lock("k", int(TOKEN), remotes=["10.0.0.9"]), "waiters": [], "waiting": 0, "next": None}
+    s.admin.on("GET", "/v1/locks/k", held)
+    s.admin.on("POST", "/v1/locks/k/revoke", reply)
+    return ["k", TOKEN, "--reason", "r", "--yes"]
+
+
+@scenario("locks show", 0)
+def _(s):
+    return _held(s, {})[:1]
+
+
+@scenario("locks show", 1)
+def _(s):
+    s.admin.on("GET", "/v1/locks/k", error(500, "internal", "the node could not answer"))
+    return ["k"]
+
+
+@scenario("locks show", 2)
+@scenario("locks revoke", 2)
+def _(s):
+    return ["a b"]
+
+
+@scenario("locks show", 10)
+def _(s):
+    s.admin.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 0, "next": None})
+    return ["k"]
+
+
+@scenario("locks revoke", 0)
+def _(s):
+    return _held(s, {"revoked": True})
+
+
+@scenario("locks revoke", 1)
+def _(s):
+    return _held(s, error(409, "id_used", "another command had that id"))
+
+
+@scenario("locks revoke", 5)
+def _(s):
+    s.patch.setattr("ticketing.admin.leader.COMMAND_S", 0.05)
+    return _held(s, error(503, "indeterminate", "the leader changed"))
+
+
+@scenario("locks revoke", 10)
+def _(s):
+    return _held(s, {"revoked": False})
+
+
+@scenario("status", 0)
+@scenario("node list", 0)
+@scenario("clock", 0)
+def _(s):
+    members = {"members": [member(n) for n in (1, 2, 3)], "changes": [], "highest_node_id": "4"}
+    s.admin.on("GET", "/v1/members", members)
+    return []
+
+
+@scenario("top", 0)
+def _(s):
+    s.admin.on("GET", "/v1/locks", {"locks": [lock("k")], "next": None})
+    return ["--once"]
+
+
+@scenario("status", 2)
+@scenario("node list", 2)
+@scenario("clock", 2)
+@scenario("top", 2)
+def _(s):
+    return ["--admin-config", str(s.folder / "nowhere.toml"), "--config", str(s.folder / "nowhere.toml")]
+
+
+@scenario("status", 9)
+@scenario("clock", 9)
+def _(s):
+    leader = facts(1)
+    leader["clock"]["gate"] = "closed"
+    s.admin.statuses(leader, facts(2), facts(3))
+    return ["--check"]
+
+
+test_exit_code = scenario.as_test()
