@@ -112,7 +112,7 @@ def test_hosts_get_the_same_ports_and_names_listen_everywhere(tmp_path: Path) ->
     write_cluster(plan(hosts=HOSTS, client_port=7000), tmp_path / "names")
     settings = load_node(tmp_path / "names" / "node-2").settings
     assert settings.node.places[1] == ("node-2", "b.example:7000", "b.example:8000", "b.example:9000")
-    assert settings.listen_client == "0.0.0.0:7000"
+    assert settings.listen_client == "[::]:7000"
     write_cluster(plan(hosts=("fd00::1", "[fd00::2]", "FD00::3")), tmp_path / "addresses")
     settings = load_node(tmp_path / "addresses" / "node-3").settings
     assert settings.listen_client == settings.node.places[2].client == "[fd00::3]:5225"

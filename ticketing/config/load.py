@@ -18,8 +18,8 @@ from ticketing.inputs.problems import Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.raft.types import RaftSettings
+from ticketing.server.fingerprints import signatures
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
-from ticketing.server.signatures import signatures
 from ticketing.units import MS, SECOND
 
 SECRET_CHARS_MIN = 16
@@ -92,6 +92,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         admin_tokens=admin_tokens,
         metrics_open=model.admin.metrics_open,
         chronyc=model.clock.chronyc,
+        clock_require_authenticated=model.clock.require_authenticated,
         log_format=model.log.format,
         log_level=model.log.level,
         insecure=model.node.insecure,
@@ -226,6 +227,8 @@ def _check_exposure(
 
 
 def _check_clock(file: TomlFile, model: NodeFile) -> None:
+    if model.clock.require_authenticated and not model.clock.chronyc:
+        file.problem("clock.require_authenticated", 'needs chrony; also set chronyc = "chronyc"')
     if model.clock.chronyc and shutil.which(model.clock.chronyc) is None:
         file.warning(
             "clock.chronyc",

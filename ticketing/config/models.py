@@ -59,6 +59,7 @@ class NodeTable(msgspec.Struct, frozen=True, kw_only=True):
     """Listen beyond loopback without TLS or without client tokens."""
     legacy_resend: bool = False
     """For clients of version 0.3.0 that never fork after import (spec 5)."""
+    refuse_legacy_clients: bool = False
     stop_wait_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 25
     """How long a node that is told to stop asks the leader for leave."""
 
@@ -105,6 +106,7 @@ class ClockTable(msgspec.Struct, frozen=True, kw_only=True):
 
     chronyc: str = ""
     """chrony's tool, by name or path. While it does not call the clock synchronised, this node counts as outside."""
+    require_authenticated: bool = False
 
 
 class LogTable(msgspec.Struct, frozen=True, kw_only=True):

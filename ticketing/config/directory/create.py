@@ -243,7 +243,7 @@ def _listen(place: NodeSpec) -> tuple[str, str, str]:
     if is_loopback(host) or not is_name(host):
         return "", "", ""
     client, peer, admin = (
-        f"0.0.0.0:{parse_address(address).port}" if address else ""
+        f"[::]:{parse_address(address).port}" if address else ""
         for address in (place.client, place.peer, place.admin)
     )
     return client, peer, admin

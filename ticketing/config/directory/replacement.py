@@ -242,7 +242,7 @@ def _listen(place: NodeSpec) -> dict[str, Scalar | list[str]]:
     host = parse_address(place.client).host
     by_name = is_name(host) and not is_loopback(host)
     return {
-        f"listen.{name}": f"0.0.0.0:{parse_address(address).port}" if by_name else ""
+        f"listen.{name}": f"[::]:{parse_address(address).port}" if by_name else ""
         for name, address in (("client", place.client), ("peer", place.peer), ("admin", place.admin))
         if address
     }

@@ -29,7 +29,7 @@ def node_toml(
     parts.append(_listen(listen))
     parts.append(
         _SECRETS.format(
-            client_token=_quoted(client_token),
+            client_token=_quoted(client_token) if client_token else "",
             peer=_PEER.format(secret=_quoted(peer_secret)) if place.peer else "",
             admin_token=_quoted(admin_token),
         )
