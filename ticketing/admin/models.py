@@ -1,12 +1,340 @@
-"""The shapes of docs/reference/admin-api.md, made sure of where an answer comes in.
+"""Typed responses of the admin API. docs/reference/admin-api.md describes the fields.
 
-What is no table or no list of tables where one has to be counts as not told. So whatever a node of another version, or
-something else on its port, may answer, everything behind this can go by the shapes.
+Attribute names are the JSON keys, so `place` is a node name and 64-bit numbers are decimal strings. During an upgrade
+a node may be older or newer than its caller. Every field therefore has a default, and `parse` ignores unknown fields.
 """
 
-from __future__ import annotations
+from typing import Annotated, Any, TypeVar, get_args, get_origin
 
-from typing import Any
+import msgspec
+
+# The bounds keep arithmetic on a malformed response from overflowing.
+Count = Annotated[int, msgspec.Meta(ge=-(10**18), le=10**18)]
+Number = Count | Annotated[float, msgspec.Meta(ge=-1e18, le=1e18)]
+
+PAGE_MAX = 1_000
+"""The largest `limit` that a list route accepts."""
+
+LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
+"""The `order` parameter of `/v1/locks` for each value of `--sort`."""
+
+
+class Model(msgspec.Struct, frozen=True):
+    """Base class of all response objects."""
+
+
+class Addresses(Model, frozen=True):
+    """The addresses of a node."""
+
+    place: str = ""
+    client: str | None = None
+    peer: str | None = None
+    admin: str | None = None
+
+
+class Member(Addresses, frozen=True):
+    """One process in the Raft configuration, as the responding node sees it."""
+
+    node_id: str | None = None
+    incarnation: str | None = None
+    role: str | None = None
+    command_id: str | None = None
+    linked: bool | None = None
+    heard_ms: Number | None = None
+    match_index: str | None = None
+    lag: Count | None = None
+
+
+class RaftStatus(Model, frozen=True):
+    """A member's Raft state. It is empty on a node that is not a member."""
+
+    term: str | None = None
+    commit_index: str | None = None
+    applied_index: str | None = None
+    last_index: str | None = None
+    joint: bool = False
+    transferring: bool = False
+    redundancy: Count | None = None
+    """How many more voters may fail. Negative when this node cannot reach a majority."""
+    members: tuple[Member, ...] = ()
+
+    @property
+    def voters(self) -> list[Member]:
+        """The voting members. During a joint configuration these are the incoming voters."""
+        return [member for member in self.members if member.role == "voter"]
+
+    def member(self, name: str) -> Member:
+        """Return a node's member, or an empty one. A node that is being replaced has two, and the voter wins."""
+        return next((member for member in (*self.voters, *self.members) if member.place == name), Member())
+
+
+class PeerClock(Model, frozen=True):
+    """A peer's clock, measured against the responding node's."""
+
+    place: str = ""
+    verdict: str | None = None
+    difference_ms: Number | None = None
+    error_ms: Number | None = None
+    age_s: Number | None = None
+    round_trip_ms: Number | None = None
+    rate_ppm: Number | None = None
+    rate_error_ppm: Number | None = None
+    steps: Count | None = None
+    thrown_away: Count | None = None
+
+
+class ClockStatus(Model, frozen=True):
+    """A node's clock gate and its measurements of its peers."""
+
+    gate: str | None = None
+    delta_ms: Number | None = None
+    steps: Count | None = None
+    last_step_ms: Number | None = None
+    source: str | None = None
+    peers: tuple[PeerClock, ...] = ()
+
+    def peer(self, name: str) -> PeerClock:
+        """Return the measurement of a node, or an empty one."""
+        return next((peer for peer in self.peers if peer.place == name), PeerClock())
+
+
+class MembershipStatus(Model, frozen=True):
+    """A node's progress towards membership. Older nodes send only `state` and `waiting_for`."""
+
+    state: str = ""
+    waiting_for: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    has_permit: bool | None = None
+    forming: bool = False
+    lost_voters: tuple[str, ...] = ()
+    peers_in_domain: tuple[str, ...] = ()
+    form_wait_s: Number | None = None
+
+
+class Links(Model, frozen=True):
+    """The peers that a node cannot reach, and the link format of each one that it can."""
+
+    missing: tuple[str, ...] = ()
+    formats: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+class Sessions(Model, frozen=True):
+    """Client session counts."""
+
+    open: Count | None = None
+    unauthenticated: Count | None = None
+    legacy: Count | None = None
+
+
+class WaitHistogram(Model, frozen=True):
+    """Grants by waiting time. The last count is for waits above the last bound."""
+
+    bounds_ms: tuple[Number, ...] = ()
+    counts: tuple[Count, ...] = ()
+
+
+class LockStats(Model, frozen=True):
+    """Lock totals. Only the leader reports queues and waits."""
+
+    held: Count | None = None
+    next_token: str | None = None
+    waiting: Count | None = None
+    keys_waited_for: Count | None = None
+    waits: WaitHistogram = WaitHistogram()
+
+
+class ProcessStatus(Model, frozen=True):
+    """The load and the credentials of a node's process."""
+
+    pid: Count | None = None
+    client_connections: Count | None = None
+    client_connections_max: Count | None = None
+    loop_busy: Number | None = None
+    longest_turn_ms: Number | None = None
+    tls: bool | None = None
+    certificate_ends_ms: Number | None = None
+    certificate_fault: str | None = None
+    reload_fault: str | None = None
+    loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
+    """Fingerprints of the credentials in use, by kind."""
+
+
+class NodeStatus(Model, frozen=True):
+    """The response of `GET /v1/status`."""
+
+    place: str = ""
+    version: str | None = None
+    standalone: bool = False
+    node_id: str | None = None
+    incarnation: str | None = None
+    domain: str | None = None
+    wall_ms: Number | None = None
+    role: str | None = None
+    serving: bool = False
+    leader: Addresses = Addresses()
+    leader_serves: bool = False
+    stopping: bool = False
+    serves_in_s: Number = 0
+    membership: MembershipStatus = MembershipStatus()
+    addresses: Addresses = Addresses()
+    sessions: Sessions = Sessions()
+    links: Links = Links()
+    counters: dict[str, Count] = msgspec.field(default_factory=dict)
+    clock: ClockStatus = ClockStatus()
+    raft: RaftStatus = RaftStatus()
+    locks: LockStats = LockStats()
+    process: ProcessStatus = ProcessStatus()
+
+    @property
+    def seniority(self) -> tuple[int, int]:
+        """A sort key that puts newer domains (higher first tokens) last, and within a domain higher terms."""
+        return to_int((self.domain or "").partition(".")[0]) or 0, to_int(self.raft.term) or 0
+
+    @property
+    def configured(self) -> set[str]:
+        """The node names in this node's configuration. Older nodes reveal them only through their links."""
+        return set(self.membership.nodes or (self.place, *self.links.missing, *self.links.formats))
+
+
+class Lock(Model, frozen=True):
+    """A key and its holder. The holder's fields are None for a free key that has waiters."""
+
+    key: str = ""
+    token: str | None = None
+    owner: str | None = None
+    name: str | None = None
+    lease_s: Number | None = None
+    lease_left_ms: Number | None = None
+    renewal: Count | None = None
+    granted_at_ms: Number | None = None
+    waiting: Count | None = None
+    longest_wait_ms: Number | None = None
+    remote: str | None = None
+    remotes: tuple[str, ...] = ()
+
+
+class Waiter(Model, frozen=True):
+    """One queued request."""
+
+    owner: str | None = None
+    name: str | None = None
+    remote: str | None = None
+    waited_ms: Number | None = None
+    wait_left_ms: Number | None = None
+    lease_s: Number | None = None
+
+
+class LockPage(Model, frozen=True):
+    """The response of `GET /v1/locks`."""
+
+    locks: tuple[Lock, ...] = ()
+    next: str | None = None
+
+
+class LockDetail(Model, frozen=True):
+    """The response of `GET /v1/locks/{key}`."""
+
+    lock: Lock | None = None
+    waiters: tuple[Waiter, ...] = ()
+    waiting: Count = 0
+    next: str | None = None
+
+
+class Learner(Model, frozen=True):
+    """The progress of a replacement process."""
+
+    node_id: str | None = None
+    match_index: str | None = None
+    lag: Count | None = None
+    snapshot_percent: Number | None = None
+
+
+class Change(Model, frozen=True):
+    """A node replacement that is announced or in progress."""
+
+    place: str = ""
+    state: str = ""
+    why: str = ""
+    since_ms: Number | None = None
+    operator: bool = False
+    command_id: str | None = None
+    learner: Learner = Learner()
+
+
+class Members(Model, frozen=True):
+    """The response of `GET /v1/members`."""
+
+    members: tuple[Member, ...] = ()
+    changes: tuple[Change, ...] = ()
+    highest_node_id: str | None = None
+
+
+class CanStop(Model, frozen=True):
+    """The response of `GET /v1/can-stop`."""
+
+    can_stop: bool = False
+    reason: str | None = None
+    redundancy_after: Count | None = None
+
+
+class Checksum(Model, frozen=True):
+    """The response of `GET /v1/checksum`."""
+
+    index: str | None = None
+    checksum: str | None = None
+    held: Count | None = None
+
+
+class ErrorBody(Model, frozen=True):
+    """The `error` object of a failed request."""
+
+    code: str = ""
+    message: str = ""
+    hint: str = ""
+    leader: dict[str, Any] | None = None
+
+
+M = TypeVar("M", bound=Model)
+
+
+def parse(model: type[M], value: object) -> M:
+    """Convert decoded JSON to `model`. This never raises.
+
+    A field that is missing, null or of the wrong type gets its default, so one odd value does not hide the rest.
+    """
+    if not isinstance(value, dict):
+        return model()
+    try:
+        return msgspec.convert(value, model)
+    except msgspec.ValidationError:
+        fields = msgspec.structs.fields(model)
+        found = {field.name: _parse_field(field.type, value.get(field.name)) for field in fields}
+        return model(**{name: item for name, item in found.items() if item is not None})
+
+
+def _parse_field(annotation: Any, value: object) -> object:
+    inner = (get_args(annotation) or (annotation,))[0]
+    if not (isinstance(inner, type) and issubclass(inner, Model)):
+        try:
+            return msgspec.convert(value, annotation)
+        except msgspec.ValidationError:
+            return None
+    if get_origin(annotation) is tuple:
+        return tuple(parse(inner, item) for item in objects(value))
+    return parse(inner, value) if isinstance(value, dict) else None
+
+
+def objects(value: object) -> list[dict[str, Any]]:
+    """Return the objects in a JSON array, or an empty list if `value` is not an array."""
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
+
+
+def to_int(text: str | None) -> int | None:
+    """Return the value of a 64-bit decimal string, or None if it is missing or malformed."""
+    return int(text) if text and text.isascii() and text.isdigit() and len(text) <= 20 else None
+
+
+# Deprecated below this line.
 
 _TABLES = frozenset(
     (
