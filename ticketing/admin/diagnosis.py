@@ -1,0 +1,277 @@
+"""Explain why a cluster does not grant locks, and what the operator should do next.
+
+Node logs, `status`, `doctor`, `top`, `acquire` and `node start` all show the result of `diagnose`.
+
+Invariant: advice that mentions `ticketing form` states its precondition first. A status cannot prove that an old
+process has exited, and a new domain beside a surviving old majority would give one key to two clients.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
+
+import msgspec
+
+from ticketing.admin.models import MembershipStatus, NodeStatus
+
+SILENT_MS = 2_000
+"""Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
+
+FORM = "ticketing form"
+FORM_PRECONDITION = "make sure that no old node process is still running, paused or cut off on any host"
+FIRST_PRECONDITION = "no client is still working under an old lease"
+_FORM_ADVICE = f"{FORM_PRECONDITION}, then run `{FORM}`"
+_STATUS = "ticketing status"
+
+
+class ClusterState(StrEnum):
+    """Whether a cluster grants locks, and if not, why. The values appear in JSON output."""
+
+    SERVING = "serving"
+    NO_RESPONSE = "no_response"
+    WAITING_FOR_NODES = "waiting_for_nodes"
+    ELECTING = "electing"
+    MAJORITY_UNREACHABLE = "majority_unreachable"
+    MAJORITY_LOST = "majority_lost"
+    WAITING_FOR_LEASES = "waiting_for_leases"
+    CLOCKS_APART = "clocks_apart"
+
+
+class Diagnosis(msgspec.Struct, frozen=True):
+    """The state of a cluster, its cause and the next step."""
+
+    state: ClusterState
+    cause: str
+    advice: str = ""
+    """The next steps with their preconditions. Show this to people, never `command` alone."""
+    command: str = ""
+    """The first command in `advice`."""
+    remaining_s: float = 0
+    """Seconds until the old leases have expired."""
+
+    @property
+    def title(self) -> str:
+        """The state in words."""
+        return self.state.replace("_", " ")
+
+    @property
+    def summary(self) -> str:
+        """The state and its cause in one line."""
+        return f"{self.title}: {self.cause}"
+
+    def __str__(self) -> str:
+        return f"{self.summary}. {self.advice}".rstrip()
+
+
+def serving_leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the serving leader of the newest domain and term. A deposed leader may not have noticed yet."""
+    serving = (status for status in statuses if status.serving)
+    return max(serving, key=lambda status: status.seniority, default=None)
+
+
+def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local: bool = False) -> Diagnosis:
+    """Diagnose a cluster from the statuses of any number of its nodes.
+
+    Args:
+        statuses: The statuses at hand. A node without a status is not assumed to be down.
+        nodes: The configured node names, if the caller knows them.
+        local: Whether every node is configured to run on this machine.
+
+    """
+    known = list(statuses)
+    if not known:
+        return _no_response(local)
+    names = set(nodes).union(*(status.configured for status in known))
+    running = {name for status in known for name in (status.place, *status.links.formats)}
+    missing = names - running
+    view = _best_view(known)
+    if view is not None and (found := _with_majority(view, known)):
+        return found
+    if any(status.standalone for status in known):
+        return _wait(ClusterState.ELECTING, "the node is starting")
+
+    memberships = [_membership(status) for status in known]
+    member_peers = {name for membership in memberships for name in membership.peers_in_domain}
+    member_peers -= {status.place for status in known}
+    first_start = (
+        view is None and not member_peers and all(membership.has_permit for membership in memberships)
+    )
+    if first_start or any(membership.forming for membership in memberships):
+        return _bootstrapping(known, missing, local)
+
+    if view is not None:
+        voters = {voter.place for voter in view.raft.voters} or names
+        lost, silent = _lost_voters(view, known), _silent_voters(view) or missing
+    elif _is_majority(member_peers, names):
+        cause = f"{_list(status.place for status in known)} must be admitted by {_list(member_peers)}"
+        return _wait(ClusterState.WAITING_FOR_NODES, cause)
+    else:
+        voters, lost, silent = names, running - member_peers, missing
+    if _is_majority(voters - lost, voters):
+        return _majority_unreachable(silent - lost, voters, local)
+    return _majority_lost(lost, missing, local)
+
+
+def _best_view(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the best-informed member of the newest domain."""
+    leader = serving_leader(statuses)
+    if leader is not None and _reaches_majority(leader):
+        return leader
+    return max(
+        (status for status in statuses if status.domain or status.serving),
+        key=lambda status: (status.seniority[0], _reaches_majority(status), status.role == "leader"),
+        default=None,
+    )
+
+
+def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosis | None:
+    """Diagnose a domain that has a majority. Return None if it has none."""
+    # A follower's report about its leader counts only when the leader's own status is not at hand.
+    excluded = {"", *view.links.missing, *(status.place for status in statuses)}
+    if view.leader_serves and view.leader.place not in excluded:
+        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader")
+    # This precedes the clock check, because a leader without a majority also closes its clock gate.
+    if not _reaches_majority(view):
+        return None
+    if view.serving and view.clock.gate == "closed":
+        return _clocks_apart(view)
+    if view.serving:
+        return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
+    if view.serves_in_s > 0:
+        return Diagnosis(
+            ClusterState.WAITING_FOR_LEASES,
+            f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
+            f"Wait, and follow the countdown with `{_STATUS}`."
+            f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait.",
+            _STATUS,
+            view.serves_in_s,
+        )
+    return _wait(ClusterState.ELECTING, "a majority is connected and is choosing a leader")
+
+
+def _bootstrapping(statuses: Sequence[NodeStatus], missing: set[str], local: bool) -> Diagnosis:
+    if missing:
+        command, start = _start(local)
+        return Diagnosis(
+            ClusterState.WAITING_FOR_NODES,
+            f"the cluster needs every node in order to start, and there is no connection to {_list(missing)}",
+            f"Run {start}. If the nodes are already running, check the network with `ticketing doctor`.",
+            command,
+        )
+    for status in statuses:
+        # Bootstrap tolerates a difference of Δ, where grants tolerate Δ/2.
+        limit_ms = status.clock.delta_ms or math.inf
+        if any(abs(peer.difference_ms or 0) - (peer.error_ms or 0) > limit_ms for peer in status.clock.peers):
+            return _clocks_apart(status)
+    obstacles = next(
+        (status.membership.waiting_for for status in statuses if status.membership.waiting_for), ()
+    )
+    return Diagnosis(
+        ClusterState.WAITING_FOR_NODES,
+        "the nodes are forming a new domain" + (f" ({'; '.join(obstacles)})" if obstacles else ""),
+        f"Run `{_STATUS}` in a few seconds. If this lasts, fix what `ticketing doctor` reports, {_FORM_ADVICE}.",
+        _STATUS,
+    )
+
+
+def _no_response(local: bool) -> Diagnosis:
+    command, start = _start(local)
+    return Diagnosis(
+        ClusterState.NO_RESPONSE,
+        "no node responds",
+        f"If the nodes are stopped, run {start}; otherwise check the network with `ticketing doctor`."
+        f" If the restarted nodes report a lost majority, {_FORM_ADVICE}.",
+        command,
+    )
+
+
+def _majority_unreachable(silent: set[str], voters: set[str], local: bool) -> Diagnosis:
+    command, start = _start(local)
+    names = _list(silent) or "the other nodes"
+    return Diagnosis(
+        ClusterState.MAJORITY_UNREACHABLE,
+        f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
+        f"If they are paused or cut off, restore them and the cluster resumes with its locks."
+        f" If they have exited, the locks are lost: run {start}, {_FORM_ADVICE}.",
+        command,
+    )
+
+
+def _majority_lost(lost: set[str], missing: set[str], local: bool) -> Diagnosis:
+    cause = f"{_list(lost)} no longer hold the in-memory lock state, so the cluster cannot resume by itself"
+    if not missing:
+        return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
+    command, start = _start(local)
+    advice = f"Start {_list(missing)} with {start}, {_FORM_ADVICE}."
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+
+
+def _clocks_apart(status: NodeStatus) -> Diagnosis:
+    peers = [
+        f"{peer.place} {peer.difference_ms:+.0f} ms"
+        if peer.difference_ms is not None and peer.verdict != "rate"
+        else f"{peer.place} {'runs at another rate' if peer.verdict == 'rate' else 'not measured'}"
+        for peer in status.clock.peers
+        if peer.verdict != "inside"
+    ]
+    details = ", ".join(filter(None, (*peers, status.clock.source)))
+    return Diagnosis(
+        ClusterState.CLOCKS_APART,
+        f"the clock check fails on {status.place}" + (f" ({details})" if details else ""),
+        "Run `ticketing clock` to find the wrong clock, and fix time synchronization on its host.",
+        "ticketing clock",
+    )
+
+
+def _wait(state: ClusterState, cause: str) -> Diagnosis:
+    return Diagnosis(state, cause, f"Run `{_STATUS}` in a few seconds.", _STATUS)
+
+
+def _start(local: bool) -> tuple[str, str]:
+    """Return the command that starts missing nodes, alone and as a phrase."""
+    command = "ticketing node start --all" if local else "ticketing node start"
+    return command, f"`{command}`" if local else f"`{command}` on each host"
+
+
+def _reaches_majority(status: NodeStatus) -> bool:
+    # `redundancy` covers joint configurations, but it notices a closed link two seconds late.
+    voters = {voter.place for voter in status.raft.voters}
+    connected = not voters or _is_majority(voters - _silent_voters(status), voters)
+    return connected and (status.raft.redundancy or 0) >= 0
+
+
+def _silent_voters(status: NodeStatus) -> set[str]:
+    voters = status.raft.voters
+    return {voter.place for voter in voters if voter.linked is False or (voter.heard_ms or 0) > SILENT_MS}
+
+
+def _lost_voters(view: NodeStatus, statuses: Sequence[NodeStatus]) -> set[str]:
+    """Return the nodes whose voter has exited or has been followed by another process."""
+    unlinked = {voter.place for voter in view.raft.voters if voter.linked is False}
+    outside = {status.place for status in statuses if status.domain != view.domain}
+    return outside | set(view.membership.lost_voters) | (unlinked & view.links.formats.keys())
+
+
+def _membership(status: NodeStatus) -> MembershipStatus:
+    """Return a node's membership. For an older node, recover the structured fields from its fixed texts."""
+    given = status.membership
+    if given.has_permit is not None:
+        return given
+    reasons = [text.partition(": ") for text in given.waiting_for]
+    return MembershipStatus(
+        has_permit=given.state.startswith("has a permit")
+        and not any("permit" in why for _, _, why in reasons),
+        forming=given.state.startswith(("forms a domain", "recorded the first state")),
+        peers_in_domain=tuple(name for name, _, why in reasons if why == "is a member of a domain"),
+    )
+
+
+def _is_majority(part: set[str], whole: set[str]) -> bool:
+    return 2 * len(part) > len(whole)
+
+
+def _list(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    return " and ".join(filter(None, (", ".join(ordered[:-1]), *ordered[-1:])))
