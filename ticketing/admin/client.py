@@ -1,59 +1,208 @@
-"""Calls to the nodes' admin planes (docs/reference/admin-api.md). The standard library alone: commands start fast."""
+"""The HTTP client for the admin API, shared by the commands and the dashboard.
+
+`AdminClient` is asynchronous, and the module's functions wrap it for blocking callers. aiohttp is slow to import, so
+the first request loads it.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import getpass
-import http.client
-import json
 import os
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
+from urllib.parse import quote, urlencode
 
-from ticketing.admin.models import sound
+import msgspec
+
+from ticketing.admin.diagnosis import Diagnosis, diagnose
+from ticketing.admin.errors import AdminError as AdminError
+from ticketing.admin.errors import tls_reason as tls_reason
+from ticketing.admin.models import ErrorBody, NodeStatus, parse
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.inputs.addresses import parse_address
+from ticketing.inputs.addresses import is_loopback, parse_address
 
-ANSWER_BYTES_MAX = 16 << 20
-"""A page of a list is far smaller; what is larger is not an admin plane."""
+if TYPE_CHECKING:
+    import aiohttp
+
+RESPONSE_BYTES_MAX = 16 << 20
+"""Far more than the largest page of a list."""
 
 TIMEOUT_S = 3.0
+STREAM_SILENCE_S = 10.0
+"""A node writes to an event stream at least every three seconds."""
+
+KEEPALIVE_S = 10.0
+"""Shorter than the server's, so that the client never reuses a connection that the server is about to close."""
+
 OPERATOR_CHARS_MAX = 128
+
+T = TypeVar("T")
 
 
 class AdminAccess(NamedTuple):
-    """How to reach the admin planes of a cluster."""
+    """How to reach the admin API of a cluster."""
 
     nodes: tuple[tuple[str, str], ...]
-    """Place and admin address, in configured order."""
+    """Node names and admin addresses, in configured order."""
     token: str
     tls: str = "off"
-    """As in `client.toml`; a CA file as an absolute path."""
+    """A TLS mode as in `client.toml`, or the absolute path of a CA file."""
+
+    def trusts(self, address: str) -> bool:
+        """Whether the admin token may be sent to an address that a node reported.
+
+        The address must be configured, verified by TLS, or on this machine.
+        """
+        try:
+            host = parse_address(address).host
+        except ValueError:
+            return False
+        verified = self.tls not in ("off", "insecure-skip-verify")
+        return verified or is_loopback(host) or any(address == known for _, known in self.nodes)
 
 
-class AdminError(Exception):
-    """A node that did not do what it was asked: `code` is the admin plane's, or one of our own.
+@dataclass(frozen=True)
+class Reply:
+    """One node's response to a request, or the reason why there is none."""
 
-    Our own: `unreachable` (nobody answers), `tls` (the certificate is not trusted), `not_an_admin_plane`.
-    """
-
-    def __init__(self, code: str, message: str, hint: str = "", leader: dict[str, Any] | None = None) -> None:
-        super().__init__(message)
-        self.code = code
-        self.hint = hint
-        self.leader = leader
-        """With `not_leader`: the place, client and admin address of the node to ask, where it is known."""
-
-
-class Answer(NamedTuple):
-    """What one node said: its facts, or why there are none."""
-
-    place: str
+    name: str
     address: str
-    facts: dict[str, Any] | None
+    body: dict[str, Any] | None
     error: AdminError | None = None
+
+    @cached_property
+    def status(self) -> NodeStatus | None:
+        """The parsed body of a `/v1/status` request."""
+        return None if self.body is None else parse(NodeStatus, self.body)
+
+
+class AdminClient:
+    """A connection pool for one cluster. Use it on one event loop and close it with `aclose` or `async with`."""
+
+    def __init__(self, access: AdminAccess) -> None:
+        """Raise `AdminError` if the CA file is unusable."""
+        self.access = access
+        self._tls = _tls_context(access.tls)
+        self._session: aiohttp.ClientSession | None = None
+        self._headers = {"Accept": "application/json", "Ticketing-Operator": operator()}
+        if access.token:
+            self._headers["Authorization"] = f"Bearer {access.token}"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+        if self._session is not None:
+            await self._session.close()
+            self._session = None
+
+    async def call(
+        self, address: str, method: str, path: str, body: object = None, *, timeout_s: float = TIMEOUT_S
+    ) -> dict[str, Any]:
+        """Send one request and return its JSON object, or raise `AdminError`. `path` must be percent-encoded."""
+        async with self._request(address, method, path, body, timeout_s) as response:
+            return await _read_object(address, response)
+
+    async def call_all(self, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
+        """GET `path` from every node concurrently. Return the replies in configured order."""
+
+        async def get(name: str, address: str) -> Reply:
+            try:
+                return Reply(name, address, await self.call(address, "GET", path, timeout_s=timeout_s))
+            except AdminError as error:
+                return Reply(name, address, None, error)
+
+        return await asyncio.gather(*(get(name, address) for name, address in self.access.nodes))
+
+    async def call_leader(
+        self, address: str, method: str, path: str, body: object = None, *, timeout_s: float = TIMEOUT_S
+    ) -> tuple[str, dict[str, Any]]:
+        """Like `call`, but follow one redirect to a trusted leader. Return the responding address and the object."""
+        try:
+            return address, await self.call(address, method, path, body, timeout_s=timeout_s)
+        except AdminError as error:
+            leader = str((error.leader or {}).get("admin") or address)
+            if error.code != "not_leader" or leader == address or not self.access.trusts(leader):
+                raise
+        try:
+            return leader, await self.call(leader, method, path, body, timeout_s=timeout_s)
+        except AdminError as error:
+            if error.code not in ("unreachable", "not_leader"):
+                raise
+            raise AdminError("no_leader", f"{error} (reported as the leader)") from None
+
+    async def lines(self, address: str, path: str) -> AsyncGenerator[bytes, None]:
+        """Yield the lines of a streaming response. Raise `AdminError` when it closes or falls silent."""
+        async with self._request(address, "GET", path, None, STREAM_SILENCE_S, stream=True) as response:
+            if response.status != 200:
+                await _read_object(address, response)
+            # aiohttp bounds the line length by its buffer size.
+            async for line in response.content:
+                yield line
+        raise AdminError("unreachable", f"{address}: the stream closed")
+
+    @asynccontextmanager
+    async def _request(
+        self, address: str, method: str, path: str, body: object, timeout_s: float, *, stream: bool = False
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        import aiohttp
+        from yarl import URL
+
+        if self._session is None:
+            connector = aiohttp.TCPConnector(
+                limit_per_host=6, keepalive_timeout=KEEPALIVE_S, ssl=self._tls or True
+            )
+            # A proxy from the environment, or the target of an HTTP redirect, would receive the admin token.
+            self._session = aiohttp.ClientSession(
+                connector=connector, headers=self._headers, auto_decompress=False, trust_env=False
+            )
+        url = URL(f"{'https' if self._tls else 'http'}://{parse_address(address)}{path}", encoded=True)
+        timeout = aiohttp.ClientTimeout(
+            total=None if stream else timeout_s, connect=timeout_s, sock_read=timeout_s
+        )
+        try:
+            async with self._session.request(
+                method, url, json=body, timeout=timeout, allow_redirects=False
+            ) as response:
+                yield response
+        except TimeoutError:
+            raise AdminError("unreachable", f"{address}: no answer within {timeout_s:.3g} s") from None
+        except aiohttp.ClientConnectorError as error:
+            code = "tls" if isinstance(error, aiohttp.ClientSSLError) else "unreachable"
+            raise AdminError(code, f"{address}: {_connect_reason(error.__cause__)}") from None
+        except (aiohttp.ClientResponseError, aiohttp.http.HttpProcessingError):
+            raise _invalid_response(address, "expected HTTP") from None
+        except (aiohttp.ClientError, OSError, ValueError):
+            raise AdminError("unreachable", f"{address}: the connection was lost") from None
+
+
+def run_blocking(access: AdminAccess, work: Callable[[AdminClient], Awaitable[T]]) -> T:
+    """Run `work` with a new client on a private event loop and return its result."""
+
+    async def main() -> T:
+        async with AdminClient(access) as client:
+            return await work(client)
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1) as pool:  # Event loops cannot nest in one thread.
+            return pool.submit(lambda: run_blocking(access, work)).result()
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        return runner.run(main())
 
 
 def call(
@@ -65,49 +214,133 @@ def call(
     *,
     timeout_s: float = TIMEOUT_S,
 ) -> dict[str, Any]:
-    """One request to one node; its JSON object, or `AdminError`."""
-    host, port = parse_address(address)
-    if access.tls == "off":
-        connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
-    else:
-        connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=_context(access.tls))
-    headers = {"Accept": "application/json", "Connection": "close"}
-    if access.token:
-        headers["Authorization"] = f"Bearer {access.token}"
-    if method != "GET":
-        headers["Ticketing-Operator"] = operator()
-    content = None
-    if body is not None:
-        headers["Content-Type"] = "application/json"
-        content = json.dumps(body).encode()
+    """Blocking form of `AdminClient.call`."""
+    return run_blocking(access, lambda client: client.call(address, method, path, body, timeout_s=timeout_s))
+
+
+def call_all(access: AdminAccess, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
+    """Blocking form of `AdminClient.call_all`. An unusable CA file is reported as every node's error."""
     try:
-        connection.request(method, path, content, headers)
-        response = connection.getresponse()
-        answer = response.read(ANSWER_BYTES_MAX + 1)
-    except ssl.SSLError as error:
-        raise AdminError("tls", f"{address}: TLS failed: {tls_reason(error)}") from None
-    except TimeoutError:
-        raise AdminError("unreachable", f"{address}: no answer within {timeout_s:g} s") from None
-    except (OSError, http.client.HTTPException) as error:
-        text = getattr(error, "strerror", None) or "is no admin plane"
-        raise AdminError("unreachable", f"{address}: {text.lower()}") from None
-    finally:
-        connection.close()
-    return _parsed(address, response.status, answer)
+        return run_blocking(access, lambda client: client.call_all(path, timeout_s=timeout_s))
+    except AdminError as error:
+        return [Reply(name, address, None, error) for name, address in access.nodes]
+
+
+def fetch_statuses(access: AdminAccess, *, timeout_s: float = TIMEOUT_S) -> list[Reply]:
+    """Request every node's status."""
+    return call_all(access, "/v1/status", timeout_s=timeout_s)
+
+
+def statuses_of(replies: Iterable[Reply]) -> list[NodeStatus]:
+    """Return the statuses of the nodes that responded."""
+    return [reply.status for reply in replies if reply.status is not None]
+
+
+def diagnose_replies(replies: Sequence[Reply]) -> Diagnosis:
+    """Diagnose a cluster from the result of `fetch_statuses`."""
+    local = all(is_loopback(parse_address(reply.address).host) for reply in replies)
+    return diagnose(statuses_of(replies), [reply.name for reply in replies], local=local)
+
+
+def require_any(replies: list[Reply]) -> list[Reply]:
+    """Return `replies`, or raise `AdminError` with each node's reason if no node responded."""
+    if any(reply.body is not None for reply in replies):
+        return replies
+    reasons = "; ".join(f"{reply.name} {reply.error}" for reply in replies)
+    for reply in replies:
+        if reply.error is not None and reply.error.refused:
+            hint = reply.error.hint or "check that the token and the CA in admin.toml belong to this cluster"
+            raise AdminError(reply.error.code, f"authentication failed: {reasons}", hint)
+    raise AdminError("unreachable", f"no node responds: {reasons}", diagnose_replies(replies).advice)
+
+
+def with_query(path: str, query: Mapping[str, object]) -> str:
+    """Append query parameters to `path`, omitting empty ones."""
+    given = {name: value for name, value in query.items() if value not in (None, "")}
+    return f"{path}?{urlencode(given, quote_via=quote, errors='surrogateescape')}" if given else path
+
+
+def operator() -> str:
+    """Return `user@host`, the name that nodes write to their audit logs."""
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError, ImportError):
+        user = str(os.getuid())
+    name = f"{user}@{socket.gethostname()}"[:OPERATOR_CHARS_MAX]
+    return "".join(char if " " <= char <= "~" else "?" for char in name)
+
+
+async def _read_object(address: str, response: aiohttp.ClientResponse) -> dict[str, Any]:
+    content = bytearray()
+    async for chunk in response.content.iter_any():
+        content += chunk
+        if len(content) > RESPONSE_BYTES_MAX:
+            raise _invalid_response(address, f"more than {RESPONSE_BYTES_MAX} bytes")
+    try:
+        value = msgspec.json.decode(content, type=dict[str, Any])
+    except (msgspec.DecodeError, RecursionError, UnicodeError):
+        raise _invalid_response(address, "expected a JSON object") from None
+    if response.status < 300:
+        return value
+    error = parse(ErrorBody, value.get("error"))
+    if not error.code:
+        raise _invalid_response(address, f"HTTP status {response.status}")
+    raise AdminError(error.code, f"{address}: {error.message or error.code}", error.hint, error.leader)
+
+
+def _invalid_response(address: str, reason: str) -> AdminError:
+    message = f"{address}: invalid admin API response: {reason}"
+    return AdminError("not_an_admin_plane", message, "check the address in admin.toml")
+
+
+def _connect_reason(error: BaseException | None) -> str:
+    if isinstance(error, ssl.SSLError):
+        return f"TLS failed: {tls_reason(error)}"
+    if isinstance(error, socket.gaierror):
+        return "unknown host name"
+    # asyncio replaces the system's message with a longer one.
+    return (
+        os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "cannot connect"
+    )
+
+
+def _tls_context(mode: str) -> ssl.SSLContext | None:
+    if mode == "off":
+        return None
+    ca_file = None if mode in ("system-roots", "insecure-skip-verify") else mode
+    try:
+        context = ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        reason = tls_reason(error) if isinstance(error, ssl.SSLError) else str(error.strerror).lower()
+        raise AdminError("tls", f"cannot use the CA file {mode}: {reason}") from None
+    if mode == "insecure-skip-verify":
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+# Deprecated below this line.
+
+ANSWER_BYTES_MAX = RESPONSE_BYTES_MAX
+
+
+class Answer(NamedTuple):
+    """What one node said: its facts, or why there are none."""
+
+    place: str
+    address: str
+    facts: dict[str, Any] | None
+    error: AdminError | None = None
 
 
 def ask_all(access: AdminAccess, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Answer]:
-    """The same question to every node at once, answers in configured order. Silence is an answer too."""
+    """Deprecated: use `call_all`."""
+    from ticketing.admin.models import sound
 
-    def ask(node: tuple[str, str]) -> Answer:
-        place, address = node
-        try:
-            return Answer(place, address, call(access, address, "GET", path, timeout_s=timeout_s))
-        except AdminError as error:
-            return Answer(place, address, None, error)
-
-    with ThreadPoolExecutor(max_workers=max(1, len(access.nodes))) as pool:
-        return list(pool.map(ask, access.nodes))
+    return [
+        Answer(r.name, r.address, r.body and sound(r.body), r.error)
+        for r in call_all(access, path, timeout_s=timeout_s)
+    ]
 
 
 def failed(error: AdminError) -> CommandFailed:
@@ -137,54 +370,3 @@ def all_failed(answers: Sequence[Answer]) -> CommandFailed:
         ExitCode.UNREACHABLE,
         hint="are the nodes running? `ticketing node start`",
     )
-
-
-def tls_reason(error: ssl.SSLError) -> str:
-    """Why a handshake failed, without the numbers and source lines that OpenSSL tells beside."""
-    return getattr(error, "verify_message", "") or (error.reason or str(error)).replace("_", " ").lower()
-
-
-def operator() -> str:
-    """Who gives a command, for the audit: user and host."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError, ImportError):
-        user = str(os.getuid())
-    return f"{user}@{socket.gethostname()}".encode("ascii", "replace").decode()[:OPERATOR_CHARS_MAX]
-
-
-def _parsed(address: str, status: int, answer: bytes) -> dict[str, Any]:
-    try:
-        value = json.loads(answer)
-    except ValueError:
-        value = None
-    if not isinstance(value, dict):
-        raise AdminError("not_an_admin_plane", f"{address}: answers, but not as an admin plane does")
-    if status < 400:
-        return sound(value)
-    error = value.get("error")
-    if not isinstance(error, dict):
-        raise AdminError("not_an_admin_plane", f"{address}: HTTP status {status}")
-    code, message, hint = (str(error.get(key, "")) for key in ("code", "message", "hint"))
-    if status == 401:
-        code = "unauthorized"
-    leader = error.get("leader")
-    raise AdminError(
-        code, f"{address}: {message or code}", hint, leader if isinstance(leader, dict) else None
-    )
-
-
-def _context(tls: str) -> ssl.SSLContext:
-    if tls == "system-roots":
-        return ssl.create_default_context()
-    if tls == "insecure-skip-verify":
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        return context
-    try:
-        return ssl.create_default_context(cafile=tls)
-    except OSError as error:
-        raise AdminError(
-            "tls", f"cannot use the CA file {tls}: {(error.strerror or str(error)).lower()}"
-        ) from None

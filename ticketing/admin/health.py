@@ -1,18 +1,291 @@
-"""What the nodes' own statuses (docs/reference/admin-api.md) say of the cluster as a whole: facts and faults,
-no printing.
-"""
+"""Cluster and clock health, derived from the statuses of all nodes. Nothing here prints or picks an exit code."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, Literal
 
-from ticketing.admin.client import Answer
+import msgspec
+
+from ticketing.admin.client import Answer, Reply, diagnose_replies, statuses_of
+from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
+from ticketing.admin.models import ClockStatus, NodeStatus
+
+CERTIFICATE_WARNING_DAYS = 30
+DAY_MS = 86_400_000
+
+_SHARED_CREDENTIALS = {
+    "client_tokens": "client tokens",
+    "peer_secrets": "peer secrets",
+    "admin_tokens": "admin tokens",
+    "authorities": "CA certificates",
+}
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """Something that an operator should know. Faults and warnings fail `status --check`, and notices do not."""
+
+    code: str
+    message: str
+    level: Literal["fault", "warning", "notice"] = "fault"
+
+    @property
+    def warning(self) -> bool:
+        """Whether the cluster works normally for now."""
+        return self.level != "fault"
+
+
+class NodeHealth(msgspec.Struct, frozen=True):
+    """One node in `status -o json`. Lag and clock difference are the leader's measurements."""
+
+    place: str
+    admin: str
+    reachable: bool
+    error: str | None
+    role: str | None
+    state: str | None
+    waiting_for: tuple[str, ...]
+    node_id: str | None
+    domain: str | None
+    term: str | None
+    commit_index: str | None
+    lag: int | None
+    clock_difference_ms: float | None
+    clock_error_ms: float | None
+    stopping: bool
+    sessions: int | None
+    legacy_sessions: int | None
+    version: str | None
+
+
+class ClusterHealth(msgspec.Struct, frozen=True):
+    """The output of `status -o json`. Cluster-wide values come from the serving leader."""
+
+    served: bool
+    domain: str | None
+    leader: str | None
+    term: str | None
+    commit_index: str | None
+    redundancy: int | None
+    serves_in_s: float
+    locks: dict[str, Any] | None
+    clock: dict[str, Any] | None
+    nodes: list[NodeHealth]
+    faults: list[str]
+    warnings: list[str]
+    findings: list[Finding]
+    diagnosis: Diagnosis
+
+
+class NodeClock(ClockStatus, frozen=True):
+    """One node in `clock -o json`."""
+
+    place: str = ""
+    reachable: bool = False
+    error: str | None = None
+    wall_ms: float | None = None
+
+
+class ClockReport(msgspec.Struct, frozen=True):
+    """The output of `clock -o json`. The leader's measurements decide whether locks are granted."""
+
+    leader: str | None
+    gate: str | None
+    delta_ms: float | None
+    nodes: list[NodeClock]
+    faults: list[str]
+
+
+def cluster_health(replies: Sequence[Reply]) -> ClusterHealth:
+    """Summarize the result of `fetch_statuses`, keeping the nodes in configured order."""
+    statuses = statuses_of(replies)
+    leader = serving_leader(statuses) or NodeStatus()
+    diagnosis = diagnose_replies(replies)
+    findings = [
+        *(finding for reply in replies if (finding := _role_finding(reply, leader))),
+        *_service_findings(leader, diagnosis, len(replies)),
+        *_size_findings(leader, statuses, len(replies)),
+        *_credential_findings(statuses),
+        *(finding for status in statuses for finding in _process_findings(status)),
+    ]
+    # Passed through unparsed, so that the output keeps the keys of newer nodes.
+    locks = next(
+        (reply.body.get("locks") for reply in replies if reply.body and reply.status is leader), None
+    )
+    return ClusterHealth(
+        served=leader.serving,
+        domain=leader.domain,
+        leader=leader.place or None,
+        term=leader.raft.term,
+        commit_index=leader.raft.commit_index,
+        redundancy=leader.raft.redundancy,
+        serves_in_s=max((status.serves_in_s for status in statuses), default=0),
+        locks=locks if isinstance(locks, dict) else None,
+        clock={"gate": leader.clock.gate, "delta_ms": leader.clock.delta_ms} if leader.serving else None,
+        nodes=[_node_health(reply, leader) for reply in replies],
+        faults=[finding.message for finding in findings if finding.level == "fault"],
+        warnings=[finding.message for finding in findings if finding.level == "warning"],
+        findings=findings,
+        diagnosis=diagnosis,
+    )
+
+
+def clock_report(replies: Sequence[Reply]) -> ClockReport:
+    """Collect every node's clock measurements from the result of `fetch_statuses`."""
+    leader = serving_leader(statuses_of(replies)) or NodeStatus()
+    nodes = [
+        NodeClock(place=reply.name, error=str(reply.error))
+        if (status := reply.status) is None
+        else NodeClock(
+            place=reply.name, reachable=True, wall_ms=status.wall_ms, **msgspec.structs.asdict(status.clock)
+        )
+        for reply in replies
+    ]
+    faults = clock_faults(leader) + [_unreachable(reply) for reply in replies if reply.status is None]
+    if leader.serving and leader.clock.gate != "open":
+        faults.insert(
+            0, f"the clock gate is {leader.clock.gate}: no lock is granted until a majority of clocks agree"
+        )
+    delta_ms = next((node.delta_ms for node in nodes if node.delta_ms), None)
+    return ClockReport(leader.place or None, leader.clock.gate, delta_ms, nodes, faults)
+
+
+def clock_faults(leader: NodeStatus) -> list[str]:
+    """Describe each clock that the leader cannot show to be within the limit."""
+    problems = {
+        "outside": "is too far from the leader's",
+        "unclear": "may be too far from the leader's",
+        "rate": "runs at a different rate from the leader's",
+    }
+    return [
+        f"the clock of {peer.place} {problems.get(peer.verdict, 'has no recent measurement')}"
+        + ("" if peer.difference_ms is None else f" ({peer.difference_ms:+.1f} ms)")
+        for peer in leader.clock.peers
+        if peer.verdict and peer.verdict != "inside"
+    ]
+
+
+def certificate_days(status: NodeStatus) -> float | None:
+    """Return the days until a node's certificate expires, or None without TLS."""
+    expires_ms = status.process.certificate_ends_ms
+    return None if expires_ms is None else (expires_ms - (status.wall_ms or time.time() * 1_000)) / DAY_MS
+
+
+def _node_health(reply: Reply, leader: NodeStatus) -> NodeHealth:
+    status = reply.status or NodeStatus()
+    clock = leader.clock.peer(status.place)
+    return NodeHealth(
+        place=reply.name,
+        admin=reply.address,
+        reachable=reply.status is not None,
+        error=None if reply.error is None else str(reply.error),
+        role=status.role,
+        state=status.membership.state or None,
+        waiting_for=status.membership.waiting_for,
+        node_id=status.node_id,
+        domain=status.domain,
+        term=status.raft.term,
+        commit_index=status.raft.commit_index,
+        lag=leader.raft.member(status.place).lag,
+        clock_difference_ms=clock.difference_ms,
+        clock_error_ms=clock.error_ms,
+        stopping=status.stopping,
+        sessions=status.sessions.open,
+        legacy_sessions=status.sessions.legacy,
+        version=status.version,
+    )
+
+
+def _unreachable(reply: Reply) -> str:
+    return f"{reply.name} does not answer ({reply.error})"
+
+
+def _role_finding(reply: Reply, leader: NodeStatus) -> Finding | None:
+    name, status = reply.name, reply.status
+    if status is None:
+        return Finding("unreachable", _unreachable(reply))
+    if status.stopping:
+        return Finding("stopping", f"{name} is stopping")
+    if status.role == "candidate":
+        return Finding("candidate", f"{name} has no leader and is requesting votes")
+    if status.role == "learner":
+        return Finding("not_voter", f"{name} is catching up and does not vote yet")
+    if status.role == "waiting":
+        return Finding("not_voter", f"{name} is running but has not joined the cluster")
+    if leader.serving and status.domain != leader.domain:
+        return Finding("other_domain", f"{name} is in another domain, {status.domain}; restart it")
+    return None
+
+
+def _service_findings(leader: NodeStatus, diagnosis: Diagnosis, size: int) -> Iterator[Finding]:
+    if diagnosis.state is not ClusterState.SERVING:
+        yield Finding("not_serving", diagnosis.summary)
+    elif not leader.serving:
+        yield Finding("not_serving", f"{diagnosis.cause}, but its admin API does not respond")
+    if leader.raft.redundancy == 0 and size > 1:
+        yield Finding("no_redundancy", "one more node failure loses the majority and all locks")
+
+
+def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: int) -> Iterator[Finding]:
+    voters = len(leader.raft.voters)
+    sizes = {"admin.toml": listed} | {
+        status.place: len(status.configured)
+        for status in statuses
+        if status.membership.nodes or status.links.formats
+    }
+    wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
+    if voters and wrong:
+        yield Finding(
+            "size_mismatch",
+            f"the number of voters is {voters}, but {wrong}; editing the node list does not resize a running cluster"
+            " (see docs/operations/resize.md)",
+        )
+
+
+def _credential_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    for kind, label in _SHARED_CREDENTIALS.items():
+        groups: dict[frozenset[str], list[str]] = {}
+        for status in statuses:
+            if kind in status.process.loaded:
+                groups.setdefault(frozenset(status.process.loaded[kind]), []).append(status.place)
+        if len(groups) > 1:
+            details = "; ".join(
+                f"{', '.join(names)}: {' '.join(sorted(loaded)) or 'none'}"
+                for loaded, names in groups.items()
+            )
+            yield Finding(
+                "credentials_differ",
+                f"the nodes use different {label} ({details}); finish the rotation or run `ticketing config push`",
+            )
+
+
+def _process_findings(status: NodeStatus) -> Iterator[Finding]:
+    name, process, days = status.place, status.process, certificate_days(status)
+    if process.certificate_fault:
+        # Open links survive an invalid certificate but new ones fail, so this node must not be restarted.
+        yield Finding(
+            "certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}"
+        )
+    elif days is not None and days < CERTIFICATE_WARNING_DAYS:
+        message = f"the certificate of {name} expires in {int(days)} days; run `ticketing cert renew`"
+        yield Finding("certificate_expiring", message, "warning")
+    if process.reload_fault:
+        yield Finding(
+            "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"
+        )
+    if status.sessions.legacy:
+        # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
+        message = (
+            f"sessions on {name} that use the legacy acquire frame: {status.sessions.legacy};"
+            " check that their client is safe (see docs/reference/clients.md)"
+        )
+        yield Finding("legacy_sessions", message, "notice")
+
+
+# Deprecated below this line.
 
 SOON_DAYS = 30
-"""Before its end a certificate is warned of for so long."""
-DAY_MS = 86_400_000
 
 
 def cluster_status(answers: Sequence[Answer]) -> dict[str, Any]:

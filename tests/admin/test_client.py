@@ -1,0 +1,149 @@
+"""The HTTP client and leader discovery, against scripted servers on loopback."""
+
+import asyncio
+import contextlib
+import socket
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from tests.cli.fake_admin import TOKEN, error, running
+from ticketing.admin.client import AdminAccess, call, fetch_statuses, operator, require_any
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import LeaderClient
+
+
+@pytest.fixture
+def admin():
+    with running() as fake:
+        yield fake
+
+
+def access_to(admin, token=TOKEN):
+    return AdminAccess(tuple((name, admin.address(name)) for name in admin.servers), token)
+
+
+def call_first(access, method="GET", body=None):
+    return call(access, access.nodes[0][1], method, "/x", body)
+
+
+@contextlib.contextmanager
+def raw_server(response):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def respond():
+            with server.accept()[0] as connection, contextlib.suppress(OSError):
+                connection.recv(10_000)
+                connection.sendall(response)
+
+        thread = threading.Thread(target=respond)
+        thread.start()
+        yield AdminAccess((("node-1", f"127.0.0.1:{server.getsockname()[1]}"),), TOKEN)
+        thread.join()
+
+
+def test_command_sends_token_operator_and_body(admin):
+    admin.on("POST", "/x", {"accepted": True})
+    assert call_first(access_to(admin), "POST", {"to": "node-2"}) == {"accepted": True}
+    (request,) = admin.commands()
+    assert request.body == {"to": "node-2"}
+    assert request.headers["authorization"] == f"Bearer {TOKEN}"
+    assert request.headers["ticketing-operator"] == operator()
+
+
+def test_api_error_keeps_its_code_and_hint(admin):
+    admin.on("GET", "/x", error(409, "no_transfer", "no successor", hint="retry"))
+    with pytest.raises(AdminError) as raised:
+        call_first(access_to(admin))
+    assert (raised.value.code, raised.value.hint) == ("no_transfer", "retry")
+
+
+INVALID = {
+    "not HTTP": b"TICKETING/1 nonce\r\n\r\n",
+    "HTML": b"HTTP/1.0 200 OK\r\n\r\n<html>",
+    "array": b"HTTP/1.0 200 OK\r\n\r\n[1]",
+    "no error object": b"HTTP/1.0 500 Oops\r\n\r\n{}",
+    "redirect": b"HTTP/1.0 307 Moved\r\nLocation: /y\r\n\r\n{}",
+    "deep nesting": b'HTTP/1.0 200 OK\r\n\r\n{"a":' + b"[" * 50_000,
+    "too large": b"HTTP/1.0 200 OK\r\n\r\n{}" + b" " * 200_000,
+}
+
+
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_response_is_reported(name, monkeypatch):
+    monkeypatch.setattr("ticketing.admin.client.RESPONSE_BYTES_MAX", 100_000)
+    with raw_server(INVALID[name]) as access, pytest.raises(AdminError) as raised:
+        call_first(access)
+    assert raised.value.code == "not_an_admin_plane"
+    assert access.nodes[0][1] in str(raised.value)
+
+
+def test_proxy_variables_are_ignored(admin, monkeypatch):
+    monkeypatch.delenv("no_proxy", raising=False)
+    monkeypatch.delenv("NO_PROXY", raising=False)
+    monkeypatch.setenv("http_proxy", f"http://{admin.address('node-2')}")
+    admin.on("GET", "/x", {"direct": True}, "node-1")
+    assert call_first(access_to(admin)) == {"direct": True}
+
+
+def test_silent_and_stopped_nodes_get_a_reply_each(admin):
+    admin.statuses({"place": "node-1"}, None)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        nodes = (*access_to(admin).nodes[:2], ("node-3", f"127.0.0.1:{silent.getsockname()[1]}"))
+        replies = fetch_statuses(AdminAccess(nodes, TOKEN), timeout_s=1)
+    assert require_any(replies)[0].status.place == "node-1"
+    assert [reply.error.code for reply in replies[1:]] == ["unreachable"] * 2
+    with pytest.raises(AdminError) as raised:
+        require_any(replies[1:])
+    assert raised.value.code == "unreachable"
+    assert "ticketing node start --all" in raised.value.hint
+
+
+def test_authentication_failure_outranks_unreachable_nodes(admin):
+    admin.stop("node-1")
+    with pytest.raises(AdminError) as raised:
+        require_any(fetch_statuses(access_to(admin, "wrong")))
+    assert raised.value.code == "unauthorized"
+
+
+def test_unusable_ca_file_is_a_tls_error(admin, tmp_path):
+    replies = fetch_statuses(access_to(admin)._replace(tls=str(tmp_path / "missing.pem")))
+    assert [reply.error.code for reply in replies] == ["tls"] * 3
+
+
+@pytest.mark.parametrize(
+    ("tls", "address", "trusted"),
+    [
+        ("off", "a.invalid:1", True),
+        ("off", "127.0.0.1:2", True),
+        ("off", "b.invalid:1", False),
+        ("insecure-skip-verify", "b.invalid:1", False),
+        ("/ca.pem", "b.invalid:1", True),
+        ("/ca.pem", "not an address", False),
+    ],
+)
+def test_token_goes_only_to_configured_verified_or_local_addresses(tls, address, trusted):
+    assert AdminAccess((("node-1", "a.invalid:1"),), TOKEN, tls).trusts(address) is trusted
+
+
+def test_blocking_call_works_inside_a_running_loop(admin):
+    async def main():
+        return call_first(access_to(admin))
+
+    admin.on("GET", "/x", {"ok": True})
+    assert asyncio.run(main()) == {"ok": True}
+
+
+def test_unknown_outcome_is_not_hidden_by_later_errors(admin):
+    first = iter([error(503, "indeterminate", "leadership was lost")])
+    admin.on("POST", "/x", lambda _: next(first, error(503, "no_leader", "electing")))
+    with pytest.raises(AdminError) as raised:
+        LeaderClient(access_to(admin)).request("POST", "/x", {"id": "1"}, within_s=1)
+    assert raised.value.code == "indeterminate"
+
+
+def test_importing_the_package_does_not_load_aiohttp():
+    code = "import sys, ticketing.admin.health, ticketing.admin.leader; sys.exit('aiohttp' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

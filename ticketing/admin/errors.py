@@ -1,0 +1,36 @@
+"""The error that admin API calls raise. Importing this module is cheap and needs only the standard library."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import ssl
+
+
+class AdminError(Exception):
+    """An admin API request failed.
+
+    Attributes:
+        code: An error code of the API, or one of the client's own: `unreachable` (no response), `tls` (the handshake
+            failed) or `not_an_admin_plane` (the response is not from an admin API).
+        hint: What to do next. It may be empty.
+        leader: With `not_leader`, the name and addresses of the leader, if the node knows them.
+
+    """
+
+    def __init__(self, code: str, message: str, hint: str = "", leader: dict[str, Any] | None = None) -> None:
+        super().__init__(message)
+        self.code = code
+        self.hint = hint
+        self.leader = leader
+
+    @property
+    def refused(self) -> bool:
+        """Whether authentication failed in either direction."""
+        return self.code in ("unauthorized", "tls")
+
+
+def tls_reason(error: ssl.SSLError) -> str:
+    """Return why a handshake failed, without OpenSSL's error numbers and source lines."""
+    return getattr(error, "verify_message", "") or (error.reason or str(error)).replace("_", " ").lower()
