@@ -5,16 +5,16 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.server.net.admission import Admission, Applicant
+from ticketing.server.net.admission import Admission, PendingConnection
 from ticketing.server.settings import ShellLimits
 
 SMALL = ShellLimits(unauthenticated=4, unauthenticated_per_source=2, tls_handshakes=2, silent_s=1.0)
 
 
-def enter(pool: Admission, source: str, now: float) -> Applicant:
-    applicant = Applicant(source)
-    assert pool.arrive(applicant, now) == (True, None)
-    return applicant
+def enter(pool: Admission, source: str, now: float) -> PendingConnection:
+    pool_entry = PendingConnection(source)
+    assert pool.arrive(pool_entry, now) == (True, None)
+    return pool_entry
 
 
 def test_a_source_over_its_bound_loses_its_own_oldest_silent_one_not_anothers() -> None:
@@ -22,7 +22,7 @@ def test_a_source_over_its_bound_loses_its_own_oldest_silent_one_not_anothers() 
     enter(pool, "a", 0.0)
     oldest_of_b = enter(pool, "b", 0.1)
     enter(pool, "b", 0.2)
-    assert pool.arrive(Applicant("b"), 2.0) == (True, oldest_of_b)
+    assert pool.arrive(PendingConnection("b"), 2.0) == (True, oldest_of_b)
 
 
 def test_a_source_over_its_bound_is_turned_away_while_none_of_its_own_is_silent() -> None:
@@ -30,7 +30,7 @@ def test_a_source_over_its_bound_is_turned_away_while_none_of_its_own_is_silent(
     enter(pool, "a", 0.0)
     enter(pool, "b", 1.5)
     enter(pool, "b", 1.5)
-    assert pool.arrive(Applicant("b"), 2.0) == (False, None)
+    assert pool.arrive(PendingConnection("b"), 2.0) == (False, None)
     assert len(pool) == 3
 
 
@@ -38,15 +38,15 @@ def test_a_host_with_many_ipv6_addresses_is_one_source() -> None:
     pool = Admission(SMALL)
     enter(pool, "2001:db8:1:2::1", 0.0)
     enter(pool, "2001:db8:1:2:ffff::2", 0.0)
-    assert pool.arrive(Applicant("2001:db8:1:2::3"), 0.5) == (False, None)
+    assert pool.arrive(PendingConnection("2001:db8:1:2::3"), 0.5) == (False, None)
     enter(pool, "2001:db8:1:3::1", 0.5)
 
 
 def test_a_full_pool_drops_the_one_silent_longest_in_order_of_arrival() -> None:
     pool = Admission(SMALL)
     first, second, _, _ = (enter(pool, source, 0.0) for source in "abcd")
-    pool.heard(first, 5.0)
-    assert pool.arrive(Applicant("e"), 5.5) == (True, second)
+    pool.note_progress(first, 5.0)
+    assert pool.arrive(PendingConnection("e"), 5.5) == (True, second)
 
 
 def test_a_second_of_silence_is_not_yet_too_long() -> None:
@@ -54,15 +54,15 @@ def test_a_second_of_silence_is_not_yet_too_long() -> None:
     first = enter(pool, "a", 0.0)
     for source in "bcd":
         enter(pool, source, 0.0)
-    assert pool.arrive(Applicant("e"), 1.0) == (False, None)
-    assert pool.arrive(Applicant("e"), 1.001) == (True, first)
+    assert pool.arrive(PendingConnection("e"), 1.0) == (False, None)
+    assert pool.arrive(PendingConnection("e"), 1.001) == (True, first)
 
 
 def test_whoever_leaves_makes_room_and_leaving_twice_is_harmless() -> None:
     pool = Admission(SMALL)
-    applicants = [enter(pool, source, 0.0) for source in "abcd"]
-    pool.leave(applicants[1])
-    pool.leave(applicants[1])
+    pool_entries = [enter(pool, source, 0.0) for source in "abcd"]
+    pool.leave(pool_entries[1])
+    pool.leave(pool_entries[1])
     enter(pool, "e", 0.0)
     assert len(pool) == 4
 
@@ -70,8 +70,8 @@ def test_whoever_leaves_makes_room_and_leaving_twice_is_harmless() -> None:
 def test_handshakes_beyond_the_bound_wait_in_order() -> None:
     pool = Admission(SMALL)
     first, second, third, fourth = (enter(pool, source, 0.0) for source in "abcd")
-    for applicant in (second, first, fourth, third):
-        pool.handshake_ready(applicant)
+    for pool_entry in (second, first, fourth, third):
+        pool.handshake_ready(pool_entry)
     assert pool.congested
     assert pool.next_handshake(0.0) == (second, None)
     assert pool.next_handshake(0.0) == (first, None)
@@ -84,11 +84,11 @@ def test_handshakes_beyond_the_bound_wait_in_order() -> None:
 def test_a_silent_handshake_is_dropped_only_where_another_waits() -> None:
     pool = Admission(SMALL)
     first, second, third = (enter(pool, source, 0.0) for source in "abc")
-    for applicant in (first, second):
-        pool.handshake_ready(applicant)
+    for pool_entry in (first, second):
+        pool.handshake_ready(pool_entry)
         pool.next_handshake(0.0)
     assert pool.next_handshake(60.0) == (None, None)
-    pool.heard(first, 60.0)
+    pool.note_progress(first, 60.0)
     pool.handshake_ready(third)
     assert pool.next_handshake(60.5) == (third, second)
     assert len(pool) == 2
@@ -108,27 +108,27 @@ def test_whoever_goes_while_it_waits_is_not_begun() -> None:
 @given(st.lists(st.tuples(st.sampled_from("asrdnhl"), st.integers(0, 5), st.floats(0, 0.7)), max_size=80))
 def test_no_order_of_events_breaks_a_bound(events: list[tuple[str, int, float]]) -> None:
     pool = Admission(SMALL)
-    inside: list[Applicant] = []
-    ready: set[Applicant] = set()
+    in_pool: list[PendingConnection] = []
+    ready: set[PendingConnection] = set()
     now = 0.0
     for what, number, step in events:
         now += step
-        chosen = inside[number % len(inside)] if inside else None
+        chosen = in_pool[number % len(in_pool)] if in_pool else None
         if what in "as":
-            newcomer = Applicant(f"source {number % 3}")
-            let_in, victim = pool.arrive(newcomer, now)
+            newcomer = PendingConnection(f"source {number % 3}")
+            accepted, victim = pool.arrive(newcomer, now)
             if victim is not None:
-                assert victim.heard < now - SMALL.silent_s
-                inside.remove(victim)
-            if let_in:
-                inside.append(newcomer)
+                assert victim.progress_s < now - SMALL.silent_s
+                in_pool.remove(victim)
+            if accepted:
+                in_pool.append(newcomer)
             else:
-                assert not newcomer.inside
+                assert not newcomer.in_pool
         elif what == "n":
             begun, victim = pool.next_handshake(now)
             if victim is not None:
-                inside.remove(victim)
-            assert begun is None or begun in inside
+                in_pool.remove(victim)
+            assert begun is None or begun in in_pool
         elif chosen is None:
             continue
         elif what == "r" and chosen not in ready:
@@ -137,12 +137,12 @@ def test_no_order_of_events_breaks_a_bound(events: list[tuple[str, int, float]])
         elif what == "d":
             pool.handshake_done(chosen)
         elif what == "h":
-            pool.heard(chosen, now)
+            pool.note_progress(chosen, now)
         elif what == "l":
             pool.leave(chosen)
-            inside.remove(chosen)
-        assert len(pool) == len(inside) <= SMALL.unauthenticated
-        assert pool.running_count <= SMALL.tls_handshakes
+            in_pool.remove(chosen)
+        assert len(pool) == len(in_pool) <= SMALL.unauthenticated
+        assert len(pool._running) <= SMALL.tls_handshakes
         for source in range(3):
-            of_source = [one for one in inside if one.source == f"source {source}"]
+            of_source = [one for one in in_pool if one.source == f"source {source}"]
             assert len(of_source) <= SMALL.unauthenticated_per_source

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from ticketing.server.net.connection import Connection
-from ticketing.server.net.handshakes import TURN_CPU_S, Handshakes
+from ticketing.server.net.handshakes import ITERATION_CPU_S, Handshakes
 
 
 class Transport(asyncio.Transport):
@@ -24,7 +24,7 @@ class Shaking(Connection):
         self.port = port
         self.takes_s = takes_s
 
-    def shake(self, data: bytes) -> None:
+    def resume_handshake(self, data: bytes) -> None:
         self.port.used_s += self.takes_s
         self.port.shaken.append(data)
 
@@ -43,7 +43,7 @@ class Port:
 
 async def test_a_turn_begins_no_step_once_its_time_is_over() -> None:
     port = Port()
-    waiting = [port.says(data, TURN_CPU_S / 2) for data in (b"1", b"2", b"3", b"4", b"5")]
+    waiting = [port.says(data, ITERATION_CPU_S / 2) for data in (b"1", b"2", b"3", b"4", b"5")]
     assert all(connection.transport.paused for connection in waiting)  # type: ignore[union-attr]
     port.handshakes.drop(waiting[3])
     await asyncio.sleep(0)
@@ -55,7 +55,7 @@ async def test_a_turn_begins_no_step_once_its_time_is_over() -> None:
 async def test_a_long_step_is_the_only_one_of_its_turn() -> None:
     port = Port()
     for data in (b"1", b"2"):
-        port.says(data, 10 * TURN_CPU_S)
+        port.says(data, 10 * ITERATION_CPU_S)
     await asyncio.sleep(0)
     assert port.shaken == [b"1"]
     await asyncio.sleep(0)

@@ -16,11 +16,11 @@ import pytest
 from tests.server.certificates import Authority
 from tests.server.scripted import Door, dial_client, open_door
 from ticketing.server.clients import ClientConnection
-from ticketing.server.net.read_budget import LEAST_BYTES, SHARE_BYTES, Intake
+from ticketing.server.net.read_budget import FULL_READ_BYTES, SMALL_READ_BYTES, ReadBudget
 from ticketing.server.settings import ShellLimits, TlsFiles
 
 Run = Callable[[Any], Any]
-TURN_BYTES = 4_096
+ITERATION_BYTES = 4_096
 
 
 class Bytes:
@@ -32,10 +32,10 @@ class Bytes:
         self._got = got
 
     @property
-    def behind(self) -> bool:
+    def backlogged(self) -> bool:
         return self.left > 0
 
-    def go_on(self, limit: int) -> int:
+    def deliver(self, limit: int) -> int:
         taken = min(limit, self.left)
         self.left -= taken
         self._got.append((self.name, taken))
@@ -45,12 +45,12 @@ class Bytes:
 class Turns:
     """The shell's part: it says when a flush is over."""
 
-    def __init__(self, turn_bytes: int, held_bytes: int = 1 << 20) -> None:
+    def __init__(self, turn_bytes: int, deferred_bytes: int = 1 << 20) -> None:
         self.got: list[tuple[str, int]] = []
-        self.intake = Intake(turn_bytes, held_bytes)
+        self.intake = ReadBudget(turn_bytes, deferred_bytes)
 
     def source(self, name: str, left: int) -> None:
-        self.intake.put_off(Bytes(name, left, self.got))
+        self.intake.defer(Bytes(name, left, self.got))
 
     def turn(self) -> list[tuple[str, int]]:
         """A flush, and what follows it at once."""
@@ -70,31 +70,31 @@ def test_a_turn_takes_its_bytes_and_no_more() -> None:
 
 
 def test_those_behind_take_turns_in_shares() -> None:
-    turns = Turns(3 * SHARE_BYTES)
-    turns.source("a", 5 * SHARE_BYTES)
-    turns.source("b", 2 * SHARE_BYTES)
-    assert turns.got == [("a", 3 * SHARE_BYTES)]
-    assert turns.turn() == [("a", SHARE_BYTES), ("b", SHARE_BYTES), ("a", SHARE_BYTES)]
-    assert turns.turn() == [("b", SHARE_BYTES)]
+    turns = Turns(3 * FULL_READ_BYTES)
+    turns.source("a", 5 * FULL_READ_BYTES)
+    turns.source("b", 2 * FULL_READ_BYTES)
+    assert turns.got == [("a", 3 * FULL_READ_BYTES)]
+    assert turns.turn() == [("a", FULL_READ_BYTES), ("b", FULL_READ_BYTES), ("a", FULL_READ_BYTES)]
+    assert turns.turn() == [("b", FULL_READ_BYTES)]
 
 
 def test_one_that_is_over_costs_the_others_nothing() -> None:
     turns = Turns(10)
     gone = Bytes("gone", 100, turns.got)
-    turns.intake.put_off(gone)
+    turns.intake.defer(gone)
     turns.source("b", 5)
     gone.left = 0
     assert turns.turn() == [("gone", 0), ("b", 5)]
 
 
 def test_while_enough_are_behind_a_read_brings_little() -> None:
-    turns = Turns(1, 3 * SHARE_BYTES)
+    turns = Turns(1, 3 * FULL_READ_BYTES)
     for name in "abc":
-        assert len(turns.intake.room) == SHARE_BYTES
+        assert len(turns.intake.buffer) == FULL_READ_BYTES
         turns.source(name, 2)
-    assert len(turns.intake.room) == LEAST_BYTES
+    assert len(turns.intake.buffer) == SMALL_READ_BYTES
     turns.turn()
-    assert len(turns.intake.room) == SHARE_BYTES
+    assert len(turns.intake.buffer) == FULL_READ_BYTES
 
 
 @pytest.fixture(params=["plain", "tls"])
@@ -111,7 +111,7 @@ def test_a_flood_reaches_the_node_in_turns_whole_and_in_order(
 ) -> None:
     async def scene() -> None:
         files, context = tls
-        limits = ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES)
+        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
         async with open_door(tmp_path, tls=files, limits=limits) as door:
             most = watch_turns(door)
             reader, writer = await dial_client(door, tls=context)
@@ -127,8 +127,10 @@ def test_a_flood_reaches_the_node_in_turns_whole_and_in_order(
             while len(echoed) < len(sent):
                 echoed += await asyncio.wait_for(reader.read(1 << 16), 20)
             assert echoed == sent
-            assert TURN_BYTES // 2 < max(most) <= 2 * TURN_BYTES  # one of them brought the authentication too
-            assert sorted(most)[-2] <= TURN_BYTES
+            assert (
+                ITERATION_BYTES // 2 < max(most) <= 2 * ITERATION_BYTES
+            )  # one of them brought the authentication too
+            assert sorted(most)[-2] <= ITERATION_BYTES
             writer.write(b"bye\n")
             assert await asyncio.wait_for(reader.readline(), 20) == b"Mfarewell\n"
             writer.close()
@@ -141,7 +143,7 @@ def test_whoever_closes_behind_a_flood_has_it_handed_in_first(
 ) -> None:
     async def scene() -> None:
         files, context = tls
-        limits = ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES)
+        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
         async with open_door(tmp_path, tls=files, limits=limits) as door:
             most = watch_turns(door, echo=False)
             reader, writer = await dial_client(door, tls=context)
@@ -155,7 +157,7 @@ def test_whoever_closes_behind_a_flood_has_it_handed_in_first(
             writer.close()
             await door.node.next("ended")
             assert len(data) - before == 100_000
-            assert max(most) <= TURN_BYTES
+            assert max(most) <= ITERATION_BYTES
 
     on_loop(scene())
 
@@ -164,7 +166,7 @@ def test_what_was_read_is_handed_in_though_the_connection_breaks(on_loop: Run, t
     """Say by a damaged record behind it. Releases may be among it. The end is told first, the rest in turns."""
 
     async def scene() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES)) as door:
+        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as door:
             reader, writer = await dial_client(door)
             await reader.readline()
             writer.write(b"in\n")
@@ -178,18 +180,18 @@ def test_what_was_read_is_handed_in_though_the_connection_breaks(on_loop: Run, t
 
             def broken() -> None:
                 flush()
-                if connection.behind:
+                if connection.backlogged:
                     connection.abort()
 
             node.flush = broken
-            writer.write(bytes(3 * TURN_BYTES))
+            writer.write(bytes(3 * ITERATION_BYTES))
             await door.node.next("ended")
             rest = door.node.rest_of[session]
-            while connection.behind:
+            while connection.backlogged:
                 await door.node.next("rest")
-            assert len(data) + len(rest) == 3 + 3 * TURN_BYTES
-            assert len(rest) >= TURN_BYTES
-            assert max(most) <= TURN_BYTES
+            assert len(data) + len(rest) == 3 + 3 * ITERATION_BYTES
+            assert len(rest) >= ITERATION_BYTES
+            assert max(most) <= ITERATION_BYTES
             assert connection.session is None
             writer.close()
 
@@ -203,7 +205,9 @@ def test_many_that_flood_and_break_at_one_stroke_have_their_rests_taken_in_turns
     count, full_reads = 12, 8
 
     async def scene() -> None:
-        limits = ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES, held_bytes=full_reads * SHARE_BYTES)
+        limits = ShellLimits(
+            drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=full_reads * FULL_READ_BYTES
+        )
         async with open_door(tmp_path, limits=limits) as door:
             connections: list[ClientConnection] = []
             writers = []
@@ -223,22 +227,22 @@ def test_many_that_flood_and_break_at_one_stroke_have_their_rests_taken_in_turns
             def stroke() -> None:
                 flush()
                 told = sum(session in door.node.rest_of for session in sessions)
-                if not told and all(connection.behind for connection in connections):
+                if not told and all(connection.backlogged for connection in connections):
                     for connection in connections:
                         connection.abort()
                 ended.append(told)
 
             node.flush = stroke
             for writer in writers:
-                writer.write(bytes(4 * SHARE_BYTES))
+                writer.write(bytes(4 * FULL_READ_BYTES))
             while not all(connection.session is None for connection in connections):
                 await door.node.next("flush")
-                assert intake.leavers <= full_reads
-            assert intake.leavers == 0
+                assert intake.closed_sources <= full_reads
+            assert intake.closed_sources == 0
             assert count in ended[:-1], "all are told to be over before the rest of the last one has come"
-            at_once = SHARE_BYTES * (count - full_reads)
-            assert sorted(most)[-2] <= TURN_BYTES
-            assert max(most) <= TURN_BYTES + at_once
+            at_once = FULL_READ_BYTES * (count - full_reads)
+            assert sorted(most)[-2] <= ITERATION_BYTES
+            assert max(most) <= ITERATION_BYTES + at_once
             for writer in writers:
                 writer.close()
 
@@ -253,8 +257,8 @@ def test_what_is_held_back_of_many_is_bounded_together(
 
     async def scene() -> None:
         files, context = tls
-        held_bytes = full_reads * SHARE_BYTES
-        limits = ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES, held_bytes=held_bytes)
+        deferred_bytes = full_reads * FULL_READ_BYTES
+        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=deferred_bytes)
         async with open_door(tmp_path, tls=files, limits=limits) as door:
             node: Any = door.node
             flush, most = node.flush, [0, 0]
@@ -263,7 +267,7 @@ def test_what_is_held_back_of_many_is_bounded_together(
 
             def measured() -> None:
                 node._echo.clear()
-                held = [len(connection._rest) for connection in connections]
+                held = [len(connection._deferred) for connection in connections]
                 most[:] = max(most[0], *held), max(most[1], sum(held))
                 flush()
 
@@ -282,9 +286,9 @@ def test_what_is_held_back_of_many_is_bounded_together(
                 writer.write(bytes(sent))
             while not all(len(got) == 3 + sent for got in data):
                 await door.node.next("flush")
-            record = 0 if context is None else SHARE_BYTES
-            assert most[0] <= SHARE_BYTES + record
-            assert SHARE_BYTES < most[1] <= held_bytes + count * (LEAST_BYTES + record)
+            record = 0 if context is None else FULL_READ_BYTES
+            assert most[0] <= FULL_READ_BYTES + record
+            assert FULL_READ_BYTES < most[1] <= deferred_bytes + count * (SMALL_READ_BYTES + record)
             for writer in writers:
                 writer.close()
 
@@ -295,7 +299,7 @@ def test_whoever_is_answered_in_every_turn_leaves_the_others_their_share(
     on_loop: Run, tmp_path: Path
 ) -> None:
     """More ask again and again than a turn takes; what is read first must not always be the same ones."""
-    count, size = 32, TURN_BYTES // 8
+    count, size = 32, ITERATION_BYTES // 8
     served = [0] * count
 
     def ask(port: int) -> None:
@@ -322,7 +326,7 @@ def test_whoever_is_answered_in_every_turn_leaves_the_others_their_share(
             connection.close()
 
     async def scene() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=TURN_BYTES)) as door:
+        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as door:
             node: Any = door.node
             flush = node.flush
 

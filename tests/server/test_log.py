@@ -1,9 +1,10 @@
-"""The log: forms, rates, and what must not get through."""
+"""Log formats, rate limits, escaping and the bounded queue."""
 
 from __future__ import annotations
 
 import io
 import json
+import threading
 from collections.abc import Callable
 
 from ticketing.server.log import BURST, Log
@@ -20,10 +21,12 @@ def written(log: Log, stream: io.StringIO) -> list[str]:
 
 
 def log_to(stream: io.StringIO, clock_s: Callable[[], float] = lambda: 0.0, level: str = "info") -> Log:
-    return Log(stream, level=level, place="node-1", clock_s=clock_s, wall_s=lambda: 1.5)
+    return Log(stream, level=level, place="node-1", clock_s=clock_s)
 
 
-def test_a_terminal_gets_text_and_anything_else_json() -> None:
+def test_terminal_gets_text_and_a_pipe_gets_json(monkeypatch) -> None:
+    monkeypatch.setattr("time.time", lambda: 1.5)
+    monkeypatch.setattr("time.time_ns", lambda: 1_500_000_000)
     terminal, pipe = Terminal(), io.StringIO()
     for stream in (terminal, pipe):
         log = log_to(stream)
@@ -42,19 +45,19 @@ def test_a_terminal_gets_text_and_anything_else_json() -> None:
     }
 
 
-def test_large_numbers_are_strings_in_json_and_odd_values_text() -> None:
+def test_json_uses_strings_for_large_integers_and_unknown_types() -> None:
     stream = io.StringIO()
     log = log_to(stream)
     log("info", "x", token=2**60, small=7, places=("a", 2**60), error=ValueError("no"), nothing=None)
-    facts = json.loads(written(log, stream)[0])
-    assert facts["token"] == str(2**60)
-    assert facts["small"] == 7
-    assert facts["places"] == ["a", str(2**60)]
-    assert facts["error"] == "no"
-    assert facts["nothing"] is None
+    fields = json.loads(written(log, stream)[0])
+    assert fields["token"] == str(2**60)
+    assert fields["small"] == 7
+    assert fields["places"] == ["a", str(2**60)]
+    assert fields["error"] == "no"
+    assert fields["nothing"] is None
 
 
-def test_a_fact_about_another_place_does_not_hide_who_says_it() -> None:
+def test_field_does_not_overwrite_the_logging_node() -> None:
     pipe = io.StringIO()
     log = log_to(pipe)
     log("warning", "peer link refused", place="node-2")
@@ -64,7 +67,7 @@ def test_a_fact_about_another_place_does_not_hide_who_says_it() -> None:
     assert (second["place"], "of_place" in second) == ("node-1", False)
 
 
-def test_nobody_can_forge_a_line_or_move_the_cursor() -> None:
+def test_control_characters_are_escaped() -> None:
     stream = Terminal()
     log = log_to(stream)
     log("info", "hello", name='x\n1970 audit forged \x1b[2J"')
@@ -73,7 +76,7 @@ def test_nobody_can_forge_a_line_or_move_the_cursor() -> None:
     assert "\x1b" not in lines[0]
 
 
-def test_a_flood_of_one_event_is_held_back_counted_and_hides_no_other() -> None:
+def test_rate_limit_is_per_event_and_counts_suppressed_lines() -> None:
     stream = io.StringIO()
     now = [0.0]
     log = log_to(stream, lambda: now[0])
@@ -87,7 +90,7 @@ def test_a_flood_of_one_event_is_held_back_counted_and_hides_no_other() -> None:
     assert lines[-1]["held_back"] == 500
 
 
-def test_audit_lines_and_errors_are_never_held_back() -> None:
+def test_audit_lines_and_errors_bypass_the_rate_limit() -> None:
     stream = io.StringIO()
     log = log_to(stream)
     for number in range(BURST * 3):
@@ -96,7 +99,7 @@ def test_audit_lines_and_errors_are_never_held_back() -> None:
     assert len(written(log, stream)) == BURST * 6
 
 
-def test_levels_below_the_least_are_not_written_and_audit_always_is() -> None:
+def test_level_filter_keeps_audit_lines() -> None:
     stream = io.StringIO()
     log = log_to(stream, level="error")
     for level in ("debug", "info", "warning", "error", "audit"):
@@ -104,13 +107,49 @@ def test_levels_below_the_least_are_not_written_and_audit_always_is() -> None:
     assert [json.loads(line)["level"] for line in written(log, stream)] == ["error", "audit"]
 
 
-def test_a_broken_stream_does_not_stop_the_node() -> None:
-    class Broken(io.StringIO):
-        def write(self, _text: str) -> int:
-            raise BrokenPipeError
+def test_message_replaces_the_event_in_text_only():
+    terminal, pipe = Terminal(), io.StringIO()
+    for stream in (terminal, pipe):
+        log = log_to(stream)
+        log("info", "ready", message="Listening, 0 % serving.", pid=7)
+        log.close()
+    assert terminal.getvalue().endswith(" info    Listening, 0 % serving. pid=7\n")
+    line = json.loads(pipe.getvalue())
+    assert (line["event"], line["message"]) == ("ready", "Listening, 0 % serving.")
 
-    log = log_to(Broken())
-    log("info", "one")
+
+def test_logging_continues_after_a_write_error():
+    class Flaky(io.StringIO):
+        def write(self, text):
+            if "first" in text:
+                raise BrokenPipeError
+            return super().write(text)
+
+    stream = Flaky()
+    log = log_to(stream)
+    log("info", "first")
+    log("info", "second")
+    assert [json.loads(line)["event"] for line in written(log, stream)] == ["second"]
+
+
+def test_blocked_stream_drops_and_counts_lines_without_blocking_the_caller(monkeypatch):
+    monkeypatch.setattr("ticketing.server.log.BACKLOG_MAX", 5)
+    unblocked = threading.Event()
+
+    class Blocked(io.StringIO):
+        def write(self, text):
+            unblocked.wait(30)
+            return super().write(text)
+
+    stream = Blocked()
+    log = log_to(stream)
+    for _ in range(50):
+        log("error", "flood")
     log.flush()
-    log("info", "two")
-    log.close()
+    assert stream.getvalue() == ""
+    unblocked.set()
+    log.flush()
+    log("info", "after")
+    lines = [json.loads(line) for line in written(log, stream)]
+    assert len(lines) <= 7
+    assert len(lines) + sum(line.get("dropped_lines", 0) for line in lines) == 51

@@ -7,7 +7,6 @@ leaves in the room is overwritten before the next one.
 from __future__ import annotations
 
 import asyncio
-import io
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -18,14 +17,13 @@ from hypothesis import strategies as st
 from ticketing.node.session import ClientSession
 from ticketing.protocol.handshake import ServerHandshake
 from ticketing.server.clients import ClientConnection, ClientConnections
-from ticketing.server.log import Log
-from ticketing.server.net.admission import Applicant
+from ticketing.server.net.admission import PendingConnection
 from ticketing.server.net.connection import State
-from ticketing.server.net.read_budget import LEAST_BYTES, SHARE_BYTES, Intake
+from ticketing.server.net.read_budget import FULL_READ_BYTES, SMALL_READ_BYTES, ReadBudget
 from ticketing.server.settings import ShellLimits
 
 COUNT = 4
-TURN_BYTES = 6_000
+ITERATION_BYTES = 6_000
 FULL_READS = 2
 OTHER = 0xEE
 """What overwrites the room; nobody sends it."""
@@ -133,7 +131,7 @@ class Node:
         self.in_turn = 0
         """Bytes of this turn, but for rests at once."""
         self.begins_turn = False
-        self.intake: Intake
+        self.intake: ReadBudget
         self.flush_asked = False
         self.next: str | None = None
 
@@ -171,7 +169,9 @@ class Node:
         if self.begins_turn:
             self.in_turn += len(data)
         else:
-            assert self.intake.leavers == FULL_READS, "at once only where as many as may have left a rest"
+            assert self.intake.closed_sources == FULL_READS, (
+                "at once only where as many as may have left a rest"
+            )
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
         assert session not in self.ended
@@ -185,12 +185,12 @@ class Scene:
     def __init__(self) -> None:
         self.loop = Loop()
         self.node = Node()
-        limits = ShellLimits(turn_bytes=TURN_BYTES, held_bytes=FULL_READS * SHARE_BYTES)
+        limits = ShellLimits(turn_bytes=ITERATION_BYTES, deferred_bytes=FULL_READS * FULL_READ_BYTES)
         self.clients = ClientConnections(
             self.loop,  # type: ignore[arg-type]
             self.node,  # type: ignore[arg-type]
             limits,
-            Log(io.StringIO(), form="text"),
+            lambda *args, **fields: None,
             tls=lambda: None,
             connections_max=COUNT,
         )
@@ -198,10 +198,10 @@ class Scene:
         self.sockets = [Socket(self.loop, number) for number in range(COUNT)]
         self.sessions: list[ClientSession] = []
         for socket in self.sockets:
-            applicant = Applicant("here")
-            self.clients.admission.arrive(applicant, 0.0)
-            connection = ClientConnection(self.clients, applicant, "here:1", None)
-            applicant.owner = connection
+            pool_entry = PendingConnection("here")
+            self.clients.admission.arrive(pool_entry, 0.0)
+            connection = ClientConnection(self.clients, pool_entry, "here:1", None)
+            pool_entry.owner = connection
             socket.protocol = connection
             connection.connection_made(socket)  # type: ignore[arg-type]
             assert connection.session is not None
@@ -233,7 +233,7 @@ class Scene:
                 for each in self.sockets:
                     if not each.closed:
                         each.send(size)
-                    each.serve(SHARE_BYTES)
+                    each.serve(FULL_READ_BYTES)
             case "turn":
                 self.turn()
             case "callbacks":
@@ -254,33 +254,33 @@ class Scene:
         for socket, session in zip(self.sockets, self.sessions, strict=True):
             connection = socket.protocol
             got = self.node.got[session]
-            held += len(connection._rest)
+            held += len(connection._deferred)
             assert got == socket.sent[: len(got)]
             if session.ended:
                 continue
-            assert len(got) + len(connection._rest) >= socket.read * (connection.state < State.FINISHING)
-            if connection.behind:
+            assert len(got) + len(connection._deferred) >= socket.read * (connection.state < State.FINISHING)
+            if connection.backlogged:
                 assert self.node.flush_asked, "whoever is behind has a turn coming"
                 assert connection.state is not State.OPEN or not socket.reading
             elif connection.state is State.OPEN:
-                assert socket.reading is not connection._full
+                assert socket.reading is not connection._write_blocked
             if session in self.node.ended:
                 assert session.io is not connection
-                assert (connection.session is session) is connection.behind
-        leavers = sum(socket.protocol._leaving for socket in self.sockets)
-        assert self.clients.intake.leavers == leavers <= FULL_READS
-        assert held <= FULL_READS * SHARE_BYTES + COUNT * LEAST_BYTES
-        assert self.node.in_turn <= TURN_BYTES
+                assert (connection.session is session) is connection.backlogged
+        closed_sources = sum(socket.protocol._draining for socket in self.sockets)
+        assert self.clients.intake.closed_sources == closed_sources <= FULL_READS
+        assert held <= FULL_READS * FULL_READ_BYTES + COUNT * SMALL_READ_BYTES
+        assert self.node.in_turn <= ITERATION_BYTES
 
     def settle(self) -> None:
         """All comes to rest: nothing is full any more, everything is read."""
         self.node.next = None
         for socket in self.sockets:
-            if not socket.over and socket.protocol._full:
+            if not socket.over and socket.protocol._write_blocked:
                 socket.protocol.resume_writing()
         while any(self.goes_on(socket) for socket in self.sockets):
             for socket in self.sockets:
-                socket.serve(SHARE_BYTES)
+                socket.serve(FULL_READ_BYTES)
             self.loop.run()
             self.turn()
             self.check()
@@ -288,7 +288,7 @@ class Scene:
     def goes_on(self, socket: Socket) -> bool:
         """Whether something of this connection is still to come. Each round brings one of them further."""
         unread = len(socket.sent) - socket.read + socket.closed
-        return socket.protocol.behind or bool(self.loop.ready) or bool(not socket.over and unread)
+        return socket.protocol.backlogged or bool(self.loop.ready) or bool(not socket.over and unread)
 
 
 NAMES = (
@@ -296,7 +296,7 @@ NAMES = (
     *["callbacks", "reset", "write buffer full", "write buffer drained"],
     *["close", "finish at its next bytes", "abort at its next bytes"],
 )
-SIZES = st.one_of(st.integers(1, TURN_BYTES // 2), st.integers(TURN_BYTES, 2 * SHARE_BYTES))
+SIZES = st.one_of(st.integers(1, ITERATION_BYTES // 2), st.integers(ITERATION_BYTES, 2 * FULL_READ_BYTES))
 
 
 @settings(max_examples=300, deadline=None)

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from tests.server.certificates import Authority, make_authority
 from tests.server.scripted import open_door
 from ticketing.server.net.tls import (
+    CHUNK_BYTES,
     HANDSHAKE_BYTES_MAX,
-    PIECE,
-    RecordTail,
+    PartialRecord,
     TlsContexts,
     TlsExcessError,
     TlsFilesError,
@@ -166,9 +166,7 @@ def test_the_own_certificate_is_judged_as_peers_would(authority: Authority, tmp_
         check_own_certificate(TlsContexts(foreign), "127.0.0.1")
 
 
-@pytest.mark.parametrize(
-    ("days", "told"), [(30, None), (3, "certificate ends soon"), (-1, "certificate unfit")]
-)
+@pytest.mark.parametrize(("days", "told"), [(30, None), (3, "hours_left="), (-1, "expired")])
 def test_a_certificate_near_its_end_alarms_and_does_not_stop_the_node(
     on_loop: Run, tmp_path: Path, authority: Authority, days: int, told: str | None
 ) -> None:
@@ -242,26 +240,26 @@ def test_a_handshake_without_end_is_refused(contexts: TlsContexts) -> None:
 def test_ciphertext_that_says_nothing_is_bounded_a_second(contexts: TlsContexts) -> None:
     """Half a record of the largest size is nothing yet; what stands in for key updates here are records never whole."""
     dialler, acceptor = joined(contexts)
-    acceptor.idle_max = 3 * PIECE
+    acceptor.overhead_max = 3 * CHUNK_BYTES
     sealed = dialler.encrypt(bytes(16_000))
-    for start in range(0, 3 * PIECE, PIECE):
-        assert acceptor.decrypt(sealed[start : start + PIECE], 5.0) == ([], False)
+    for start in range(0, 3 * CHUNK_BYTES, CHUNK_BYTES):
+        assert acceptor.decrypt(sealed[start : start + CHUNK_BYTES], 5.0) == ([], False)
     with pytest.raises(TlsExcessError):
-        acceptor.decrypt(sealed[3 * PIECE : 4 * PIECE - 500], 5.5)
+        acceptor.decrypt(sealed[3 * CHUNK_BYTES : 4 * CHUNK_BYTES - 500], 5.5)
 
     dialler, acceptor = joined(contexts)
-    acceptor.idle_max = 3 * PIECE
+    acceptor.overhead_max = 3 * CHUNK_BYTES
     sealed = dialler.encrypt(bytes(16_000))
-    for start in range(0, 3 * PIECE, PIECE):
-        acceptor.decrypt(sealed[start : start + PIECE], 5.0)
-    chunks, _ended = acceptor.decrypt(sealed[3 * PIECE :], 6.5)
+    for start in range(0, 3 * CHUNK_BYTES, CHUNK_BYTES):
+        acceptor.decrypt(sealed[start : start + CHUNK_BYTES], 5.0)
+    chunks, _ended = acceptor.decrypt(sealed[3 * CHUNK_BYTES :], 6.5)
     assert b"".join(chunks) == bytes(16_000)
 
 
 def test_of_a_stranger_one_record_may_be_under_way_whatever_its_size(contexts: TlsContexts) -> None:
     dialler = TlsStream(contexts.peer_outbound, dialled_host="node.example")
     acceptor = TlsStream(contexts.peer_inbound)
-    acceptor.distrust(PIECE)
+    acceptor.restrict(CHUNK_BYTES)
     done = dialler.advance(b"")
     while not (acceptor.advance(dialler.outgoing()) and done):
         done = dialler.advance(acceptor.outgoing())
@@ -277,7 +275,7 @@ def test_of_a_stranger_one_record_may_be_under_way_whatever_its_size(contexts: T
 def test_what_has_come_of_a_record_is_known_however_the_ciphertext_is_cut(sizes: list[int], cut: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes]
     ends = {0, *itertools.accumulate(map(len, records))}
-    stream, tail = b"".join(records), RecordTail()
+    stream, tail = b"".join(records), PartialRecord()
     for start in range(0, len(stream), cut):
         tail.follow(stream[start : start + cut])
         taken = min(start + cut, len(stream))
@@ -286,6 +284,6 @@ def test_what_has_come_of_a_record_is_known_however_the_ciphertext_is_cut(sizes:
 
 def test_single_bytes_in_records_of_their_own_are_no_excess(contexts: TlsContexts) -> None:
     dialler, acceptor = joined(contexts)
-    acceptor.idle_max = PIECE
+    acceptor.overhead_max = CHUNK_BYTES
     for _ in range(2_000):
         assert acceptor.decrypt(dialler.encrypt(b"\n"), 5.0) == ([b"\n"], False)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.server.scripted import dial_client, open_door
-from ticketing.server.loop_stats import WINDOW_NS, LongestTurn, Turn
+from ticketing.server.loop_stats import WINDOW_NS, IterationTime, LongestTurn
 
 MS = 1_000_000
 
@@ -32,7 +32,7 @@ def test_the_most_of_either_clock_stands() -> None:
     times.turn(5 * MS, 2 * MS)
     times.turn(4 * MS, 3 * MS)
     times.turn(1 * MS, 1 * MS)
-    assert times.turns.longest == Turn(5 * MS, 3 * MS)
+    assert times.turns.longest == IterationTime(5 * MS, 3 * MS)
 
 
 def test_work_between_two_turns_counts_as_cpu_time_and_waiting_does_not() -> None:
@@ -40,7 +40,7 @@ def test_work_between_two_turns_counts_as_cpu_time_and_waiting_does_not() -> Non
     times.now_ns += 900 * MS
     times.cpu_ns += 7 * MS
     times.turn(1 * MS, 1 * MS)
-    assert times.turns.longest == Turn(1 * MS, 8 * MS)
+    assert times.turns.longest == IterationTime(1 * MS, 8 * MS)
 
 
 def test_a_turn_is_remembered_for_one_window_at_least_and_two_at_most() -> None:
@@ -48,10 +48,10 @@ def test_a_turn_is_remembered_for_one_window_at_least_and_two_at_most() -> None:
     times.turn(9 * MS, 9 * MS)
     times.now_ns += WINDOW_NS
     times.turn(1 * MS, 1 * MS)
-    assert times.turns.longest == Turn(9 * MS, 9 * MS)
+    assert times.turns.longest == IterationTime(9 * MS, 9 * MS)
     times.now_ns += WINDOW_NS
     times.turn(1 * MS, 1 * MS)
-    assert times.turns.longest == Turn(1 * MS, 1 * MS)
+    assert times.turns.longest == IterationTime(1 * MS, 1 * MS)
 
 
 def test_the_loop_measures_its_turns_and_the_process_shows_them(
@@ -65,7 +65,7 @@ def test_the_loop_measures_its_turns_and_the_process_shows_them(
             await door.node.next("data")
             await door.node.next("flush")
             await asyncio.sleep(0)
-            facts = door.service._process_facts()
+            facts = door.service._process_status()
             assert isinstance(facts["longest_turn_ms"], float)
             assert facts["longest_turn_ms"] > 0
             assert facts["longest_turn_cpu_ms"] == door.shell.turns.longest.cpu_ns / MS > 0

@@ -1,7 +1,7 @@
-"""All client sessions of one node: handshakes, dispatch, and what a node says that does not serve (spec 3, 4).
+"""A node's client sessions: authentication, request dispatch, redirects and keep-alives.
 
-The node sets `desk` while this process leads and serves, `holding` while it leads but may not answer yet, and
-`leader_address` while it knows who serves. Everything else is decided here.
+The node calls `serve` while it leads and may respond, `hold` while it leads but may not respond yet, and
+`stand_down` otherwise. See docs/internals/specification.md#sessions.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from ticketing.protocol.handshake import (
 from ticketing.units import SECOND
 
 KEEPALIVE_NS = 3 * SECOND
-"""A session to which nothing was written for this long gets a `\\n` (spec 3)."""
+"""A session gets a keep-alive after this long without output."""
 SCAN_TICKS = 10
-"""Every session is looked at for its keep-alive once in so many ticks of the node's housekeeping."""
+"""The keep-alive scan visits every session once in this many housekeeping ticks."""
 SCAN_NS = SECOND // 2
-"""So a session that is passed over now is looked at again this much later."""
+"""The resulting interval between two visits."""
 HELD_SLICE = 1_000
-"""LockRecord requests that reach the desk in one turn."""
+"""Deferred requests dispatched per iteration."""
 _GRANTS = (frames.GRANTED, frames.GRANTED_WAITED)
-_OUTLIVING = (frames.RELEASE, frames.CANCEL)
-"""What was said to free a key stands, also where whoever said it has closed since; what waits ends with its session."""
+_FREEING_OPS = (frames.RELEASE, frames.CANCEL)
+"""Requests that free a key. They take effect even if their session has closed since."""
 ANNOUNCE_SLICE = 500
-"""Sessions told of a new leader, or probed, in one turn: each is a write of its own."""
+"""Sessions notified of a new leader, or probed, per iteration. Each costs one write."""
 
 
 class Clients:
@@ -50,36 +50,36 @@ class Clients:
         self._settings = settings
         self._address = address
         self.tokens = settings.client_tokens
-        self.domain_shown: str | None = None
+        self._domain: str | None = None
         """`<first token>.<domain id>` once this process is a member of a domain."""
         self.lock_manager: LockManager | None = None
-        """Set only while this process leads, serves and may answer."""
+        """Set only while this node leads and may respond."""
         self.holding = settings.standalone
-        """This process leads but may not answer yet: requests are held, bounded."""
+        """This node leads but may not respond yet, so it defers requests up to a limit."""
         self.active = settings.standalone
         """This process is a member of a domain."""
         self.stopping = False
         self.leader_address: str | None = address if settings.standalone else None
-        """Client address of the leader, while one is known to serve. A standalone node is its own from the start."""
+        """The client address of the serving leader, if known. A standalone node always names itself."""
         self.moved_to: str | None = None
-        """Client address of the leader, whether or not it serves yet: for `M`."""
+        """The leader's client address for `M` redirects, even if it is not serving yet."""
         self.dirty: list[ClientSession] = []
         self._opening: dict[ClientSession, None] = {}
         self._ready: dict[ClientSession, None] = {}
         self.desk_of_lead: LockManager | None = None
-        """The desk of the present lead whether or not it may answer: the ends of sessions always reach it."""
+        """The current term's lock manager, even while it may not respond. It must learn of every closed session."""
         self.mute = False
-        """This process leads and a majority has yet to confirm it: what is in `out` stays there."""
+        """A majority has yet to confirm this leader, so responses stay in `session.out`."""
         self.overtaken_by: HeldKeys | None = None
-        """Answers in `out` may be older than the state: a grant among them is told only if it still holds here."""
+        """Set when pending responses may be stale. A grant is sent only if this index still shows it as held."""
         self._by_source: dict[str, _Source] = {}
         self._held: deque[tuple[ClientSession, Request, int]] = deque()
         self._serving: LockManager | None = None
-        """Becomes `desk` once everything held has reached it."""
+        """Becomes `lock_manager` once it has received all deferred requests."""
         self._scan: deque[ClientSession] = deque()
         self._announcing: Iterator[ClientSession] | None = None
         self._probing: deque[Iterator[ClientSession]] = deque()
-        """Sessions of hosts that may be dead, still to be probed; one for each host, at most once in 3 s."""
+        """Sessions to probe, grouped by a host that may be down. A host is added at most once in 3 s."""
         self.counters: dict[str, int] = {
             "sessions_opened": 0,
             "auth_failed": 0,
@@ -91,7 +91,7 @@ class Clients:
             "overtaken": 0,
         }
 
-    # --- facts for status
+    # --- status
 
     @property
     def ready_count(self) -> int:
@@ -104,7 +104,7 @@ class Clients:
         return len(self._opening)
 
     def remotes_of(self, name: str, limit: int) -> list[str]:
-        """Where sessions with this name come from, at most `limit`: some hundred microseconds at 20,000 sessions."""
+        """Return up to `limit` addresses of sessions with this name. Scans all sessions."""
         found: list[str] = []
         for session in self._ready:
             if session.name == name:
@@ -114,13 +114,13 @@ class Clients:
         return found
 
     def remotes_by_name(self, names: Container[str]) -> dict[str, str]:
-        """One address for each of these names that a session goes by, in one pass over the sessions."""
+        """Return one address for each of `names` that has a session, in a single scan."""
         return {session.name: session.remote for session in self._ready if session.name in names}
 
-    # --- a connection's life
+    # --- connection lifecycle
 
     def opened(self, source: str, remote: str) -> ClientSession:
-        """Begins a session: the banner goes out before anything is read (spec 3, Handshake)."""
+        """Create a session and send its banner before reading anything."""
         shell = self._shell
         nonce = new_nonce(shell.random_bytes(NONCE_BYTES))
         banner = build_banner(
@@ -128,13 +128,13 @@ class Clients:
                 nonce,
                 extended=True,
                 standalone=self._settings.standalone,
-                domain=self.domain_shown,
+                domain=self._domain,
                 node_address=self._address,
             )
         )
         handshake = ServerHandshake(banner, nonce, self.tokens)
         session = ClientSession(source, remote, handshake, shell.elapsed_ns())
-        session.domain = self.domain_shown
+        session.domain = self._domain
         self._opening[session] = None
         if self.stopping:
             self._finish(session, b"Eshutting_down\n")
@@ -143,8 +143,9 @@ class Clients:
         return session
 
     def data(self, session: ClientSession, data: bytes, now_ns: int) -> None:
-        """Bytes of a client; the hot path of the node. `now_ns` was read after them: what `waited` and every stamp
-        rest on (spec 3, 7).
+        """Process client input. This is the node's hot path.
+
+        `now_ns` must be read after the bytes, because reported wait times and lease timestamps depend on it.
         """
         if session.ended:
             return
@@ -159,7 +160,7 @@ class Clients:
             if self.lock_manager is not None:
                 dispatch(self.lock_manager, session, requests, now_ns)
             else:
-                self._without_desk(session, requests, now_ns)
+                self._defer_or_reject(session, requests, now_ns)
         problem = session.decoder.problem
         if problem is not None and not session.ended:
             self.counters["bad_frame"] += 1
@@ -168,10 +169,8 @@ class Clients:
             self.end(session, frames.encode_error(problem))
 
     def rest(self, session: ClientSession, data: bytes, now_ns: int) -> None:
-        """Bytes of a client that were read before its connection was over, which is told already: of them only what
-        frees a key is taken, and nobody is answered.
-        """
-        requests = [request for request in session.decoder.feed(data) if request[0] in _OUTLIVING]
+        """Process input left over from a closed session. Only releases and cancels count, and get no response."""
+        requests = [request for request in session.decoder.feed(data) if request[0] in _FREEING_OPS]
         if self.lock_manager is not None:
             dispatch(self.lock_manager, session, requests, now_ns)
         elif self.holding:
@@ -182,19 +181,19 @@ class Clients:
                     self.counters["held_back_full"] += 1
 
     def overdue(self, session: ClientSession) -> None:
-        """The handshake's deadline has passed (spec 3)."""
+        """Close a session that missed its authentication deadline."""
         if session.handshake is not None and not session.ended:
             self._shell.log("info", "handshake took too long", remote=session.remote)
             self._finish(session, b"Eauth_timeout\n")
 
     def slow(self, session: ClientSession) -> None:
-        """The session's write buffer was full for too long (spec 4)."""
+        """Close a session whose write buffer stayed full for too long."""
         if not session.ended:
             self._shell.log("warning", "slow consumer", remote=session.remote)
             self.end(session, frames.encode_error("slow_consumer"))
 
     def ended(self, session: ClientSession, *, by_timeout: bool) -> None:
-        """The connection is over. Its waiting requests leave the queues at once; what it holds stays (spec 4)."""
+        """Handle a closed connection. Its waiters leave their queues; locks delivered to it stay held."""
         self._opening.pop(session, None)
         if self._ready.pop(session, False) is None:
             source = self._by_source[session.source]
@@ -206,12 +205,12 @@ class Clients:
         self._forget(session, by_timeout=by_timeout)
 
     def end(self, session: ClientSession, last: bytes) -> None:
-        """Ends a session of our own accord: what stands in its `out` still goes, then `last`, then EOF (spec 3)."""
+        """Close a session from this side: send its pending responses, then `last`, then EOF."""
         if session.out and not self.mute:
-            self._revise(session)
+            self._replace_stale_grants(session)
             self._shell.write(session, b"".join(session.out))
             session.out.clear()
-        # What is still in `out` was not handed to the transport, so a grant in it is released by the desk.
+        # Anything left in `out` was never sent, so the lock manager releases the grants in it.
         self._forget(session, by_timeout=False)
         self._finish(session, last)
 
@@ -227,23 +226,21 @@ class Clients:
         session.ended = True
         self._shell.finish(session, last)
 
-    def domain_is(self, shown: str | None) -> None:
-        """This process belongs to another domain from now on, or to none. Sessions whose banner named the former one
-        end: what they were told of its tickets is not true of the new one's.
-        """
-        self.domain_shown = shown
-        self.active = shown is not None
+    def domain_is(self, domain: str | None) -> None:
+        """Change the domain. Close sessions whose banner named another, because their tickets are not valid here."""
+        self._domain = domain
+        self.active = domain is not None
         last = frames.encode_error("shutting_down")
         for session in (*self._ready, *self._opening):
-            if session.domain not in (None, shown) and not session.ended:
+            if session.domain not in (None, domain) and not session.ended:
                 self.end(session, last)
 
     def close_all(self, reason: str) -> None:
-        """The process stops: every session is told so."""
+        """Close every session with an error, because the process is stopping."""
         last = frames.encode_error(reason)
         for session in (*self._ready, *self._opening):
             if not session.ended:
-                self._revise(session)
+                self._replace_stale_grants(session)
                 pending = b"" if self.mute else b"".join(session.out)
                 session.out.clear()
                 self._finish(session, pending + last)
@@ -268,6 +265,7 @@ class Clients:
             self._shell.log(
                 "warning",
                 "not a client of ours",
+                message="Closed a connection that does not speak the client protocol.",
                 remote=session.remote,
                 reason=outcome,
                 detail=handshake.detail,
@@ -298,24 +296,29 @@ class Clients:
 
     # --- requests while this process does not serve
 
-    def _without_desk(self, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+    def _defer_or_reject(self, session: ClientSession, requests: list[Request], now_ns: int) -> None:
         for request in requests:
             if session.ended:
                 return
             if request[0] == frames.HELLO:
-                session.name = shown_name(request[4])
+                session.name = _display_name(request[4])
             elif not self.active:
-                self._shell.log("info", "request before membership", remote=session.remote)
+                self._shell.log(
+                    "info",
+                    "request before membership",
+                    message="Refused a request because this node has not joined a cluster yet.",
+                    remote=session.remote,
+                )
                 self.end(session, frames.encode_error("not_active"))
             elif self.holding and len(self._held) < self._settings.limits.held_back:
                 self._held.append((session, request, now_ns))
             else:
                 if self.holding:
                     self.counters["held_back_full"] += 1
-                self._stray(session, request)
+                self._reject(session, request)
 
-    def _stray(self, session: ClientSession, request: Request) -> None:
-        """A request on a node that does not lead (spec 4, Not leading)."""
+    def _reject(self, session: ClientSession, request: Request) -> None:
+        """Reject or redirect a request that this node cannot serve."""
         op, _wait, _lease, ident, key = request
         if op == frames.ACQUIRE or op == frames.Q:
             self.counters["not_leading"] += 1
@@ -327,7 +330,7 @@ class Clients:
             self.move(session)
 
     def move(self, session: ClientSession) -> None:
-        """Ends a session that has a request which cannot be answered here: `M`, or `E no_leader`."""
+        """Close a session with a redirect (`M`), or with `E no_leader` if no leader is known."""
         if session.ended:
             return
         self.counters["moved"] += 1
@@ -336,60 +339,58 @@ class Clients:
             session, frames.encode_moved(leader) if leader is not None else frames.encode_error("no_leader")
         )
 
-    def serve(self, desk: LockManager) -> None:
-        """The lead may answer from now on. `drain` follows."""
-        self._serving = desk
+    def serve(self, manager: LockManager) -> None:
+        """Start serving through this lock manager once `drain` has dispatched the deferred requests."""
+        self._serving = manager
 
     @property
     def may_drain(self) -> bool:
-        """Whether `drain` may have something to do: False is certain."""
+        """False if `drain` certainly has nothing to do."""
         return self._serving is not None or bool(self._held)
 
     def drain(self) -> bool:
-        """One slice of the requests that were held reaches the desk, in their order, or is answered as on any node
-        that does not lead; whether more are left.
-        """
-        desk, held = self._serving, self._held
-        if desk is None and self.holding:
+        """Dispatch one batch of deferred requests in order, or reject it if not leading. Return whether more remain."""
+        manager, held = self._serving, self._held
+        if manager is None and self.holding:
             return False
         for _ in range(min(HELD_SLICE, len(held))):
             session, request, read_ns = held.popleft()
-            if session.ended and request[0] not in _OUTLIVING:
+            if session.ended and request[0] not in _FREEING_OPS:
                 continue
-            if desk is not None:
-                dispatch(desk, session, [request], read_ns)
+            if manager is not None:
+                dispatch(manager, session, [request], read_ns)
             else:
-                self._stray(session, request)
+                self._reject(session, request)
         if held:
             return True
-        if desk is None:
+        if manager is None:
             return False
-        self.lock_manager = desk
+        self.lock_manager = manager
         self._serving = None
         self.holding = False
         return False
 
     def hold(self) -> None:
-        """This process leads but may not answer (yet, or after a gap in its loop)."""
+        """Defer requests, because this leader is new or its event loop has stalled."""
         self.lock_manager = self._serving = None
         self.holding = True
 
     def stand_down(self) -> None:
-        """This process does not lead (any more): what was held was never proposed and `drain` says so."""
+        """Stop serving. Deferred requests were never proposed, so `drain` can safely reject them."""
         self.lock_manager = self._serving = None
         self.holding = False
 
-    # --- the leader's name
+    # --- leader announcements
 
     def announce(self, address: str | None) -> None:
-        """A leader serves (or none is known any more): the sessions are told `L` in slices."""
+        """Record the serving leader, or None, and start announcing it to all sessions with `L`."""
         if address == self.leader_address or self._settings.standalone:
             return
         self.leader_address = address
         self._announcing = iter(list(self._ready)) if address is not None else None
 
     def run_announcement(self) -> bool:
-        """One slice of the announcement; whether more is left."""
+        """Announce the leader to one batch of sessions. Return whether more remain."""
         sessions, address = self._announcing, self.leader_address
         if sessions is None or address is None:
             return False
@@ -412,14 +413,14 @@ class Clients:
             self.dirty.append(session)
 
     def write_out(self, now_ns: int) -> None:
-        """Hands everything that this turn answered to the transports: one write a session."""
+        """Send this iteration's responses, with one write per session."""
         write = self._shell.write
-        dirty = self.dirty  # the desks' own list: it stays the same one
+        dirty = self.dirty  # Shared with the lock manager, so never rebind it.
         revise = self.overtaken_by is not None
         for session in dirty:
             session.queued = False
             if revise:
-                self._revise(session)
+                self._replace_stale_grants(session)
             out = session.out
             if out and not session.ended:
                 write(session, out[0] if len(out) == 1 else b"".join(out))
@@ -429,9 +430,9 @@ class Clients:
         self.overtaken_by = None
 
     def take_grants(self) -> list[ClientSession]:
-        """Takes the grants out of what waits to be written, and returns their sessions.
+        """Remove grants from the pending output, and return their sessions.
 
-        For a lead that ended before a majority had confirmed it: nobody here can say whether they still hold.
+        Used when leadership ends before a majority confirmed it: this node cannot know whether they still hold.
         """
         sessions = []
         for session in self.dirty:
@@ -441,13 +442,13 @@ class Clients:
                 sessions.append(session)
         return sessions
 
-    def _revise(self, session: ClientSession) -> None:
-        """A grant whose token no longer holds the key is told as `T` (spec 4)."""
+    def _replace_stale_grants(self, session: ClientSession) -> None:
+        """Replace a pending grant with a timeout (`T`) if its fencing token no longer holds the key."""
         holds = self.overtaken_by
         if holds is None:
             return
         out = session.out
-        for place, frame in enumerate(out):
+        for position, frame in enumerate(out):
             if frame[0] == frames.GRANTED:
                 header = frames.GRANTED_HEADER
             elif frame[0] == frames.GRANTED_WAITED:
@@ -459,12 +460,12 @@ class Clients:
             held = holds.get(key)
             if held is None or held.token != token:
                 self.counters["overtaken"] += 1
-                out[place] = frames.encode_timeout(owner, key)
+                out[position] = frames.encode_timeout(owner, key)
 
     # --- keep-alives and probes
 
     def tick(self, now_ns: int) -> None:
-        """A slice of the round over all sessions that gives the silent ones their keep-alive."""
+        """Scan one batch of sessions and send keep-alives to the idle ones."""
         scan = self._scan
         for _ in range(len(scan) // SCAN_TICKS + 1):
             if not scan:
@@ -477,21 +478,21 @@ class Clients:
             scan.append(session)
 
     def probe(self, session: ClientSession) -> None:
-        """Finds out whether a session's client is still there: a dead one's kernel will not acknowledge this."""
+        """Send a keep-alive to test the connection. A dead host will not acknowledge it."""
         now_ns = self._shell.elapsed_ns()
         if not session.ended and now_ns - session.probed_ns >= KEEPALIVE_NS:
             session.probed_ns = now_ns
             self._append(session, frames.KEEPALIVE)
 
     def _probe_source(self, source: _Source, now_ns: int) -> None:
-        """A session died of silence: the others of its source may have died with their host (spec 4)."""
+        """Probe a host's other sessions after one timed out, because the whole host may be down."""
         if source.probed_ns is not None and now_ns - source.probed_ns < KEEPALIVE_NS:
             return
         source.probed_ns = now_ns
         self._probing.append(iter(list(source.sessions)))
 
     def run_probes(self, now_ns: int) -> bool:
-        """One slice of the sessions to be probed; whether more are left."""
+        """Probe one batch of sessions. Return whether more remain."""
         probing = self._probing
         left = ANNOUNCE_SLICE
         while probing and left:
@@ -515,21 +516,21 @@ class _Source:
         self.probed_ns: int | None = None
 
 
-def dispatch(desk: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
-    """Hands decoded requests to the desk, in the session's order."""
+def dispatch(manager: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+    """Pass decoded requests to the lock manager in order."""
     for op, wait, lease, ident, key in requests:
         if op == frames.ACQUIRE or op == frames.Q:
-            desk.acquire(session, op, wait, lease, ident, key, now_ns)
+            manager.acquire(session, op, wait, lease, ident, key, now_ns)
         elif op == frames.RELEASE:
-            desk.release(session, ident, key, now_ns)
+            manager.release(session, ident, key, now_ns)
         elif op == frames.CANCEL:
-            desk.cancel(session, ident, key, now_ns)
+            manager.cancel(session, ident, key, now_ns)
         elif op == frames.EXTEND:
-            desk.extend(session, ident, lease, key, now_ns)
+            manager.extend(session, ident, lease, key, now_ns)
         else:
-            session.name = shown_name(key)
+            session.name = _display_name(key)
 
 
-def shown_name(text: bytes) -> str:
-    """What a client calls itself, whatever bytes it sent: it is for people only and no reason to end a session."""
+def _display_name(text: bytes) -> str:
+    """Decode a client's name leniently. It is only displayed, so invalid UTF-8 is not an error."""
     return text.decode("utf-8", "replace")

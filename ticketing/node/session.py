@@ -1,4 +1,4 @@
-"""One client connection as the node sees it: handshake first, frames after it (spec 3 and 4)."""
+"""The node's state for one client connection; see docs/internals/specification.md#sessions."""
 
 from __future__ import annotations
 
@@ -10,23 +10,20 @@ from ticketing.protocol.handshake import ServerHandshake
 
 
 class ClientSession(ManagerSession):
-    """A client connection from its banner to its end.
-
-    `handshake` is None once the client has authenticated, and only then is it a session in the sense of the spec.
-    """
+    """A client connection from its banner until it closes. `handshake` is None once it has authenticated."""
 
     __slots__ = ("decoder", "domain", "handshake", "heard_ns", "io", "probed_ns", "remote", "written_ns")
 
     def __init__(self, source: str, remote: str, handshake: ServerHandshake, now_ns: int) -> None:
         super().__init__(source)
         self.remote = remote
-        """The client's address with port, for logs and lists."""
+        """The client's `host:port`, for logs and listings."""
         self.handshake: ServerHandshake | None = handshake
         self.domain: str | None = None
-        """What its banner said of the domain."""
+        """The domain that the banner announced."""
         self.decoder = RequestDecoder()
         self.heard_ns = now_ns
         self.written_ns = now_ns
         self.probed_ns = 0
         self.io: Any = None
-        """The shell's own slot."""
+        """Reserved for the shell's connection object."""

@@ -1,1 +1,1 @@
-"""asyncio around one node: listeners, transports, TLS, peer links, admin HTTP and files."""
+"""The asyncio shell around one node: listeners, TLS, peer links, the admin API and files."""

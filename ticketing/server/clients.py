@@ -1,4 +1,7 @@
-"""Client connections: from accept to the last byte (spec 3 and 4)."""
+"""Client connections: admission, TLS, flow control and closing.
+
+See docs/internals/specification.md#sessions.
+"""
 
 from __future__ import annotations
 
@@ -10,42 +13,42 @@ from collections.abc import Callable
 
 from ticketing.node.session import ClientSession
 from ticketing.server.log import Log
-from ticketing.server.net.admission import Admission, Applicant
-from ticketing.server.net.connection import OPEN, Connection, State, died_of_silence, prepare_socket
-from ticketing.server.net.handshakes import TURN_CPU_S
+from ticketing.server.net.admission import Admission, PendingConnection
+from ticketing.server.net.connection import OPEN, Connection, State, is_timeout, prepare_socket
+from ticketing.server.net.handshakes import ITERATION_CPU_S
 from ticketing.server.net.listener import Acceptor
-from ticketing.server.net.read_budget import Intake
+from ticketing.server.net.read_budget import ReadBudget
 from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_complete, reason_of
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
 
-STARTS_PER_TURN = 16
-"""TLS handshakes begun in one turn of the loop, as far as `TURN_CPU_S` allows."""
+STARTS_PER_ITERATION = 16
+"""The most TLS handshakes started per loop iteration. `ITERATION_CPU_S` also applies."""
 RETRY_S = 0.25
-"""How soon silent handshakes are looked at again while others wait."""
+"""How often stalled handshakes are checked for eviction while others wait."""
 
 
 class ClientConnection(Connection, asyncio.BufferedProtocol):
-    """One client. `session` exists from when TLS is done; the session hot path is `buffer_updated`."""
+    """One client connection. `session` is set once TLS is complete. The hot path is `buffer_updated`."""
 
     __slots__ = (
-        "_closed_behind",
-        "_full",
-        "_leaving",
-        "_rest",
-        "_stash",
+        "_deferred",
+        "_draining",
+        "_eof_pending",
+        "_first_record",
         "_timer",
+        "_write_blocked",
         "admitted",
-        "applicant",
         "clients",
         "node",
+        "pool_entry",
+        "refused",
         "remote",
         "session",
-        "silent",
     )
 
     def __init__(
-        self, clients: ClientConnections, applicant: Applicant, remote: str, tls: TlsStream | None
+        self, clients: ClientConnections, pool_entry: PendingConnection, remote: str, tls: TlsStream | None
     ) -> None:
         limits = clients.limits
         super().__init__(
@@ -53,237 +56,238 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         )
         self.clients = clients
         self.node = clients.node
-        self.applicant = applicant
+        self.pool_entry = pool_entry
         self.remote = remote
         self.session: ClientSession | None = None
         self.admitted = False
-        self.silent = False
-        """The node has refused it: nothing more is handed over while the answer is held back."""
-        self._stash: bytearray | None = bytearray() if tls is not None else None
-        """What has come of the first TLS record while the handshake has not begun."""
+        self.refused = False
+        """The token was wrong. Input is ignored until the delayed response is sent."""
+        self._first_record: bytearray | None = bytearray() if tls is not None else None
+        """Buffers the first TLS record until the handshake starts."""
         if tls is not None:
-            tls.distrust(limits.unauthenticated_buffer)
-        self._closed_behind = False
-        """The other side has closed behind `_rest`."""
-        self._full = False
-        """Its write buffer is: it is not read until that has drained."""
-        self._leaving = False
-        """Its end is told, and `_rest` has yet to reach the node."""
-        self._rest = b""
-        """Read, and more than the present turn takes: it is not read until the node has got it."""
-        self._timer: asyncio.TimerHandle | None = self._loop.call_later(limits.handshake_s, self._overdue)
-        """The deadline for authenticating; after that, the one of a full write buffer."""
+            tls.restrict(limits.unauthenticated_buffer)
+        self._eof_pending = False
+        """The client closed the connection after sending `_deferred`."""
+        self._write_blocked = False
+        """The write buffer is full, so reading is paused."""
+        self._draining = False
+        """The node knows that the session ended, but has not yet received `_deferred`."""
+        self._deferred = b""
+        """Input that exceeded the iteration's budget. Reading is paused until the node has processed it."""
+        self._timer: asyncio.TimerHandle | None = self._loop.call_later(
+            limits.handshake_s, self._auth_timed_out
+        )
+        """The authentication deadline, and later the deadline for a full write buffer."""
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002, D102
-        return self.clients.intake.room
+        return self.clients.intake.buffer
 
     def buffer_updated(self, nbytes: int) -> None:  # noqa: D102
-        data = bytes(self.clients.intake.room[:nbytes])
+        data = bytes(self.clients.intake.buffer[:nbytes])
         if self.admitted and self._tls is None and self.state is OPEN:
-            self._hand_in(data)
+            self._submit(data)
         else:
             self.data_received(data)
 
-    def _hand_in(self, data: bytes) -> None:
+    def _submit(self, data: bytes) -> None:
         intake = self.clients.intake
-        if len(data) <= intake.left and not self._rest:
+        if len(data) <= intake.left and not self._deferred:
             intake.left -= len(data)
             assert self.session is not None
             self.node.session_data(self.session, data)
-        elif self._rest:
-            self._rest += data  # further records of one read
+        elif self._deferred:
+            self._deferred += data  # Further TLS records from the same read.
         else:
-            self._rest = data
+            self._deferred = data
             assert self.transport is not None
             self.transport.pause_reading()
-            intake.put_off(self)
+            intake.defer(self)
 
     @property
-    def behind(self) -> bool:  # noqa: D102
-        return bool(self._rest)
+    def backlogged(self) -> bool:  # noqa: D102
+        return bool(self._deferred)
 
-    def go_on(self, limit: int) -> int:  # noqa: D102
+    def deliver(self, limit: int) -> int:  # noqa: D102
         session = self.session
-        if session is None or (session.ended and not self._leaving):
-            self._rest = b""
+        if session is None or (session.ended and not self._draining):
+            self._deferred = b""
             return 0
-        # One that breaks is handed in like any other: it was read before that.
-        piece, self._rest = self._rest[:limit], self._rest[limit:]
-        if self._leaving:
+        # Input still counts if the connection broke after it was read.
+        piece, self._deferred = self._deferred[:limit], self._deferred[limit:]
+        if self._draining:
             self.node.session_rest(session, piece)
-            if not self._rest:
-                self._leaving = False
+            if not self._deferred:
+                self._draining = False
                 self.session = None
-                self.clients.intake.leavers -= 1
+                self.clients.intake.closed_sources -= 1
             return len(piece)
-        if not self._rest and not self._full and self.state is State.OPEN:
+        if not self._deferred and not self._write_blocked and self.state is State.OPEN:
             assert self.transport is not None
             self.transport.resume_reading()
         self.node.session_data(session, piece)
-        if self._closed_behind and not self._rest and self.state is State.OPEN:
+        if self._eof_pending and not self._deferred and self.state is State.OPEN:
             super().closed_by_peer()
         return len(piece)
 
     def closed_by_peer(self) -> None:  # noqa: D102
-        if self._rest:
-            self._closed_behind = True
+        if self._deferred:
+            self._eof_pending = True
         else:
             super().closed_by_peer()
 
-    # --- the door
+    # --- before authentication
 
     def shaking(self, data: bytes) -> None:  # noqa: D102
-        if self._stash is None:
+        if self._first_record is None:
             self.advance(data)
             return
-        self._stash += data
+        self._first_record += data
         assert self.transport is not None
-        if len(self._stash) > self.clients.limits.unauthenticated_buffer:
-            # A client has nothing to say behind its first record before it is answered: this is none.
-            kept = describe_not_tls(self._stash) or "more than a first record before it was answered"
-            self.clients.log("warning", "not a TLS client", remote=self.remote, reason=kept)
-            self._stash.clear()
+        if len(self._first_record) > self.clients.limits.unauthenticated_buffer:
+            # A TLS client sends one record and then waits for the server.
+            reason = (
+                describe_not_tls(self._first_record)
+                or "sent too much data before the server's first response"
+            )
+            self.clients.log("warning", "not a TLS client", remote=self.remote, reason=reason)
+            self._first_record.clear()
             self.abort()
-        elif first_record_complete(self._stash):
-            self.clients.heard(self)
+        elif first_record_complete(self._first_record):
+            self.clients.note_progress(self)
             self.transport.pause_reading()
             self.clients.handshake_ready(self)
 
     def begin_handshake(self) -> None:
-        """Its turn has come: the TLS handshake begins with what was kept."""
-        if self.state is not State.SHAKING:
+        """Start the TLS handshake with the buffered first record."""
+        if self.state is not State.HANDSHAKING:
             return
-        assert self._stash is not None
+        assert self._first_record is not None
         assert self.transport is not None
-        self.clients.heard(self)  # it has waited for us, not we for it
-        first, self._stash = self._stash, None
-        foreign = describe_not_tls(first)
-        if foreign is not None:
-            self.clients.log("warning", "not a TLS client", remote=self.remote, reason=foreign)
+        self.clients.note_progress(self)  # Time spent in our queue is not the client's silence.
+        first, self._first_record = self._first_record, None
+        reason = describe_not_tls(first)
+        if reason is not None:
+            self.clients.log("warning", "not a TLS client", remote=self.remote, reason=reason)
             self.abort()
             return
         self.transport.resume_reading()
         self.advance(bytes(first))
 
-    def shake_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
+    def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
         self.clients.log("warning", "TLS with a client failed", remote=self.remote, reason=reason_of(error))
-
-    tls_failed = shake_failed
 
     def opened(self) -> None:  # noqa: D102
         clients = self.clients
-        clients.heard(self)
+        clients.note_progress(self)
         clients.handshake_done(self)
         clients.opening = self
-        session = self.node.session_opened(self.applicant.source, self.remote)
+        session = self.node.session_opened(self.pool_entry.source, self.remote)
         clients.opening = None
         session.io = self
         self.session = session
 
     def received(self, data: bytes) -> None:  # noqa: D102
-        if self.silent:
+        if self.refused:
             return
         if self.admitted:
-            self._hand_in(data)
+            self._submit(data)
             return
         session = self.session
         assert session is not None
-        # What authenticates is short; frames behind it are taken as any others.
+        # The authentication line is short. Frames after it count against the read budget.
         size = self.clients.limits.unauthenticated_buffer
         self.node.session_data(session, data[:size])
         if len(data) > size and self.state is State.OPEN:
             self.received(data[size:])
 
-    def _overdue(self) -> None:
+    def _auth_timed_out(self) -> None:
         self._timer = None
         if self.session is None:
             self.clients.log("info", "handshake took too long", remote=self.remote)
             self.abort()
-        elif not self.admitted and self.state is State.OPEN and not self.silent:
+        elif not self.admitted and self.state is State.OPEN and not self.refused:
             self.node.session_overdue(self.session)
 
-    # --- flow control: a full write buffer stops the reading, and, until the node has got it, what was read
+    # --- flow control: reading pauses while the write buffer is full or input is deferred
 
     def pause_writing(self) -> None:  # noqa: D102
         if self.state is State.OPEN and self.admitted:
             assert self.transport is not None
-            self._full = True
+            self._write_blocked = True
             self.transport.pause_reading()
             self._cancel_timer()
-            self._timer = self._loop.call_later(self.clients.limits.slow_consumer_s, self._slow)
+            self._timer = self._loop.call_later(self.clients.limits.slow_consumer_s, self._write_timed_out)
 
     def resume_writing(self) -> None:  # noqa: D102
         if self.state is State.OPEN and self.admitted:
             assert self.transport is not None
-            self._full = False
+            self._write_blocked = False
             self._cancel_timer()
-            if not self._rest:
+            if not self._deferred:
                 self.transport.resume_reading()
 
-    def _slow(self) -> None:
+    def _write_timed_out(self) -> None:
         self._timer = None
         if self.session is not None and self.state is State.OPEN:
             self.node.session_slow(self.session)
 
-    # --- what the node asks for
+    # --- called by the node
 
     def admit(self) -> None:
-        """It has authenticated."""
+        """Mark the connection as authenticated."""
         self.admitted = True
         if self._tls is not None:
-            self._tls.trust()
+            self._tls.lift_restriction()
         self._cancel_timer()
-        self.clients.admission.leave(self.applicant)
+        self.clients.admission.leave(self.pool_entry)
 
     def finish(self, last: bytes) -> None:  # noqa: D102
         self._cancel_timer()
         super().finish(last)
 
     def refuse(self, last: bytes) -> None:
-        """Answers `last` later, outside the pool; at once nothing and closed where too many are to be
-        answered.
-        """
+        """Leave the admission pool and send `last` after a delay. Close at once if too many refusals are pending."""
         clients = self.clients
         self._cancel_timer()
-        clients.admission.leave(self.applicant)
-        self.silent = True
+        clients.admission.leave(self.pool_entry)
+        self.refused = True
         if self.state is not State.OPEN or len(clients.refusals) >= clients.limits.refusals:
             self.abort()
             return
         assert self.transport is not None
         self.transport.pause_reading()
         clients.refusals[self] = None
-        self._timer = self._loop.call_later(clients.limits.refusal_delay_s, self._answer_refusal, last)
+        self._timer = self._loop.call_later(clients.limits.refusal_delay_s, self._send_refusal, last)
 
-    def _answer_refusal(self, last: bytes) -> None:
+    def _send_refusal(self, last: bytes) -> None:
         self._timer = None
         self.clients.refusals.pop(self, None)
         self.finish(last)
 
-    # --- the end
+    # --- closing
 
     def lost(self, exc: Exception | None) -> None:  # noqa: D102
         self._cancel_timer()
-        self.clients.gone(self)
+        self.clients.forget(self)
         session = self.session
         if session is None:
             return
-        # Both ends of the knot are cut: full garbage collections are rare (`ticketing.server.run`).
+        # Break the reference cycle, because full garbage collections are off (`ticketing.server.run`).
         self.session = None
-        session.io = GONE
-        rest, self._rest = self._rest, b""
+        session.io = CLOSED_CONNECTION
+        rest, self._deferred = self._deferred, b""
         if session.ended:
-            rest = b""  # the node has ended it: it takes nothing behind that
-        self.node.session_ended(session, by_timeout=died_of_silence(exc))
+            rest = b""  # The node closed the session and accepts no more input from it.
+        self.node.session_ended(session, by_timeout=is_timeout(exc))
         if not rest:
             return
-        # Read before the end, and releases may be among it. Many may break at one stroke: their end is told at once,
-        # their rests take the turns that they would have had.
+        # Deferred input may contain releases. Many connections can break together, so it keeps its position in
+        # the budget queue while the queue has capacity.
         intake = self.clients.intake
-        if intake.leavers < intake.full_reads:
-            intake.leavers += 1
-            self._leaving = True
-            self.session, self._rest = session, rest
+        if intake.closed_sources < intake.full_reads:
+            intake.closed_sources += 1
+            self._draining = True
+            self.session, self._deferred = session, rest
         else:
             intake.left -= len(rest)
             self.node.session_rest(session, rest)
@@ -294,29 +298,25 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             self._timer = None
 
 
-class _Gone:
-    """Stands where a session's connection was."""
+class _ClosedConnection:
+    """Replaces a session's connection after it has closed, and ignores all calls."""
 
     __slots__ = ()
 
     def write(self, data: bytes) -> None:
-        """Swallows it."""
+        """Discard the data."""
 
-    def finish(self, last: bytes) -> None:
-        """Is over already."""
-
-    def refuse(self, last: bytes) -> None:
-        """Is over already."""
+    finish = refuse = write
 
     def admit(self) -> None:
-        """Is over already."""
+        """Do nothing."""
 
 
-GONE = _Gone()
+CLOSED_CONNECTION = _ClosedConnection()
 
 
 class ClientConnections:
-    """All client connections of one node and the door to them."""
+    """The client listener and all its connections."""
 
     def __init__(
         self,
@@ -333,16 +333,16 @@ class ClientConnections:
         self.limits = limits
         self.log = log
         self.admission = Admission(limits)
-        self.intake = Intake(limits.turn_bytes, limits.held_bytes)
+        self.intake = ReadBudget(limits.turn_bytes, limits.deferred_bytes)
         self.opening: ClientConnection | None = None
         """The connection whose `Node.session_opened` is running."""
         self.refusals: dict[ClientConnection, None] = {}
         self.turned_away = 0
-        """Connections closed at the door."""
+        """Connections rejected or evicted before authentication."""
         self._tls = tls
         self._connections: dict[ClientConnection, None] = {}
         self._connections_max = connections_max
-        """What the process's descriptors allow beside peers and files."""
+        """The descriptors left after the reserve for peers and files."""
         self._attaching: set[asyncio.Task[None]] = set()
         self._acceptor: Acceptor | None = None
         self._starting = False
@@ -352,19 +352,19 @@ class ClientConnections:
         return len(self._connections)
 
     def listen(self, sockets: list[socket.socket]) -> None:
-        """Begins to accept."""
+        """Start accepting."""
         self._acceptor = Acceptor(
             self.loop,
             sockets,
-            per_turn=self.limits.accepts_per_turn,
+            per_turn=self.limits.accepts_per_iteration,
             accepted=self._accepted,
             room=lambda: self._connections_max - len(self._connections),
-            turned_away=self._note_turned_away,
+            turned_away=self._note_rejected,
         )
         self._acceptor.start()
 
     def close_listener(self) -> None:
-        """Accepts nobody any more."""
+        """Stop accepting."""
         if self._acceptor is not None:
             self._acceptor.close()
             self._acceptor = None
@@ -373,43 +373,39 @@ class ClientConnections:
             self._retry = None
 
     def finish_all(self) -> None:
-        """Ends every connection that is not ending yet, behind what was written to it."""
+        """Close all connections gracefully, after their buffered output."""
         for connection in list(self._connections):
             if connection.state < State.FINISHING:
                 connection.finish(b"")
 
     def abort_all(self) -> None:
-        """Ends every connection at once."""
+        """Close all connections immediately."""
         for connection in list(self._connections):
             connection.abort()
 
-    def unwritten(self) -> int:
-        """Bytes that wait in the write buffers of all connections."""
-        return sum(connection.pending() for connection in self._connections)
-
-    # --- the door
+    # --- admission control
 
     def _accepted(self, sock: socket.socket, source: str, remote: str) -> None:
-        applicant = Applicant(source)
-        let_in, victim = self.admission.arrive(applicant, self.loop.time())
+        pool_entry = PendingConnection(source)
+        accepted, victim = self.admission.arrive(pool_entry, self.loop.time())
         if victim is not None:
             self._evict(victim)
-        if not let_in:
+        if not accepted:
             sock.close()
-            self._note_turned_away("too many connections that have not authenticated", remote=remote)
+            self._note_rejected("too many unauthenticated connections", remote=remote)
             return
         context = self._tls()
         try:
             prepare_socket(sock, self.limits.user_timeout_ms)
-        except OSError:  # reset already
-            self.admission.leave(applicant)
+        except OSError:  # Already reset.
+            self.admission.leave(pool_entry)
             sock.close()
             return
         connection = ClientConnection(
-            self, applicant, remote, None if context is None else TlsStream(context)
+            self, pool_entry, remote, None if context is None else TlsStream(context)
         )
         self._connections[connection] = None
-        applicant.owner = connection
+        pool_entry.owner = connection
         task = self.loop.create_task(self._attach(connection, sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
@@ -421,43 +417,49 @@ class ClientConnections:
             sock.close()
             connection.abort()
 
-    def _evict(self, applicant: Applicant) -> None:
-        connection: ClientConnection = applicant.owner
-        self._note_turned_away("silent while others wait at the door", remote=connection.remote)
+    def _evict(self, pool_entry: PendingConnection) -> None:
+        connection: ClientConnection = pool_entry.owner
+        self._note_rejected("evicted an idle unauthenticated connection", remote=connection.remote)
         connection.abort()
 
-    def _note_turned_away(self, reason: str, *, remote: str = "") -> None:
+    def _note_rejected(self, reason: str, *, remote: str = "") -> None:
         self.turned_away += 1
-        self.log("warning", "client turned away", reason=reason, remote=remote)
+        self.log(
+            "warning",
+            "client turned away",
+            message="Rejected a client connection.",
+            reason=reason,
+            remote=remote,
+        )
 
-    def heard(self, connection: ClientConnection) -> None:
-        """A connection at the door has come a step further."""
-        self.admission.heard(connection.applicant, self.loop.time())
+    def note_progress(self, connection: ClientConnection) -> None:
+        """Record that an unauthenticated connection completed a handshake step."""
+        self.admission.note_progress(connection.pool_entry, self.loop.time())
 
-    def gone(self, connection: ClientConnection) -> None:
-        """A connection is over."""
-        self.admission.leave(connection.applicant)
+    def forget(self, connection: ClientConnection) -> None:
+        """Forget a closed connection."""
+        self.admission.leave(connection.pool_entry)
         self.refusals.pop(connection, None)
         self._connections.pop(connection, None)
-        connection.applicant.owner = None
-        self._next_turn()
+        connection.pool_entry.owner = None
+        self._schedule_handshakes()
 
     # --- TLS handshakes
 
     def handshake_ready(self, connection: ClientConnection) -> None:
-        """A connection's TLS handshake can begin."""
-        if connection.applicant.inside:
-            self.admission.handshake_ready(connection.applicant)
+        """Queue a connection's TLS handshake."""
+        if connection.pool_entry.in_pool:
+            self.admission.handshake_ready(connection.pool_entry)
             if self.admission.congested and self._acceptor is not None:
                 self._acceptor.hold()
-            self._next_turn()
+            self._schedule_handshakes()
 
     def handshake_done(self, connection: ClientConnection) -> None:
-        """A connection's TLS handshake is done."""
-        self.admission.handshake_done(connection.applicant)
-        self._next_turn()
+        """Free a connection's handshake slot."""
+        self.admission.handshake_done(connection.pool_entry)
+        self._schedule_handshakes()
 
-    def _next_turn(self) -> None:
+    def _schedule_handshakes(self) -> None:
         if not self._starting and self.admission.waiting_count:
             self._starting = True
             self.loop.call_soon(self._start_handshakes)
@@ -465,25 +467,25 @@ class ClientConnections:
     def _start_handshakes(self) -> None:
         self._starting = False
         admission = self.admission
-        until_s = time.thread_time() + TURN_CPU_S
-        for _ in range(STARTS_PER_TURN):
-            applicant, victim = admission.next_handshake(self.loop.time())
+        until_s = time.thread_time() + ITERATION_CPU_S
+        for _ in range(STARTS_PER_ITERATION):
+            pool_entry, victim = admission.next_handshake(self.loop.time())
             if victim is not None:
                 self._evict(victim)
-            if applicant is None:
-                # All that run may yet fall silent: looked at again while somebody waits.
+            if pool_entry is None:
+                # A running handshake may stall and become evictable, so check again later.
                 if admission.waiting_count and self._retry is None:
-                    self._retry = self.loop.call_later(RETRY_S, self._look_again)
+                    self._retry = self.loop.call_later(RETRY_S, self._retry_handshakes)
                 break
-            applicant.owner.begin_handshake()
+            pool_entry.owner.begin_handshake()
             if time.thread_time() >= until_s:
-                self._next_turn()
+                self._schedule_handshakes()
                 break
         else:
-            self._next_turn()
+            self._schedule_handshakes()
         if not admission.congested and self._acceptor is not None:
-            self._acceptor.go_on()
+            self._acceptor.resume()
 
-    def _look_again(self) -> None:
+    def _retry_handshakes(self) -> None:
         self._retry = None
-        self._next_turn()
+        self._schedule_handshakes()

@@ -1,4 +1,4 @@
-"""What no code caught: a broken invariant of ours stops the process, anything else is a line in the log."""
+"""Handles uncaught exceptions: a bug in the node stops the process, and anything else is logged."""
 
 from __future__ import annotations
 
@@ -9,18 +9,17 @@ from typing import Any
 
 from ticketing.server.log import Log
 
-STATUS = 1
+EXIT_STATUS = 1
 _ADMIN = "ticketing.server.admin"
-_READING = frozenset(("ticketing.node.admin.queries", "ticketing.node.admin.status"))
-"""What they call changes nothing: a fault there spoils an answer, not the node."""
+_READ_ONLY = frozenset(("ticketing.node.admin.queries", "ticketing.node.admin.status"))
+"""Modules that only read state. A bug in them spoils one response but cannot corrupt the node."""
 
 
 class Faults:
-    """A loop's exception handler.
+    """The event loop's exception handler.
 
-    An exception out of our own code means that the node's state cannot be trusted: peers and clients are
-    better off without it, at once and without a farewell. The admin plane's own code and the reports that it
-    reads are excepted: it answers 500.
+    After an exception in the node's own code its state cannot be trusted, so the process exits at once without a
+    graceful shutdown. Exceptions in the admin API and its queries only cause a 500 response.
     """
 
     def __init__(self, log: Log, die: Callable[[int], None] = os._exit) -> None:
@@ -28,27 +27,27 @@ class Faults:
         self._die = die
 
     def __call__(self, _loop: object, context: dict[str, Any]) -> None:
-        """For `loop.set_exception_handler`."""
+        """Handle a call from `loop.call_exception_handler`."""
         self.report(context.get("exception"), str(context.get("message", "")))
 
     def report(self, error: BaseException | None, message: str) -> None:
-        """Logs an exception that nobody expected and, where it is out of our own code, ends the process."""
+        """Log an unexpected exception, and exit if it came from the node's own code."""
         text = "" if error is None else "".join(traceback.format_exception(error))
-        self._log("error", "internal fault", message=message, traceback=text)
+        self._log("error", "internal fault", message=f"Bug (internal fault): {message}", traceback=text)
         if error is not None and from_our_code(error):
-            self._log("error", "stopped", status=STATUS, reason=f"internal fault: {error!r}")
+            self._log("error", "stopped", status=EXIT_STATUS, reason=f"internal fault: {error!r}")
             self._log.close()
-            self._die(STATUS)
+            self._die(EXIT_STATUS)
 
 
 def from_our_code(error: BaseException) -> bool:
-    """Whether an exception came through this program's own modules, admin plane and reports excepted."""
-    step = error.__traceback__
-    while step is not None:
-        name = str(step.tb_frame.f_globals.get("__name__", ""))
-        if name in _READING:
+    """Return whether the traceback passes through this package, apart from the admin API and its queries."""
+    entry = error.__traceback__
+    while entry is not None:
+        name = str(entry.tb_frame.f_globals.get("__name__", ""))
+        if name in _READ_ONLY:
             return False
         if name.startswith("ticketing.") and not name.startswith(_ADMIN):
             return True
-        step = step.tb_next
+        entry = entry.tb_next
     return False

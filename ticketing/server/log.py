@@ -1,55 +1,33 @@
-"""The node's log: one line an event on stderr, as text on a terminal and as JSON elsewhere.
+"""The node's log: one line per event, as text on a terminal and as JSON elsewhere.
 
-A line never blocks the loop: a thread writes, and what it cannot keep up with is dropped and counted. Each
-event has a rate of its own, so that a flood of one kind hides nothing else; audit lines and errors are
-never held back. Facts are written as they are given: secrets are not to be given.
+Logging never blocks the event loop. A thread writes the lines, and a full queue drops and counts new ones.
 """
 
 from __future__ import annotations
 
+import contextlib
+import logging
+import queue
 import threading
 import time
-from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
+from logging.handlers import QueueHandler
 from typing import TextIO
 
 import msgspec
 
-LEVELS = ("debug", "info", "warning", "error", "audit")
+LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "audit": 50}
 BURST = 20
-"""Lines of one event that may come at once; one more every second after that."""
+"""Lines of one event that may be logged at once. After that, the limit is one per second."""
 EVENTS_MAX = 1_000
-"""Different events whose rate is remembered."""
+"""Distinct events that the rate limit tracks."""
 BACKLOG_MAX = 10_000
-"""Lines that wait to be written."""
-
-_RANK = {level: rank for rank, level in enumerate(LEVELS)}
-_UNLIMITED = frozenset(("error", "audit"))
-
-
-class _Rate:
-    """A bucket of lines for one event."""
-
-    __slots__ = ("held_back", "left", "seen_s")
-
-    def __init__(self, now_s: float) -> None:
-        self.left = float(BURST)
-        self.seen_s = now_s
-        self.held_back = 0
-
-    def take(self, now_s: float) -> bool:
-        self.left = min(BURST, self.left + now_s - self.seen_s)
-        self.seen_s = now_s
-        if self.left < 1:
-            self.held_back += 1
-            return False
-        self.left -= 1
-        return True
+"""Lines that may wait for the writer thread."""
 
 
 class Log:
-    """Writes `log(level, event, **facts)`. Callable from the loop's thread."""
+    """A structured logger, called from the loop's thread as `log(level, event, **fields)`."""
 
     def __init__(
         self,
@@ -59,140 +37,138 @@ class Log:
         level: str = "info",
         place: str = "",
         clock_s: Callable[[], float] = time.monotonic,
-        wall_s: Callable[[], float] = time.time,
     ) -> None:
-        assert form in ("auto", "text", "json"), form
-        assert level in _RANK, level
-        self._json = form == "json" or (form == "auto" and not stream.isatty())
-        self._least = _RANK[level]
-        self._place = place
-        self._clock_s = clock_s
-        self._wall_s = wall_s
-        self._rates: dict[str, _Rate] = {}
-        self._writer = _Writer(stream)
-        self.audited: Callable[[str, dict[str, object]], None] | None = None
-        """Gets each audit line's event and facts, ready for JSON."""
+        self._level = LEVELS[level]
+        self._handler = _BackgroundHandler(stream)
+        self._handler.addFilter(_RateLimit(clock_s))
+        as_json = form == "json" or (form == "auto" and not stream.isatty())
+        self._handler.setFormatter(_Formatter(place, as_json=as_json))
+        self.on_audit: Callable[[str, dict[str, object]], None] | None = None
+        """Receives the event and the JSON-ready fields of each audit line."""
 
-    def __call__(self, level: str, event: str, **facts: object) -> None:
-        """One line; `level` is one of `LEVELS`."""
-        if level == "audit" and self.audited is not None:
-            self.audited(event, {name: _json_value(value) for name, value in facts.items()})
-        if _RANK[level] < self._least:
-            return
-        if level not in _UNLIMITED:
-            now_s = self._clock_s()
-            rate = self._rates.get(event)
-            if rate is None:
-                if len(self._rates) >= EVENTS_MAX:
-                    self._rates.clear()
-                rate = self._rates[event] = _Rate(now_s)
-            if not rate.take(now_s):
-                return
-            if rate.held_back:
-                facts["held_back"] = rate.held_back
-                rate.held_back = 0
-        self._writer.put(self._format(level, event, facts))
+    def __call__(self, level: str, event: str, **fields: object) -> None:
+        """Log one line. Fields are written as given, so never pass a secret.
 
-    def flush(self, within_s: float = 1.0) -> None:
-        """Waits until what was logged is written, bounded."""
-        self._writer.flush(within_s)
+        `event` is a stable identifier for programs. A `message` field is the sentence for people, and replaces
+        the event in the text format.
+        """
+        if level == "audit" and self.on_audit is not None:
+            self.on_audit(event, {name: _json_value(value) for name, value in fields.items()})
+        if LEVELS[level] >= self._level:
+            record = {"levelno": LEVELS[level], "levelname": level, "msg": event, "fields": fields}
+            self._handler.handle(logging.makeLogRecord(record))
+
+    def flush(self) -> None:
+        """Wait up to one second for queued lines to be written."""
+        self._handler.drain()
 
     def close(self) -> None:
-        """Writes what is left and ends the thread."""
-        self._writer.close()
+        """Flush, then stop the writer thread."""
+        self._handler.stop()
 
-    def _format(self, level: str, event: str, facts: dict[str, object]) -> str:
-        moment = datetime.fromtimestamp(self._wall_s(), UTC).isoformat(timespec="milliseconds")
-        moment = moment.replace("+00:00", "Z")
-        if self._json:
-            line: dict[str, object] = {"time": moment, "level": level, "place": self._place, "event": event}
-            for name, value in facts.items():
-                # A fact about another place must not take the place of who says it.
-                own = line.get(name, value) == value
-                line[name if own else f"of_{name}"] = _json_value(value)
-            return msgspec.json.encode(line).decode() + "\n"
-        words = " ".join(f"{name}={_word(value)}" for name, value in facts.items())
-        return f"{moment} {level:7} {_printable(event)}{' ' if words else ''}{words}\n"
+
+class _RateLimit:
+    """A token bucket per event, so that one flood hides no other event. Errors and audit lines always pass."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self._clock_s = clock_s
+        self._buckets: dict[str, tuple[float, float, int]] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno >= logging.ERROR:
+            return True
+        if len(self._buckets) > EVENTS_MAX:
+            self._buckets.clear()
+        now_s = self._clock_s()
+        tokens, updated_s, suppressed = self._buckets.get(record.msg, (BURST, now_s, 0))
+        tokens = min(BURST, tokens + now_s - updated_s)
+        if tokens < 1:
+            self._buckets[record.msg] = tokens, now_s, suppressed + 1
+            return False
+        self._buckets[record.msg] = tokens - 1, now_s, 0
+        if suppressed:
+            vars(record)["fields"]["held_back"] = suppressed
+        return True
+
+
+class _Formatter(logging.Formatter):
+    def __init__(self, node_name: str, *, as_json: bool) -> None:
+        super().__init__()
+        self._node_name = node_name
+        self._as_json = as_json
+
+    def format(self, record: logging.LogRecord) -> str:
+        fields, level = vars(record)["fields"], record.levelname
+        when = datetime.fromtimestamp(record.created, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
+        if not self._as_json:
+            pairs = "".join(f" {key}={_text_value(item)}" for key, item in fields.items() if key != "message")
+            return f"{when} {level:7} {_escape(fields.get('message') or record.msg)}{pairs}"
+        line: dict[str, object] = {
+            "time": when,
+            "level": level,
+            "place": self._node_name,
+            "event": record.msg,
+        }
+        for name, value in fields.items():
+            # A field about another node must not overwrite the name of the node that logs it.
+            line[name if line.get(name, value) == value else f"of_{name}"] = _json_value(value)
+        return msgspec.json.encode(line).decode()
 
 
 def _json_value(value: object) -> object:
-    """64-bit numbers are strings (`docs/reference/admin-api.md`); what JSON does not know is text."""
-    if value is None or isinstance(value, bool | float | str):
-        return value
-    if isinstance(value, int):
-        return value if -(2**53) < value < 2**53 else str(value)
+    """Convert unknown types to strings, and also integers that JSON readers would round."""
     if isinstance(value, list | tuple):
         return [_json_value(item) for item in value]
-    return str(value)
+    exact = isinstance(value, float | str | None) or (isinstance(value, int) and abs(value) < 2**53)
+    return value if exact else str(value)
 
 
-def _word(value: object) -> str:
-    text = _printable(value if isinstance(value, str) else str(value))
-    return (
-        text
-        if text and not any(letter in ' "=' for letter in text)
-        else f'"{text.replace(chr(34), chr(39))}"'
-    )
+def _text_value(value: object) -> str:
+    text = _escape(str(value))
+    return text if text and set(text).isdisjoint(' "=') else '"' + text.replace('"', "'") + '"'
 
 
-def _printable(text: str) -> str:
-    """Text that cannot move the cursor or begin a line of its own."""
+def _escape(text: str) -> str:
+    """Escape characters that could move the cursor or forge a log line."""
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 
 
-class _Writer:
-    """The thread behind a log."""
+class _BackgroundHandler(QueueHandler):
+    """A bounded queue and its writer thread.
+
+    `QueueListener.stop` and `StreamHandler` (at exit) wait without a timeout. With them, a stderr pipe that
+    nobody reads would keep a failed node from exiting.
+    """
 
     def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
-        self._lines: deque[str] = deque()
+        self._lines: queue.Queue[str | None] = queue.Queue()
+        super().__init__(self._lines)
         self._dropped = 0
-        self._changed = threading.Condition()
-        self._writing = False
-        self._closed = False
-        self._thread: threading.Thread | None = None
+        threading.Thread(target=self._write, args=(stream,), name="log", daemon=True).start()
 
-    def put(self, line: str) -> None:
-        with self._changed:
-            if self._closed:
-                return
-            if len(self._lines) >= BACKLOG_MAX:
-                self._dropped += 1
-                return
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="log", daemon=True)
-                self._thread.start()
-            self._lines.append(line)
-            self._changed.notify_all()
+    def prepare(self, record: logging.LogRecord) -> str:
+        if self._dropped:
+            vars(record)["fields"]["dropped_lines"], self._dropped = self._dropped, 0
+        return self.format(record) + "\n"
 
-    def flush(self, within_s: float) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: not self._lines and not self._writing, within_s)
+    def emit(self, record: logging.LogRecord) -> None:
+        if self._lines.qsize() < BACKLOG_MAX:
+            super().emit(record)
+        else:
+            self._dropped += 1
 
-    def close(self) -> None:
-        self.flush(1.0)
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
-        if self._thread is not None:
-            self._thread.join(1.0)
+    def drain(self) -> None:
+        with self._lines.all_tasks_done:
+            self._lines.all_tasks_done.wait_for(lambda: not self._lines.unfinished_tasks, 1.0)
 
-    def _run(self) -> None:
-        while True:
-            with self._changed:
-                self._writing = False
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: self._lines or self._closed)
-                if not self._lines:
-                    return
-                text = "".join(self._lines)
-                self._lines.clear()
-                if self._dropped:
-                    text += f"({self._dropped} log lines were dropped: stderr did not take them)\n"
-                    self._dropped = 0
-                self._writing = True
-            try:
-                self._stream.write(text)
-                self._stream.flush()
-            except (OSError, ValueError):
-                continue  # stderr is gone; a node serves on without its log
+    def stop(self) -> None:
+        self.drain()
+        self._lines.put(None)
+
+    def _write(self, stream: TextIO) -> None:
+        for line in iter(self._lines.get, None):
+            with contextlib.suppress(OSError, ValueError):  # A node keeps serving without its stderr.
+                stream.write(line)
+                stream.flush()
+            self._lines.task_done()
+        self._lines.task_done()

@@ -1,4 +1,4 @@
-"""How long the loop was kept from its sockets: what heartbeats, and every client, wait for."""
+"""Measures the longest event-loop iteration, which is how long heartbeats and clients may have to wait."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 WINDOW_NS = 10_000_000_000
-"""The longest turn is that of one to two such windows."""
+"""The reported maximum covers the current window and the previous one."""
 
 
-class Turn(NamedTuple):
-    """What one turn of the loop took. The machine may have run others meanwhile: then `cpu_ns` is less."""
+class IterationTime(NamedTuple):
+    """The cost of one iteration. `cpu_ns` is lower than `elapsed_ns` if the process was preempted."""
 
     elapsed_ns: int
-    """From the first call of the turn to the end of its flush."""
+    """From the first call into the node to the end of the flush."""
     cpu_ns: int
-    """The thread's time since the former turn's end, so work outside of turns counts as well."""
+    """Thread CPU time since the previous iteration ended, so it includes work outside the node."""
 
 
 class LongestTurn:
-    """Remembers the longest turn of the last 10 to 20 seconds. Two readings of clocks a turn are all that it costs."""
+    """Tracks the longest iteration of the last 10 to 20 seconds."""
 
-    __slots__ = ("_began_ns", "_clock", "_cpu_clock", "_cpu_ns", "_former", "_present", "_window_ends_ns")
+    __slots__ = ("_began_ns", "_clock", "_cpu_clock", "_cpu_ns", "_current", "_previous", "_window_ends_ns")
 
     def __init__(
         self,
@@ -34,27 +34,29 @@ class LongestTurn:
         self._cpu_ns = cpu_clock()
         self._began_ns = clock()
         self._window_ends_ns = self._began_ns + WINDOW_NS
-        self._former = self._present = Turn(0, 0)
+        self._previous = self._current = IterationTime(0, 0)
 
     def began(self) -> None:
-        """The first call of a turn."""
+        """Mark the start of an iteration."""
         self._began_ns = self._clock()
 
     def ended(self) -> None:
-        """The end of its flush."""
+        """Mark the end of its flush."""
         now_ns, cpu_ns = self._clock(), self._cpu_clock()
-        present = self._present
+        current = self._current
         if now_ns >= self._window_ends_ns:
             self._window_ends_ns = now_ns + WINDOW_NS
-            self._former, present = present, Turn(0, 0)
+            self._previous, current = current, IterationTime(0, 0)
         elapsed_ns, used_ns = now_ns - self._began_ns, cpu_ns - self._cpu_ns
-        if elapsed_ns > present.elapsed_ns or used_ns > present.cpu_ns:
-            present = Turn(max(elapsed_ns, present.elapsed_ns), max(used_ns, present.cpu_ns))
-        self._present = present
+        if elapsed_ns > current.elapsed_ns or used_ns > current.cpu_ns:
+            current = IterationTime(max(elapsed_ns, current.elapsed_ns), max(used_ns, current.cpu_ns))
+        self._current = current
         self._cpu_ns = cpu_ns
 
     @property
-    def longest(self) -> Turn:
-        """The most of either, perhaps of two different turns."""
-        former, present = self._former, self._present
-        return Turn(max(former.elapsed_ns, present.elapsed_ns), max(former.cpu_ns, present.cpu_ns))
+    def longest(self) -> IterationTime:
+        """The maximum on each clock. The two values may come from different iterations."""
+        previous, current = self._previous, self._current
+        return IterationTime(
+            max(previous.elapsed_ns, current.elapsed_ns), max(previous.cpu_ns, current.cpu_ns)
+        )

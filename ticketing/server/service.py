@@ -1,4 +1,4 @@
-"""One node with its listeners and its admin plane on a running loop; several fit into one process (tests)."""
+"""Runs one node with its listeners, admin API and credential reloads. Several can share an event loop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.server.chrony import follow
 from ticketing.server.faults import Faults
-from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets
+from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets, signatures
 from ticketing.server.log import Log
 from ticketing.server.net.listener import (
     ListenError,
@@ -27,33 +27,32 @@ from ticketing.server.net.listener import (
 )
 from ticketing.server.net.tls import TlsContexts, TlsFilesError, check_own_certificate, check_successor
 from ticketing.server.node_api import NodeApi
-from ticketing.server.settings import ServerSettings
+from ticketing.server.settings import ServerSettings, Signatures
 from ticketing.server.shell import AsyncioShell, Outcome
-from ticketing.server.signatures import Signatures, signatures
 
 if TYPE_CHECKING:
     from ticketing.server.admin import AdminServer
 
 DRAIN_S = 1.2
-"""How long the end waits for last bytes: a little over the drain time of one connection."""
+"""How long shutdown waits for buffered output: slightly more than one connection's drain timeout."""
 DESCRIPTORS_RESERVED = 128
-"""Not for clients: peers, files, admin connections."""
+"""Descriptors reserved for peers, files and admin connections."""
 CLIENTS_MIN = 16
 CERTIFICATE_CHECK_S = 3600.0
 CERTIFICATE_WARN_MS = 14 * 24 * 3600 * 1000
-"""From this long before its end on a certificate is warned of."""
+"""The log warns about a certificate this long before it expires."""
 WATCH_S = 10.0
-"""How often the files behind tokens, secrets and certificates are looked at."""
+"""How often the configuration and credential files are checked for changes."""
 
 MakeNode = Callable[[NodeSettings, Shell], NodeApi]
 LoadSettings = Callable[[], ServerSettings]
 
 
 class Listeners:
-    """The bound addresses of one node."""
+    """The listening sockets of one node."""
 
     def __init__(self, settings: ServerSettings) -> None:
-        """Binds all of them or none; `ListenError` otherwise."""
+        """Bind every address, or bind none and raise `ListenError`."""
         self.sockets: dict[str, list[socket.socket]] = {"client": [], "peer": [], "admin": []}
         wanted = (
             ("client", settings.listen_client),
@@ -61,33 +60,31 @@ class Listeners:
             ("admin", settings.listen_admin),
         )
         try:
-            for what, address in wanted:
+            for purpose, address in wanted:
                 if address:
-                    self.sockets[what] = bind_all(what, address)
+                    self.sockets[purpose] = bind_all(purpose, address)
         except ListenError:
             self.close()
             raise
 
     def close(self) -> None:
-        """Unbinds everything; a second time is harmless."""
+        """Close all sockets. Idempotent."""
         for sockets in self.sockets.values():
             close_all(sockets)
 
-    def named(self, place: NodeSpec) -> NodeSpec:
-        """The place with the ports that were bound where it names port 0, and without what is not listened
-        on.
-        """
+    def bound_addresses(self, place: NodeSpec) -> NodeSpec:
+        """Return the node's addresses with port 0 replaced by the bound port, and unused addresses cleared."""
         fields = {"peer": "", "admin": ""}
-        for what, sockets in self.sockets.items():
-            address = getattr(place, what)
+        for purpose, sockets in self.sockets.items():
+            address = getattr(place, purpose)
             if address and sockets:
                 host, port = split_address(address)
-                fields[what] = join_address(host, port or port_of(sockets[0]))
+                fields[purpose] = join_address(host, port or port_of(sockets[0]))
         return place._replace(**fields)
 
 
 class Service:
-    """One node, from the first accept to the last byte."""
+    """One running node and its background tasks."""
 
     def __init__(
         self,
@@ -99,42 +96,40 @@ class Service:
         descriptors: int,
         load: LoadSettings | None = None,
     ) -> None:
-        """Builds shell and node. `TlsFilesError` where the TLS files cannot be used.
+        """Build the shell and the node. Raise `TlsFilesError` if the TLS files are unusable.
 
-        `load` reads the settings anew for a reload, in a thread, and raises where they are wrong.
+        A reload calls `load` in a thread. It returns the current settings, or raises if they are invalid.
         """
         own = settings.node
-        self.place = listeners.named(next(place for place in own.places if place.name == own.place))
+        self.place = listeners.bound_addresses(next(place for place in own.places if place.name == own.place))
         places = tuple(self.place if place.name == own.place else place for place in own.places)
         self.settings = msgspec.structs.replace(settings, node=msgspec.structs.replace(own, places=places))
         self._host = split_address(self.place.peer or self.place.client)[0]
-        """What the node's certificate has to be for."""
+        """The host that the node's certificate must cover."""
         self.log = log
         self.reload_fault: str | None = None
-        """Why the last reload changed nothing; an alarm until one succeeds."""
+        """Why the last reload failed. A successful reload clears it."""
         self.certificate_ends_ms: int | None = None
         self.certificate_fault: str | None = None
-        """Why the node's own certificate would not pass at its peers; an alarm."""
+        """Why peers would reject this node's certificate."""
         self.loop_busy = 0.0
-        """Share of one core that the loop's thread used in the last ten seconds; near 1 it misses
-        heartbeats.
-        """
+        """The share of one core that the loop used in the last ten seconds. Near 1, heartbeats are late."""
         self.admin: AdminServer | None = None
-        """Once it has been loaded."""
+        """Set once aiohttp has been imported in the background."""
         self._listeners = listeners
         self._load = load
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[object]] = set()
         self._reloading = asyncio.Lock()
         self._clients_max = max(CLIENTS_MIN, descriptors - min(DESCRIPTORS_RESERVED, descriptors // 4))
-        self._seen = self._sources(settings)
-        """The files behind what is in force, as they were when last looked at."""
+        self._signatures = self._source_signatures(settings)
+        """Signatures of the watched files at the last check."""
         self.shell = AsyncioShell(self._loop, settings.state_dir, log)
         if settings.tls is not None:
             self.shell.tls = TlsContexts(settings.tls)
         self._certificates = loaded_certificates(settings.tls)
         self.node = make_node(self.settings.node, self.shell)
-        log.audited = self._audited
+        log.on_audit = self._publish_audit
         self.shell.attach(
             self.node,
             settings.limits,
@@ -142,7 +137,7 @@ class Service:
         )
 
     def start(self) -> None:
-        """The node begins, then the listeners, then the admin plane when it has been loaded."""
+        """Start the node, then the listeners, then the background tasks."""
         self.node.start()
         self.shell.request_flush()
         self.shell.clients.listen(self._listeners.sockets["client"])
@@ -156,7 +151,7 @@ class Service:
             self._spawn(follow(self.settings.chronyc, error_max_s, self._clock_source))
 
     def ready_facts(self) -> dict[str, object]:
-        """The one line for whoever started this process."""
+        """Return the bound addresses and the PID, for the parent process."""
         place = self.place
         return {
             "place": place.name,
@@ -167,14 +162,14 @@ class Service:
         }
 
     async def run(self) -> Outcome:
-        """Waits for the node's end and gives everything back."""
+        """Wait for the node to stop, then release all resources."""
         try:
             return await self.shell.outcome
         finally:
             await self.close()
 
     async def close(self) -> None:
-        """Ends everything, what was written first; a second time is harmless."""
+        """Flush buffered output and close everything. Idempotent."""
         try:
             await self.shell.close(DRAIN_S)
         finally:
@@ -183,33 +178,38 @@ class Service:
             await asyncio.gather(*self._tasks, return_exceptions=True)
             self._listeners.close()
 
-    def _audited(self, event: str, facts: dict[str, object]) -> None:
+    def _publish_audit(self, event: str, facts: dict[str, object]) -> None:
         self.node.events.add("audit", event=event, facts=facts)
 
     def _clock_source(self, synchronised: bool, detail: str) -> None:
         self.node.clock_source(synchronised=synchronised, detail=detail)
 
-    # --- tokens, secrets, certificates
+    # --- reloading credentials
 
     def request_reload(self) -> None:
-        """Reloads in the background (SIGHUP)."""
+        """Reload in the background (SIGHUP)."""
         self._spawn(self.reload())
 
-    async def reload(self, *, again: bool = False) -> str | None:
-        """Takes over tokens, secrets and certificates anew, all or nothing; otherwise why not.
+    async def reload(self, *, retry: bool = False) -> str | None:
+        """Reload tokens, secrets and certificates, all or nothing. Return the error message on failure.
 
-        What runs goes on with what it began with; addresses and everything else need a restart. `again`: nobody has
-        asked, so a fault that is known is not logged once more.
+        Open connections keep their credentials. `retry` marks an automatic retry, which does not log the same
+        error twice.
         """
         async with self._reloading:
             try:
-                fresh, seen, contexts, certificates = await self._read_anew()
-            except Exception as error:  # whatever is wrong with a file: the old settings stay in force
+                fresh, seen, contexts, certificates = await self._read_credentials()
+            except Exception as error:  # No bad file may stop a running node.
                 known, self.reload_fault = self.reload_fault, str(error)
-                if not (again and known == self.reload_fault):
-                    self.log("error", "reload failed, the former settings stay", reason=self.reload_fault)
+                if not (retry and known == self.reload_fault):
+                    self.log(
+                        "error",
+                        "reload failed, the former settings stay",
+                        message="Reload failed. The node keeps its previous credentials and retries.",
+                        reason=self.reload_fault,
+                    )
                 return self.reload_fault
-            self._seen = seen
+            self._signatures = seen
             node_settings = msgspec.structs.replace(
                 self.settings.node,
                 client_tokens=fresh.node.client_tokens,
@@ -226,14 +226,14 @@ class Service:
             await self._check_certificate()
             return None
 
-    async def _read_anew(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
+    async def _read_credentials(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
         if self._load is not None:
             fresh = await self._loop.run_in_executor(None, self._load)
         else:
-            fresh = msgspec.structs.replace(self.settings, files={})  # certificates alone are read anew
+            fresh = msgspec.structs.replace(self.settings, files={})  # Reload only the certificates.
         if (fresh.tls is None) != (self.settings.tls is None):
-            raise ValueError("TLS cannot be switched on or off while the node runs")
-        seen = await self._loop.run_in_executor(None, self._sources, fresh)
+            raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
+        seen = await self._loop.run_in_executor(None, self._source_signatures, fresh)
         contexts = None
         if fresh.tls is not None:
             contexts = await self._loop.run_in_executor(None, TlsContexts, fresh.tls)
@@ -247,13 +247,14 @@ class Service:
             begun_s, used_s = self._loop.time(), time.thread_time()
             await asyncio.sleep(WATCH_S)
             self.loop_busy = (time.thread_time() - used_s) / max(self._loop.time() - begun_s, 1e-3)
-            now = await self._loop.run_in_executor(None, signatures, self._seen)
-            if now != self._seen:
-                self._seen = now
+            now = await self._loop.run_in_executor(None, signatures, self._signatures)
+            if now != self._signatures:
+                self._signatures = now
                 await self.reload()
             elif self.reload_fault is not None:
-                # It may be mended where we do not look: in a file that only the refused settings name, or by time.
-                await self.reload(again=True)
+                # The fix may be invisible to the watch: a file that only the rejected settings name, or a
+                # certificate that has become valid.
+                await self.reload(retry=True)
 
     async def _watch_certificate(self) -> None:
         while True:
@@ -266,52 +267,60 @@ class Service:
             return
         try:
             ends_ms = await self._loop.run_in_executor(None, check_own_certificate, contexts, self._host)
-        except TlsFilesError as fault:
-            self.certificate_fault = str(fault)
-            self.log("error", "certificate unfit", reason=self.certificate_fault)
+        except TlsFilesError as error:
+            self.certificate_fault = str(error)
+            self.log(
+                "error",
+                "certificate unfit",
+                message="Peers will reject this node's certificate. Run `ticketing cert rotate`.",
+                reason=self.certificate_fault,
+            )
             return
         self.certificate_fault = None
         self.certificate_ends_ms = ends_ms
         left_ms = ends_ms - self.shell.wall_ns() // 1_000_000
         if left_ms < CERTIFICATE_WARN_MS:
-            self.log("warning", "certificate ends soon", hours_left=left_ms // 3_600_000)
+            self.log(
+                "warning",
+                "certificate ends soon",
+                message="This node's certificate expires soon. Run `ticketing cert rotate`.",
+                hours_left=left_ms // 3_600_000,
+            )
 
-    def _sources(self, settings: ServerSettings) -> Signatures:
-        """The files behind these settings. To be asked before TLS files are read; what the settings were read from is
-        as it was before that.
-        """
+    def _source_signatures(self, settings: ServerSettings) -> Signatures:
+        """Return the signatures of the files behind `settings`. Call this before reading the TLS files."""
         tls = settings.tls
         paths = () if tls is None else (tls.ca, tls.certificate, tls.key)
         return signatures(paths) | settings.files
 
-    # --- the admin plane
+    # --- admin API
 
     async def _serve_admin(self) -> None:
         try:
-            plane_class = await self._loop.run_in_executor(None, _load_admin_plane)
+            server_class = await self._loop.run_in_executor(None, _import_admin_server)
         except ImportError as error:
-            self.log("error", "no admin plane", reason=str(error))
+            self.log("error", "no admin plane", message="Cannot load the admin API.", reason=str(error))
             return
-        self.admin = plane = plane_class(
+        self.admin = server = server_class(
             self.node,
             self.log,
             Faults(self.log),
             tokens=lambda: self.settings.admin_tokens,
             loaded=self.loaded,
-            process_facts=self._process_facts,
+            process_facts=self._process_status,
             reload=self.reload,
             metrics_open=self.settings.metrics_open,
         )
         try:
-            await plane.start(
+            await server.start(
                 self._listeners.sockets["admin"],
                 lambda: None if self.shell.tls is None else self.shell.tls.client,
             )
             await self._loop.create_future()
         finally:
-            await plane.close()
+            await server.close()
 
-    def _process_facts(self) -> dict[str, object]:
+    def _process_status(self) -> dict[str, object]:
         clients = self.shell.clients
         longest = self.shell.turns.longest
         return {
@@ -332,7 +341,7 @@ class Service:
         }
 
     def loaded(self) -> Loaded:
-        """Which secrets and certificates are in force, by fingerprint."""
+        """Return the fingerprints of the credentials in use."""
         return loaded_secrets(self.settings) | self._certificates
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
@@ -344,10 +353,10 @@ class Service:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            self._loop.call_exception_handler({"message": "a task of the service failed", "exception": error})
+            self._loop.call_exception_handler({"message": "a background task failed", "exception": error})
 
 
-def _load_admin_plane() -> type[AdminServer]:
+def _import_admin_server() -> type[AdminServer]:
     from ticketing.server.admin import AdminServer
 
     return AdminServer

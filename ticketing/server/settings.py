@@ -33,13 +33,13 @@ class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
     """A full admission pool evicts the oldest connection that has made no progress for this long."""
     handshake_s: float = 5.0
     tls_handshakes: int = 32
-    accepts_per_turn: int = 16
+    accepts_per_iteration: int = 16
     refusals: int = 64
     """Connections that may be waiting for the delayed response to a wrong token."""
     refusal_delay_s: float = REFUSAL_DELAY_S
     turn_bytes: int = 64 * 1024
     """Client input processed per loop iteration: about 1,400 requests, or a few milliseconds."""
-    held_bytes: int = 32 * 1024 * 1024
+    deferred_bytes: int = 32 * 1024 * 1024
     """Client input deferred to later iterations. Above this limit, reads shrink to 1 KiB."""
     write_buffer: int = 256 * 1024
     slow_consumer_s: float = 5.0

@@ -1,10 +1,10 @@
-"""Who may stand at the door: the pool of connections that have not authenticated yet (spec 3, Handshake).
+"""Admission control: the bounded pool of unauthenticated connections.
 
-Bookkeeping alone: it says what is to be closed and which TLS handshake may begin, and closes and begins
-nothing itself. Times are seconds of any clock that does not go back.
+The pool only decides which connection to evict and which TLS handshake may start; the caller does the I/O. Times
+are seconds on any monotonic clock.
 
-A TLS handshake counts as running from when its first record is complete until it is done: what costs the
-loop's time is counted, and a peer that only connected, or sends half a record, holds up nobody.
+A TLS handshake counts as running only once its first record is complete. A client that merely connects, or sends
+half a record, therefore blocks no other handshake.
 """
 
 from __future__ import annotations
@@ -15,130 +15,122 @@ from ticketing.server.net.listener import network_of
 from ticketing.server.settings import ShellLimits
 
 
-class Applicant:
-    """One connection at the door."""
+class PendingConnection:
+    """One unauthenticated connection."""
 
-    __slots__ = ("heard", "inside", "network", "owner", "source")
+    __slots__ = ("in_pool", "network", "owner", "progress_s", "source")
 
-    def __init__(self, source: str, owner: Any = None) -> None:
+    def __init__(self, source: str) -> None:
         self.source = source
-        """Address without port."""
+        """The remote address without its port."""
         self.network = network_of(source)
-        """By which it is counted."""
-        self.owner = owner
-        """The connection itself, for whoever has to close it."""
-        self.heard = 0.0
-        """When it arrived, or last came a step further: bytes that complete nothing are silence."""
-        self.inside = False
-        """Stands in the pool."""
+        """The key for the per-source limit."""
+        self.owner: Any = None
+        """The connection or link to close on eviction."""
+        self.progress_s = 0.0
+        """When it arrived or last completed a handshake step. Partial input does not count."""
+        self.in_pool = False
 
 
 class Admission:
-    """The pool. Invariants: at most `unauthenticated` inside, at most `unauthenticated_per_source` of one
-    source, at most `tls_handshakes` running; whoever runs or waits is inside.
+    """The pool of unauthenticated connections.
+
+    Invariants: it holds at most `unauthenticated` connections, at most `unauthenticated_per_source` from one
+    source, and runs at most `tls_handshakes` handshakes. Every running or waiting handshake is in the pool.
     """
 
     def __init__(self, limits: ShellLimits) -> None:
         self._limits = limits
-        self._by_network: dict[str, dict[Applicant, None]] = {}
-        self._inside: dict[Applicant, None] = {}
+        self._by_network: dict[str, dict[PendingConnection, None]] = {}
+        self._pool: dict[PendingConnection, None] = {}
         """In order of arrival."""
-        self._running: dict[Applicant, None] = {}
-        """In order of beginning."""
-        self._waiting: dict[Applicant, None] = {}
-        """In order of becoming ready."""
+        self._running: dict[PendingConnection, None] = {}
+        """Running TLS handshakes, oldest first."""
+        self._waiting: dict[PendingConnection, None] = {}
+        """TLS handshakes that are ready to start, oldest first."""
 
     def __len__(self) -> int:
-        return len(self._inside)
-
-    @property
-    def running_count(self) -> int:
-        """TLS handshakes under way."""
-        return len(self._running)
+        return len(self._pool)
 
     @property
     def congested(self) -> bool:
-        """So many handshakes wait already that newcomers had better wait in the kernel's backlog."""
+        """Whether so many handshakes are waiting that new connections should stay in the kernel's backlog."""
         return len(self._waiting) >= self._limits.tls_handshakes
 
     @property
     def waiting_count(self) -> int:
-        """TLS handshakes that could begin."""
+        """The number of TLS handshakes that are ready to start."""
         return len(self._waiting)
 
-    def arrive(self, applicant: Applicant, now: float) -> tuple[bool, Applicant | None]:
-        """Whether the newcomer is let in, and who is to be closed to make room (already taken out of the
-        pool).
-        """
+    def arrive(self, pool_entry: PendingConnection, now: float) -> tuple[bool, PendingConnection | None]:
+        """Return whether the connection is accepted, and an evicted connection that the caller must close."""
         limits = self._limits
-        of_source = self._by_network.get(applicant.network)
-        victim: Applicant | None = None
+        of_source = self._by_network.get(pool_entry.network)
+        victim: PendingConnection | None = None
         if of_source is not None and len(of_source) >= limits.unauthenticated_per_source:
             victim = self._oldest_silent(of_source, now)
-        elif len(self._inside) >= limits.unauthenticated:
-            victim = self._oldest_silent(self._inside, now)
+        elif len(self._pool) >= limits.unauthenticated:
+            victim = self._oldest_silent(self._pool, now)
         else:
-            self._enter(applicant, now)
+            self._enter(pool_entry, now)
             return True, None
         if victim is None:
             return False, None
         self.leave(victim)
-        self._enter(applicant, now)
+        self._enter(pool_entry, now)
         return True, victim
 
-    def heard(self, applicant: Applicant, now: float) -> None:
-        """It has come a step further: its first record is whole, its TLS handshake begins or is done."""
-        applicant.heard = now
+    def note_progress(self, pool_entry: PendingConnection, now: float) -> None:
+        """Record progress: the first TLS record is complete, or the handshake has started or finished."""
+        pool_entry.progress_s = now
 
-    def leave(self, applicant: Applicant) -> None:
-        """It has authenticated, was refused, or is gone; harmless when it left before."""
-        if not applicant.inside:
+    def leave(self, pool_entry: PendingConnection) -> None:
+        """Remove a connection that has authenticated, was refused or has closed. Idempotent."""
+        if not pool_entry.in_pool:
             return
-        applicant.inside = False
-        del self._inside[applicant]
-        of_source = self._by_network[applicant.network]
-        del of_source[applicant]
+        pool_entry.in_pool = False
+        del self._pool[pool_entry]
+        of_source = self._by_network[pool_entry.network]
+        del of_source[pool_entry]
         if not of_source:
-            del self._by_network[applicant.network]
-        self._waiting.pop(applicant, None)
-        self._running.pop(applicant, None)
+            del self._by_network[pool_entry.network]
+        self._waiting.pop(pool_entry, None)
+        self._running.pop(pool_entry, None)
 
-    def handshake_ready(self, applicant: Applicant) -> None:
-        """Its TLS handshake can begin."""
-        assert applicant.inside
-        assert applicant not in self._running
-        self._waiting[applicant] = None
+    def handshake_ready(self, pool_entry: PendingConnection) -> None:
+        """Queue the connection's TLS handshake."""
+        assert pool_entry.in_pool
+        assert pool_entry not in self._running
+        self._waiting[pool_entry] = None
 
-    def next_handshake(self, now: float) -> tuple[Applicant | None, Applicant | None]:
-        """Whose handshake may begin now, and who is to be closed for it: silent for too long in a handshake
-        of its own while others wait (already taken out of the pool).
-        """
+    def next_handshake(self, now: float) -> tuple[PendingConnection | None, PendingConnection | None]:
+        """Return the handshake that may start now, and a stalled one that the caller must close to allow it."""
         if not self._waiting:
             return None, None
-        victim: Applicant | None = None
+        victim: PendingConnection | None = None
         if len(self._running) >= self._limits.tls_handshakes:
             victim = self._oldest_silent(self._running, now)
             if victim is None:
                 return None, None
             self.leave(victim)
-        applicant = next(iter(self._waiting))
-        del self._waiting[applicant]
-        self._running[applicant] = None
-        return applicant, victim
+        pool_entry = next(iter(self._waiting))
+        del self._waiting[pool_entry]
+        self._running[pool_entry] = None
+        return pool_entry, victim
 
-    def handshake_done(self, applicant: Applicant) -> None:
-        """Its TLS handshake is over, whatever came of it."""
-        self._running.pop(applicant, None)
+    def handshake_done(self, pool_entry: PendingConnection) -> None:
+        """Free the connection's handshake slot, whatever the outcome."""
+        self._running.pop(pool_entry, None)
 
-    def _enter(self, applicant: Applicant, now: float) -> None:
-        applicant.heard = now
-        applicant.inside = True
-        self._inside[applicant] = None
-        self._by_network.setdefault(applicant.network, {})[applicant] = None
+    def _enter(self, pool_entry: PendingConnection, now: float) -> None:
+        pool_entry.progress_s = now
+        pool_entry.in_pool = True
+        self._pool[pool_entry] = None
+        self._by_network.setdefault(pool_entry.network, {})[pool_entry] = None
 
-    def _oldest_silent(self, among: dict[Applicant, None], now: float) -> Applicant | None:
+    def _oldest_silent(self, among: dict[PendingConnection, None], now: float) -> PendingConnection | None:
         latest = now - self._limits.silent_s
-        for applicant in among:
-            if applicant.heard < latest:
-                return applicant
+        for pool_entry in among:
+            if pool_entry.progress_s < latest:
+                return pool_entry
         return None

@@ -1,9 +1,7 @@
-"""One TCP connection, with or without TLS: the same states, bounds and ends on every event loop.
+"""One TCP connection, with or without TLS, that behaves the same on asyncio and uvloop.
 
-TLS is done here, over memory buffers, and not by the loop: a peer that is silent in its handshake is then
-an object that can be counted and closed, the write side can be shut down behind the closing alert, and
-asyncio and uvloop behave alike. (The loops' own TLS transports offer neither, and differ in how they
-close.)
+TLS runs here over memory buffers. The loops' own TLS transports cannot count or close a stalled handshake, cannot
+half-close after the closing alert, and differ in how they close.
 """
 
 from __future__ import annotations
@@ -15,53 +13,53 @@ import ssl
 from enum import IntEnum
 from typing import cast
 
-from ticketing.server.net.tls import PIECE, TlsStream
+from ticketing.server.net.tls import CHUNK_BYTES, TlsStream
 
-_DEAD_ERRNOS = frozenset((errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH))
-"""How TCP reports a peer that stopped answering: its own time-out, or what the network said meanwhile."""
+_TIMEOUT_ERRNOS = frozenset((errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH))
+"""Errors with which TCP reports a peer that has stopped responding."""
 
 
 class State(IntEnum):
-    """Where a connection stands; it only ever moves down this list."""
+    """The state of a connection. It only ever increases."""
 
     CONNECTING = 0
     """No transport yet."""
-    SHAKING = 1
-    """The TLS handshake is not done."""
+    HANDSHAKING = 1
+    """The TLS handshake is in progress."""
     OPEN = 2
     FINISHING = 3
-    """The last bytes were written and the write side is shut down, or the transport was aborted: what still
-    arrives is discarded."""
-    OVER = 4
+    """The write side is shut down or the transport was aborted. Further input is discarded."""
+    CLOSED = 4
     """`lost` was called."""
 
 
 OPEN = State.OPEN
-"""The state that is asked for with every write and read: a name of the module is found sooner than an Enum's member."""
+"""Checked on every read and write. A module global is faster to look up than an enum member."""
 
 
 class Connection(asyncio.BaseProtocol):
-    """Base of client, peer and admin connections: an `asyncio.Protocol`, which a subclass may make a buffered one.
-    The hooks at the end are called by the loop, never from a call into here.
+    """The base protocol of client, peer and admin connections.
+
+    The hooks at the end run from loop callbacks, never from within `write`, `finish` or `abort`.
     """
 
-    __slots__ = ("_drain_s", "_drain_timer", "_loop", "_tls", "_water", "state", "transport")
+    __slots__ = ("_drain_s", "_drain_timer", "_loop", "_tls", "_watermarks", "state", "transport")
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, tls: TlsStream | None, *, high: int, low: int, drain_s: float
     ) -> None:
         self._loop = loop
         self._tls = tls
-        self._water = (high, low)
+        self._watermarks = (high, low)
         self._drain_s = drain_s
         self._drain_timer: asyncio.TimerHandle | None = None
         self.state = State.CONNECTING
         self.transport: asyncio.Transport | None = None
 
-    # --- what the owner does
+    # --- called by the owner
 
     def write(self, data: bytes) -> None:
-        """Hands bytes to the transport; a connection that is not open swallows them."""
+        """Write to the transport, or discard the data if the connection is not open."""
         if self.state is OPEN:
             assert self.transport is not None
             if self._tls is not None:
@@ -73,15 +71,14 @@ class Connection(asyncio.BaseProtocol):
             self.transport.write(data)
 
     def pending(self) -> int:
-        """Bytes that the kernel has not taken yet."""
+        """Return the number of bytes that the kernel has not accepted yet."""
         return 0 if self.transport is None else self.transport.get_write_buffer_size()
 
     def finish(self, last: bytes) -> None:
-        """Writes `last`, shuts down the write side, discards what still comes until EOF or the drain time
-        is over.
+        """Write `last`, half-close, and discard input until EOF or the drain timeout.
 
-        So the other side gets its last bytes: closing with unread input would reset the connection and
-        could take them along (RFC 1122, 4.2.2.13).
+        Closing with unread input would reset the connection, and the peer could lose the final bytes (RFC 1122,
+        4.2.2.13).
         """
         if self.state is not State.OPEN:
             self.abort()
@@ -99,14 +96,14 @@ class Connection(asyncio.BaseProtocol):
             transport.write(last)
         try:
             transport.write_eof()
-        except OSError:  # the connection was reset and the loop has not told us yet
+        except OSError:  # Already reset, but the loop has not reported it yet.
             transport.abort()
             return
         transport.resume_reading()
         self._drain_timer = self._loop.call_later(self._drain_s, transport.abort)
 
     def abort(self) -> None:
-        """Ends the connection without more ado; `lost` follows from the loop."""
+        """Close immediately. The loop calls `lost` later."""
         if self.state >= State.FINISHING and self.transport is None:
             return
         if self.state < State.FINISHING:
@@ -116,21 +113,21 @@ class Connection(asyncio.BaseProtocol):
         else:
             self.transport.abort()
 
-    # --- what the loop calls
+    # --- called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:  # noqa: D102
-        transport = cast("asyncio.Transport", transport)  # uvloop's does not inherit from it
+        transport = cast("asyncio.Transport", transport)  # uvloop's transport is not a subclass.
         self.transport = transport
         if self.state is not State.CONNECTING:
             transport.abort()
             return
-        high, low = self._water
+        high, low = self._watermarks
         transport.set_write_buffer_limits(high=high, low=low)
         if self._tls is None:
             self.state = State.OPEN
             self.opened()
         else:
-            self.state = State.SHAKING
+            self.state = State.HANDSHAKING
             self.connected()
 
     def data_received(self, data: bytes) -> None:  # noqa: D102
@@ -140,12 +137,11 @@ class Connection(asyncio.BaseProtocol):
                 self.received(data)
             else:
                 self._decrypt(data)
-        elif state is State.SHAKING:
+        elif state is State.HANDSHAKING:
             self.shaking(data)
 
     def eof_received(self) -> None:  # noqa: D102
-        # The transport closes by itself after this, once its buffer is written: not later than the drain
-        # time.
+        # The transport closes itself once its buffer is empty. The timer bounds that wait.
         assert self.transport is not None
         if self.transport.get_write_buffer_size() and self._drain_timer is None:
             self._drain_timer = self._loop.call_later(self._drain_s, self.transport.abort)
@@ -162,23 +158,21 @@ class Connection(asyncio.BaseProtocol):
         self._tls = None
 
     def _end(self, exc: Exception | None) -> None:
-        if self.state is not State.OVER:
-            self.state = State.OVER
+        if self.state is not State.CLOSED:
+            self.state = State.CLOSED
             self.lost(exc)
 
     # --- TLS
 
     def advance(self, data: bytes) -> None:
-        """Takes the TLS handshake as far as `data` reaches. What stands behind it is not of the handshake: a client
-        may send its first request, however long, with its last message.
-        """
-        if len(data) <= PIECE:
+        """Feed the TLS handshake. A client may send application data of any size with its last handshake message."""
+        if len(data) <= CHUNK_BYTES:
             self._advance_piece(data)
             return
         view = memoryview(data)
-        for start in range(0, len(data), PIECE):
-            if self.state is State.SHAKING:
-                self._advance_piece(view[start : start + PIECE])
+        for start in range(0, len(data), CHUNK_BYTES):
+            if self.state is State.HANDSHAKING:
+                self._advance_piece(view[start : start + CHUNK_BYTES])
             elif self.state is State.OPEN:
                 self._decrypt(bytes(view[start:]))
                 return
@@ -190,9 +184,9 @@ class Connection(asyncio.BaseProtocol):
         try:
             done = tls.advance(data)
         except ssl.SSLError as error:
-            transport.write(tls.outgoing())  # the alert that tells the other side why
+            transport.write(tls.outgoing())  # Send the alert that explains the failure.
             self.state = State.FINISHING
-            self.shake_failed(error)
+            self.tls_failed(error)
             transport.close()
             return
         out = tls.outgoing()
@@ -205,12 +199,12 @@ class Connection(asyncio.BaseProtocol):
                 self._decrypt(b"")
 
     def _decrypt(self, data: bytes) -> None:
-        if len(data) <= PIECE:
+        if len(data) <= CHUNK_BYTES:
             self._decrypt_piece(data)
             return
         view = memoryview(data)
-        for start in range(0, len(data), PIECE):
-            self._decrypt_piece(view[start : start + PIECE])
+        for start in range(0, len(data), CHUNK_BYTES):
+            self._decrypt_piece(view[start : start + CHUNK_BYTES])
             if self.state is not State.OPEN:
                 return
 
@@ -221,8 +215,8 @@ class Connection(asyncio.BaseProtocol):
         try:
             chunks, ended = tls.decrypt(data, self._loop.time())
         except ssl.SSLError as error:
-            # A damaged record, or far too many: as dead as a reset connection, and at once. What came before it may be
-            # answered in this very turn, and nobody would hear it.
+            # A corrupt record or a record flood. Report the loss now: earlier requests may be granted in this
+            # iteration, and the node must know that it cannot deliver those grants.
             self.tls_failed(error)
             self.abort()
             self._end(None)
@@ -239,50 +233,47 @@ class Connection(asyncio.BaseProtocol):
     # --- hooks
 
     def closed_by_peer(self) -> None:
-        """The other side has closed, behind its last bytes (over TLS; a plain one's transport ends by itself)."""
+        """Handle the peer's TLS closing alert. A plain transport closes by itself on EOF."""
         self.finish(b"")
         self._end(None)
 
     def connected(self) -> None:
-        """TCP stands and TLS begins."""
+        """Handle an established TCP connection, before TLS starts."""
 
     def shaking(self, data: bytes) -> None:
-        """Bytes of the TLS handshake."""
+        """Handle input during the TLS handshake."""
         self.advance(data)
 
-    def shake(self, data: bytes) -> None:
-        """Goes on with a handshake that was kept from being read (`ticketing.server.net.handshakes`)."""
-        if self.state is State.SHAKING:
+    def resume_handshake(self, data: bytes) -> None:
+        """Continue a handshake that `net.handshakes` deferred."""
+        if self.state is State.HANDSHAKING:
             assert self.transport is not None
             self.transport.resume_reading()
             self.advance(data)
 
-    def shake_failed(self, error: ssl.SSLError) -> None:
-        """TLS did not come about; `lost` follows."""
-
     def tls_failed(self, error: ssl.SSLError) -> None:
-        """TLS came to an end after its handshake; `lost` follows."""
+        """Handle a TLS error. `lost` follows."""
 
     def opened(self) -> None:
-        """The connection stands, TLS included."""
+        """Handle a connection that is ready for application data."""
         raise NotImplementedError
 
     def received(self, data: bytes) -> None:
-        """Bytes from the other side, never after `lost` or once the connection finishes."""
+        """Handle application data. Never called after `finish`, `abort` or `lost`."""
         raise NotImplementedError
 
     def lost(self, exc: Exception | None) -> None:
-        """The connection is over; called once. `exc` is None for an orderly end or an abort of ours."""
+        """Handle the end of the connection, once. `exc` is None after an orderly close or a local abort."""
         raise NotImplementedError
 
 
-def died_of_silence(exc: Exception | None) -> bool:
-    """Whether a connection ended since its peer stopped answering, not since the peer closed it."""
-    return isinstance(exc, OSError) and exc.errno in _DEAD_ERRNOS
+def is_timeout(exc: Exception | None) -> bool:
+    """Return whether a connection ended because its peer stopped responding."""
+    return isinstance(exc, OSError) and exc.errno in _TIMEOUT_ERRNOS
 
 
 def prepare_socket(sock: socket.socket, user_timeout_ms: int) -> None:
-    """Options of every connection: no delay, and dead when unacknowledged for so long (RFC 5482)."""
+    """Disable Nagle's algorithm and set the timeout for unacknowledged data (RFC 5482)."""
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):

@@ -1,8 +1,7 @@
-"""Listening sockets, and an accept loop that survives floods and running out of descriptors (spec 3; F097,
-F115).
+"""Listening sockets, and an accept loop that survives floods and descriptor exhaustion.
 
-asyncio's own accept loop takes the whole backlog in one turn and knows no admission; here a turn takes a
-bounded number, and what has to wait waits in the kernel.
+asyncio's accept loop takes the whole backlog at once and has no admission control. This one accepts a bounded
+number of connections per iteration and leaves the rest in the kernel.
 """
 
 from __future__ import annotations
@@ -17,20 +16,18 @@ from collections.abc import Callable
 
 BACKLOG = 1024
 PAUSE_S = 0.1
-"""How long an accept loop that could not take a connection leaves the listener alone."""
+"""How long accepting pauses when the process has no capacity for another connection."""
 
 _OUT_OF_DESCRIPTORS = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _NO_SUCH_NAME = frozenset((socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)))
-"""A resolver has said so; its other faults may pass."""
+"""Permanent resolver errors. The others may be temporary."""
 
 Accepted = Callable[[socket.socket, str, str], None]
-"""Takes a new connection: socket, source (address without port), remote end (for people)."""
+"""Receives a new connection's socket, source IP address and `host:port`."""
 
 
 class ListenError(Exception):
-    """An address that cannot be listened on. `configuration`: the same settings will never work on this
-    machine.
-    """
+    """An address cannot be bound. `configuration` is true if retrying with the same settings cannot help."""
 
     def __init__(self, message: str, *, configuration: bool) -> None:
         super().__init__(message)
@@ -50,12 +47,12 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """The other direction of `split_address`."""
+    """Format `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def source_of(host: str) -> str:
-    """The form of a remote address in which sources are told apart: no zone, IPv4 as IPv4."""
+    """Normalise a remote IP address: drop the zone and unmap IPv4-mapped addresses."""
     if ":" not in host:
         return host
     address = ipaddress.IPv6Address(host.partition("%")[0])
@@ -64,7 +61,7 @@ def source_of(host: str) -> str:
 
 
 def network_of(source: str) -> str:
-    """What one host has at its disposal: its address, with IPv6 all of its /64."""
+    """Return the network that one host controls: its IPv4 address, or its IPv6 /64."""
     if ":" not in source:
         return source
     return str(ipaddress.IPv6Address(int(ipaddress.IPv6Address(source)) >> 64 << 64))
@@ -78,24 +75,20 @@ def is_loopback(host: str) -> bool:
         return host.lower().rstrip(".") == "localhost"
 
 
-def bind_all(what: str, address: str) -> list[socket.socket]:
-    """Listens on every address that `address` names; with port 0 all get the same free one.
+def bind_all(purpose: str, address: str) -> list[socket.socket]:
+    """Listen on every IP address that `address` resolves to, or bind nothing and raise `ListenError`.
 
-    `[::]` takes IPv4 as well where the system allows it. SO_REUSEADDR lets a restart pass connections of
-    the former process in TIME_WAIT; SO_REUSEPORT is never set, so two processes cannot share a port.
-
-    Raises:
-        ListenError: one line that names address, port and reason; nothing stays bound.
-
+    With port 0, all sockets get the same free port. `[::]` accepts IPv4 too. SO_REUSEADDR lets a restart ignore
+    connections in TIME_WAIT. SO_REUSEPORT stays off, so two processes cannot share a port.
     """
     try:
         host, port = split_address(address)
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except ValueError as error:
-        raise ListenError(f"{what} address {error}", configuration=True) from None
+        raise ListenError(f"{purpose} address {error}", configuration=True) from None
     except socket.gaierror as error:
-        lasting = error.errno in _NO_SUCH_NAME
-        raise ListenError(f"{what} address {address}: {error.strerror}", configuration=lasting) from None
+        permanent = error.errno in _NO_SUCH_NAME
+        raise ListenError(f"{purpose} address {address}: {error.strerror}", configuration=permanent) from None
     sockets: list[socket.socket] = []
     try:
         for family, kind, protocol, _name, target in dict.fromkeys(found):
@@ -110,32 +103,34 @@ def bind_all(what: str, address: str) -> list[socket.socket]:
             port = port_of(sock)
     except OSError as error:
         close_all(sockets)
-        raise _fault(what, address, error) from None
+        raise _bind_error(purpose, address, error) from None
     return sockets
 
 
-def _fault(what: str, address: str, error: OSError) -> ListenError:
+def _bind_error(purpose: str, address: str, error: OSError) -> ListenError:
     code = error.errno
     if code == errno.EADDRINUSE:
-        return ListenError(f"{what} address {address}: in use by another process", configuration=False)
+        return ListenError(f"{purpose} address {address}: in use by another process", configuration=False)
     if code == errno.EADDRNOTAVAIL:
-        # As a machine starts, its addresses may come after us (DHCP, IPv6, one that wanders between machines).
-        return ListenError(f"{what} address {address}: not an address of this machine", configuration=False)
+        # Not permanent: a booting host may get the address later (DHCP, IPv6, a floating IP).
+        return ListenError(
+            f"{purpose} address {address}: not an address of this machine", configuration=False
+        )
     if code == errno.EACCES:
         return ListenError(
-            f"{what} address {address}: not allowed, ports below 1024 need privileges", configuration=True
+            f"{purpose} address {address}: not allowed, ports below 1024 need privileges", configuration=True
         )
-    return ListenError(f"{what} address {address}: {error.strerror}", configuration=False)
+    return ListenError(f"{purpose} address {address}: {error.strerror}", configuration=False)
 
 
 def port_of(sock: socket.socket) -> int:
-    """The port that a socket is bound to."""
+    """Return the port that a socket is bound to."""
     port: int = sock.getsockname()[1]
     return port
 
 
 def close_all(sockets: list[socket.socket]) -> None:
-    """Closes listeners."""
+    """Close the sockets and empty the list."""
     for sock in sockets:
         sock.close()
     sockets.clear()
@@ -144,9 +139,8 @@ def close_all(sockets: list[socket.socket]) -> None:
 class Acceptor:
     """The accept loop of one or more listening sockets.
 
-    `room` says how many connections may be taken now; beyond it connections are taken and closed at once, a
-    turn's worth in each pause, so that clients go elsewhere. `hold`/`go_on` leave the rest in the kernel's
-    backlog.
+    `room` returns how many more connections fit. Excess connections are accepted and closed, one batch per pause,
+    so that their clients try another node.
     """
 
     def __init__(
@@ -171,22 +165,22 @@ class Acceptor:
         self._watching = False
 
     def start(self) -> None:
-        """Begins to accept."""
+        """Start accepting."""
         self._watch()
 
     def hold(self) -> None:
-        """Accepts nothing until `go_on`."""
+        """Leave new connections in the kernel's backlog until `resume`."""
         self._held = True
         self._unwatch()
 
-    def go_on(self) -> None:
-        """Ends a `hold`."""
+    def resume(self) -> None:
+        """Accept again after `hold`."""
         if self._held:
             self._held = False
             self._watch()
 
     def close(self) -> None:
-        """Stops listening."""
+        """Stop listening."""
         self._unwatch()
         if self._timer is not None:
             self._timer.cancel()
@@ -211,9 +205,9 @@ class Acceptor:
     def _pause(self) -> None:
         self._unwatch()
         if self._timer is None:
-            self._timer = self._loop.call_later(PAUSE_S, self._resume)
+            self._timer = self._loop.call_later(PAUSE_S, self._end_pause)
 
-    def _resume(self) -> None:
+    def _end_pause(self) -> None:
         self._timer = None
         self._watch()
 
@@ -231,10 +225,10 @@ class Acceptor:
                     self._shed(listener)
                     full = True
                     break
-                continue  # that connection was gone before we took it (accept(2))
+                continue  # The connection failed before it was accepted; see accept(2).
             if self._room() <= 0:
                 sock.close()
-                self._turned_away("no descriptors left for more")
+                self._turned_away("the connection limit is reached")
                 full = True
                 continue
             self._accepted(sock, source_of(address[0]), join_address(address[0], address[1]))
@@ -242,9 +236,7 @@ class Acceptor:
             self._pause()
 
     def _shed(self, listener: socket.socket) -> None:
-        """Takes one connection with the descriptor kept for this and closes it, so that its client does not
-        wait.
-        """
+        """Use the spare descriptor to accept and close one connection, so that its client does not hang."""
         if self._reserve is None:
             self._reserve = _spare_descriptor()
             return

@@ -1,12 +1,11 @@
-"""How much of what clients send reaches the node in one turn.
+"""Limits how much client input the node processes per loop iteration.
 
-One wake-up of the loop can find megabytes in the sockets: tens of thousands of requests. Handed in together they would
-keep the loop from heartbeats, and from everybody else, for as long as they take.
+One poll can find tens of thousands of requests in the sockets. Processing them together would delay heartbeats
+and other clients, so input beyond the budget is deferred.
 
-What is read and has to wait is held here, and a connection is not read while it holds any. So what all of them hold
-is bounded by how much one read may bring: `held_bytes`, and `LEAST_BYTES` a connection beyond them; TLS adds the
-record that a read may complete. Each can always be read, if only in small pieces: nobody waits for others to be worked
-off before its bytes are even looked at.
+A connection is not read while it has deferred input. Total deferred input is therefore at most `deferred_bytes` plus
+`SMALL_READ_BYTES` per connection, plus one record per connection with TLS. Reads shrink under pressure but never
+stop, so no connection starves.
 """
 
 from __future__ import annotations
@@ -14,65 +13,74 @@ from __future__ import annotations
 from collections import deque
 from typing import Protocol
 
-SHARE_BYTES = 16 * 1024
-"""Of one connection in its turn, where several are behind; what one read brings at most."""
-LEAST_BYTES = 1024
-"""What one read brings while those behind hold all that they may."""
+FULL_READ_BYTES = 16 * 1024
+"""The largest read, and the most that one backlogged connection may process at a time."""
+SMALL_READ_BYTES = 1024
+"""The read size once deferred input has reached its limit."""
 
 
 class Source(Protocol):
-    """A connection with bytes that the node has not got yet. It is not read meanwhile."""
+    """A connection with deferred input."""
 
-    def go_on(self, limit: int) -> int:
-        """Hands in at most `limit` bytes; how many. 0: it has none left, or is over."""
+    def deliver(self, limit: int) -> int:
+        """Pass up to `limit` deferred bytes to the node, and return how many."""
         ...
 
     @property
-    def behind(self) -> bool:
-        """Whether any are left."""
+    def backlogged(self) -> bool:
+        """Whether deferred input remains."""
         ...
 
 
-class Intake:
-    """The allowance of the present turn, and those that are behind. Each of them holds one read at most."""
+class ReadBudget:
+    """The current iteration's input budget and a round-robin queue of connections with deferred input."""
 
-    __slots__ = ("_behind", "_least", "_turn_bytes", "_whole", "full_reads", "leavers", "left", "room")
+    __slots__ = (
+        "_backlog",
+        "_full_buffer",
+        "_iteration_bytes",
+        "_small_buffer",
+        "buffer",
+        "closed_sources",
+        "full_reads",
+        "left",
+    )
 
-    def __init__(self, turn_bytes: int, held_bytes: int) -> None:
-        self._turn_bytes = turn_bytes
-        self.full_reads = max(1, held_bytes // SHARE_BYTES)
-        """How many may be behind with a full read each, and how many of those behind may be over already: no limit of
-        connections counts these."""
-        self.leavers = 0
-        """How many of those behind are over."""
-        self._whole = memoryview(bytearray(SHARE_BYTES))
-        self._least = self._whole[:LEAST_BYTES]
-        self.room = self._whole
-        """Where the next read of any connection goes; what it brings is taken out before there is another one."""
+    def __init__(self, turn_bytes: int, deferred_bytes: int) -> None:
+        self._iteration_bytes = turn_bytes
+        self.full_reads = max(1, deferred_bytes // FULL_READ_BYTES)
+        """How many connections may defer a full read. It also caps `closed_sources`, which no connection limit
+        counts.
+        """
+        self.closed_sources = 0
+        """Queued connections that have already closed."""
+        self._full_buffer = memoryview(bytearray(FULL_READ_BYTES))
+        self._small_buffer = self._full_buffer[:SMALL_READ_BYTES]
+        self.buffer = self._full_buffer
+        """The read buffer that all connections share. Each read is copied out before the next one."""
         self.left = turn_bytes
-        """Bytes that may still be handed in before the flush. Below `turn_bytes` only while one is asked for; below 0
-        where connections ended with a rest."""
-        self._behind: deque[Source] = deque()
+        """The remaining budget. Whenever some is spent, a flush is pending to restore it. Input of closed
+        connections can make it negative.
+        """
+        self._backlog: deque[Source] = deque()
 
-    def put_off(self, source: Source) -> None:
-        """`source` has more than this turn takes. What it may still hand in it does at once: a flush follows."""
+    def defer(self, source: Source) -> None:
+        """Spend the remaining budget on `source`, and queue it if input remains."""
         if self.left > 0:
-            self.left -= source.go_on(self.left)
-        if source.behind:
-            self._behind.append(source)
-            if len(self._behind) >= self.full_reads:
-                self.room = self._least
+            self.left -= source.deliver(self.left)
+        if source.backlogged:
+            self._backlog.append(source)
+            if len(self._backlog) >= self.full_reads:
+                self.buffer = self._small_buffer
 
     def next_turn(self) -> None:
-        """A flush is over. Those that are behind come first, before anything else is read: whoever is read and answered
-        in every turn would leave them nothing.
-        """
-        self.left = self._turn_bytes
-        behind = self._behind
-        while behind and self.left > 0:
-            source = behind.popleft()
-            self.left -= source.go_on(min(self.left, SHARE_BYTES))
-            if source.behind:
-                behind.append(source)
-        if len(behind) < self.full_reads:
-            self.room = self._whole
+        """Restore the budget after a flush. Deferred input goes first, or busy clients could starve it."""
+        self.left = self._iteration_bytes
+        backlog = self._backlog
+        while backlog and self.left > 0:
+            source = backlog.popleft()
+            self.left -= source.deliver(min(self.left, FULL_READ_BYTES))
+            if source.backlogged:
+                backlog.append(source)
+        if len(backlog) < self.full_reads:
+            self.buffer = self._full_buffer

@@ -1,8 +1,8 @@
-"""What peers' host names stand for, without a slow resolver keeping peers apart.
+"""Resolves peer host names without letting a slow resolver keep peers apart.
 
-A resolver whose first server is dead answers after 5 s, which is longer than a dial may take. So a look-up belongs to
-no dial: it goes on when whoever asked has given up, and its answer serves the next one. It runs in a thread of its own,
-for which neither other names nor the end of the loop wait.
+A resolver whose first server is down responds after 5 s, which exceeds the dial timeout. A lookup therefore
+outlives the dial that started it and serves the next one. Each lookup has its own daemon thread, so it blocks
+neither other names nor shutdown.
 """
 
 from __future__ import annotations
@@ -13,56 +13,61 @@ import socket
 import threading
 from typing import Any
 
-Found = list[tuple[Any, ...]]
-"""As `socket.getaddrinfo` tells it."""
+Addresses = list[tuple[Any, ...]]
+"""The result of `socket.getaddrinfo`."""
 
 
-class Names:
-    """Look-ups, at most one at a time of each name."""
+class Resolver:
+    """Runs at most one lookup per name at a time."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._answers: dict[tuple[str, int], asyncio.Future[Found | str]] = {}
-        """Under way, or answered a moment ago: what was found, or why nothing was."""
+        self._lookups: dict[tuple[str, int], asyncio.Future[Addresses | str]] = {}
+        """Pending and recent lookups. Each yields addresses or an error message."""
 
-    async def find(self, host: str, port: int, within_s: float) -> Found:
-        """Where to connect to; `OSError` where that is not known, or not yet."""
+    async def find(self, host: str, port: int, within_s: float) -> Addresses:
+        """Return the host's addresses. Raise `OSError` if the lookup fails or is still pending after `within_s`."""
         try:
-            # An address needs no resolver.
+            # An IP address needs no lookup.
             return list(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST))
         except socket.gaierror:
             pass
         name = host, port
-        answer = self._answers.get(name)
-        if answer is None:
-            answer = self._answers[name] = self._loop.create_future()
-            threading.Thread(target=self._look_up, args=(name, answer), name="names", daemon=True).start()
-        await asyncio.wait((answer,), timeout=within_s)
-        if not answer.done():
+        lookup = self._lookups.get(name)
+        if lookup is None:
+            lookup = self._lookups[name] = self._loop.create_future()
+            threading.Thread(target=self._look_up, args=(name, lookup), name="names", daemon=True).start()
+        await asyncio.wait((lookup,), timeout=within_s)
+        if not lookup.done():
             raise TimeoutError("the resolver has not answered yet")
-        found = answer.result()
+        found = lookup.result()
         if isinstance(found, str):
-            self._forget(name, answer)  # told once, then asked anew
+            self._forget(name, lookup)  # Do not cache failures.
             raise OSError(found)
         return found
 
-    def _look_up(self, name: tuple[str, int], answer: asyncio.Future[Found | str]) -> None:
+    def _look_up(self, name: tuple[str, int], lookup: asyncio.Future[Addresses | str]) -> None:
         began_s = self._loop.time()
-        found: Found | str
+        found: Addresses | str
         try:
             found = list(socket.getaddrinfo(*name, type=socket.SOCK_STREAM))
-        except Exception as error:  # whatever is wrong with a name: its dial hears of it
+        except Exception as error:  # Report any failure to the dial.
             found = getattr(error, "strerror", None) or str(error)
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._answered, name, answer, found, began_s)
+        with contextlib.suppress(RuntimeError):  # The loop has closed.
+            self._loop.call_soon_threadsafe(self._completed, name, lookup, found, began_s)
 
-    def _answered(
-        self, name: tuple[str, int], answer: asyncio.Future[Found | str], found: Found | str, began_s: float
+    def _completed(
+        self,
+        name: tuple[str, int],
+        lookup: asyncio.Future[Addresses | str],
+        found: Addresses | str,
+        began_s: float,
     ) -> None:
-        answer.set_result(found)
-        # Good for as long as it took: a slow one reaches the next dial, and after a quick one a name may have moved.
-        self._loop.call_later(self._loop.time() - began_s, self._forget, name, answer)
+        lookup.set_result(found)
+        # Cache a result for as long as it took. A slow result reaches the next dial, and a fast one is looked
+        # up again in case the host has moved.
+        self._loop.call_later(self._loop.time() - began_s, self._forget, name, lookup)
 
-    def _forget(self, name: tuple[str, int], answer: asyncio.Future[Found | str]) -> None:
-        if self._answers.get(name) is answer:
-            del self._answers[name]
+    def _forget(self, name: tuple[str, int], lookup: asyncio.Future[Addresses | str]) -> None:
+        if self._lookups.get(name) is lookup:
+            del self._lookups[name]

@@ -1,8 +1,7 @@
-"""TLS contexts of one node, and TLS over memory buffers (spec 3, 9).
+"""A node's TLS contexts, and TLS over memory buffers.
 
-Version 1.2 is the oldest; renegotiation and session tickets are off, so that nothing has to be read in
-order to write. The certificate serves clients and admins and proves the node to its peers; peers prove
-themselves both ways.
+The minimum version is TLS 1.2. Renegotiation and session tickets are off, so a write never needs a read. Peer
+links use mutual TLS.
 """
 
 from __future__ import annotations
@@ -17,49 +16,49 @@ from ticketing.server.settings import TlsFiles
 _RECORD_BYTES_MAX = 16_384
 _HANDSHAKE_RECORD = 0x16
 _HEADER_BYTES = 5
-"""Of a record: kind, version, and the length of what follows."""
+"""A record header holds the content type, version and payload length."""
 
 HANDSHAKE_BYTES_MAX = 64 * 1024
-"""Ciphertext taken before a handshake is done; certificates of both ends fit several times."""
-PIECE = 4_096
-"""Ciphertext is taken in pieces of this size, so that one read of the kernel's buffer is judged before all of it has
-been paid for."""
-IDLE_BYTES_MAX = 32 * 1024
-"""Ciphertext in a second beyond what its plaintext accounts for: two records that are not whole yet. A key update is 27
-bytes, costs as much as a kilobyte of data, and may come as often as its sender likes (RFC 8446, 4.6.3)."""
+"""The input limit for one handshake. Ordinary certificate chains fit several times."""
+CHUNK_BYTES = 4_096
+"""Ciphertext is processed in chunks of this size, so that limits apply before a whole read is decrypted."""
+OVERHEAD_BYTES_MAX = 32 * 1024
+"""Ciphertext allowed per second beyond what its plaintext accounts for: two incomplete records.
+
+This bounds key updates, which take 27 bytes, cost as much as 1 KiB of data, and have no rate limit in the
+protocol (RFC 8446, 4.6.3).
+"""
 _RECORD_COST = 24
-"""Ciphertext that a byte of plaintext accounts for: a record that holds a single one, with TLS 1.3."""
+"""Ciphertext that one plaintext byte accounts for: a one-byte TLS 1.3 record."""
 
 
 class TlsFilesError(Exception):
-    """The TLS files cannot be used: which file, and why."""
+    """A TLS file is unusable. The message names the file and the reason."""
 
 
 class TlsExcessError(ssl.SSLError):
-    """The other side sends more than it can have to say."""
+    """The peer exceeded a limit on ciphertext that carries no data."""
 
     def __init__(self, text: str) -> None:
         super().__init__(1, text)
 
 
 class TlsContexts:
-    """The contexts made of one set of files. A reload makes a new object; connections keep what they began
-    with.
-    """
+    """The contexts for one set of files. A reload creates new ones; open connections keep the old ones."""
 
     __slots__ = ("client", "peer_inbound", "peer_outbound")
 
     def __init__(self, files: TlsFiles) -> None:
         self.client = _server_context(files)
-        """Client connections and the admin plane: only the node shows a certificate."""
+        """For the client and admin ports, where only the node presents a certificate."""
         self.peer_inbound = _server_context(files)
-        _trust(self.peer_inbound, files)
+        _load_ca(self.peer_inbound, files)
         self.peer_inbound.verify_mode = ssl.CERT_REQUIRED
         self.peer_outbound = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        """Checks the certificate against the host that was dialled."""
+        """Verifies the certificate against the dialled host."""
         _harden(self.peer_outbound)
-        _trust(self.peer_outbound, files)
-        _identify(self.peer_outbound, files)
+        _load_ca(self.peer_outbound, files)
+        _load_identity(self.peer_outbound, files)
 
 
 def _server_context(files: TlsFiles) -> ssl.SSLContext:
@@ -67,7 +66,7 @@ def _server_context(files: TlsFiles) -> ssl.SSLContext:
     _harden(context)
     context.num_tickets = 0
     context.options |= ssl.OP_NO_TICKET
-    _identify(context, files)
+    _load_identity(context, files)
     return context
 
 
@@ -76,17 +75,17 @@ def _harden(context: ssl.SSLContext) -> None:
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
 
 
-def _identify(context: ssl.SSLContext, files: TlsFiles) -> None:
+def _load_identity(context: ssl.SSLContext, files: TlsFiles) -> None:
     for path in (files.certificate, files.key):
         if not path.is_file():
             raise TlsFilesError(f"{path}: no such file")
     try:
         context.load_cert_chain(files.certificate, files.key, password=_no_password)
-    except (OSError, ValueError) as error:  # an SSLError is an OSError
+    except (OSError, ValueError) as error:  # Includes SSLError.
         raise TlsFilesError(f"{files.certificate} with {files.key}: {reason_of(error)}") from error
 
 
-def _trust(context: ssl.SSLContext, files: TlsFiles) -> None:
+def _load_ca(context: ssl.SSLContext, files: TlsFiles) -> None:
     try:
         context.load_verify_locations(cafile=files.ca)
     except (OSError, ValueError) as error:
@@ -94,12 +93,12 @@ def _trust(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 
 def _no_password() -> str:
-    # Without this OpenSSL would ask on the terminal and the node would hang at its start.
+    # Without this callback, OpenSSL would prompt on the terminal and hang the node.
     raise ValueError("the key is encrypted; a node needs one without a passphrase")
 
 
 def reason_of(error: BaseException) -> str:
-    """What a TLS or system error is about, in a few words."""
+    """Return a short description of a TLS or system error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message or str(error)
     if isinstance(error, ssl.SSLError):
@@ -109,19 +108,19 @@ def reason_of(error: BaseException) -> str:
     return str(error)
 
 
-class RecordTail:
-    """How much has come of a record that is not whole yet. OpenSSL keeps that part, and does not tell."""
+class PartialRecord:
+    """Tracks the size of the current incomplete record, which OpenSSL buffers but does not report."""
 
     __slots__ = ("_head", "_left")
 
     def __init__(self) -> None:
         self._head = b""
-        """The record's header, as far as it has come."""
+        """The header bytes received so far."""
         self._left = 0
-        """What is still to come behind a whole header."""
+        """Payload bytes still expected, once the header is complete."""
 
     def follow(self, data: bytes | memoryview) -> None:
-        """Takes the ciphertext that comes next."""
+        """Account for the next ciphertext bytes."""
         at = 0
         while at < len(data):
             if len(self._head) < _HEADER_BYTES:
@@ -144,22 +143,20 @@ class RecordTail:
 
 
 class TlsStream:
-    """One end of TLS without a socket: ciphertext in and out, plaintext out and in. Errors are
-    `ssl.SSLError`.
+    """One end of a TLS connection, without I/O. Methods raise `ssl.SSLError`.
 
-    What is costly and says nothing is bounded: the ciphertext of a handshake, and after it the ciphertext in a second
-    that plaintext does not account for.
+    It bounds the size of the handshake and, afterwards, the rate of ciphertext that carries no data.
     """
 
     __slots__ = (
-        "_idle_bytes",
-        "_idle_since_s",
+        "_handshake_bytes",
         "_incoming",
         "_object",
         "_outgoing",
-        "_shaken_bytes",
+        "_overhead_bytes",
         "_tail",
-        "idle_max",
+        "_window_start_s",
+        "overhead_max",
     )
 
     def __init__(self, context: ssl.SSLContext, *, dialled_host: str | None = None) -> None:
@@ -171,30 +168,29 @@ class TlsStream:
             server_side=dialled_host is None,
             server_hostname=dialled_host,
         )
-        self.idle_max = IDLE_BYTES_MAX
-        self._tail: RecordTail | None = None
-        self._shaken_bytes = 0
-        self._idle_bytes = 0
-        self._idle_since_s = 0.0
+        self.overhead_max = OVERHEAD_BYTES_MAX
+        self._tail: PartialRecord | None = None
+        self._handshake_bytes = 0
+        self._overhead_bytes = 0
+        self._window_start_s = 0.0
 
-    def distrust(self, idle_max: int) -> None:
-        """Nothing is known of the other side yet: it may say less that says nothing, beside one record that is not
-        whole. To be called before anything has come.
+    def restrict(self, overhead_max: int) -> None:
+        """Lower the overhead limit until the client authenticates, exempting one incomplete record.
+
+        Call this before any input arrives.
         """
-        self.idle_max = idle_max
-        self._tail = RecordTail()
+        self.overhead_max = overhead_max
+        self._tail = PartialRecord()
 
-    def trust(self) -> None:
-        """Ends `distrust`."""
-        self.idle_max = IDLE_BYTES_MAX
+    def lift_restriction(self) -> None:
+        """Restore the normal overhead limit."""
+        self.overhead_max = OVERHEAD_BYTES_MAX
         self._tail = None
 
     def advance(self, data: bytes | memoryview) -> bool:
-        """Feeds the handshake; whether it is done. `outgoing` holds what is to be sent, after an error as
-        well.
-        """
-        self._shaken_bytes += len(data)
-        if self._shaken_bytes > HANDSHAKE_BYTES_MAX:
+        """Feed the handshake and return whether it is complete. Send `outgoing()` next, even after an error."""
+        self._handshake_bytes += len(data)
+        if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
             raise TlsExcessError(f"handshake of more than {HANDSHAKE_BYTES_MAX} bytes")
         if self._tail is not None:
             self._tail.follow(data)
@@ -206,28 +202,28 @@ class TlsStream:
         return True
 
     def outgoing(self) -> bytes:
-        """Takes the ciphertext that waits to be sent."""
+        """Take the ciphertext that is waiting to be sent."""
         return self._outgoing.read() if self._outgoing.pending else b""
 
     def encrypt(self, data: bytes) -> bytes:
-        """The ciphertext of `data`."""
+        """Return the ciphertext of `data`."""
         if data:
             self._object.write(data)
         return self._outgoing.read()
 
     def decrypt(self, data: bytes | memoryview, now_s: float) -> tuple[list[bytes], bool]:
-        """The plaintext that `data`, at most `PIECE` long, completes, and whether the other side has closed."""
+        """Decrypt up to `CHUNK_BYTES` bytes. Return the plaintext chunks and whether the peer has closed."""
         chunks, ended = self._decrypt(data)
-        if now_s - self._idle_since_s >= 1:
-            self._idle_since_s, self._idle_bytes = now_s, 0
+        if now_s - self._window_start_s >= 1:
+            self._window_start_s, self._overhead_bytes = now_s, 0
         accounted = _RECORD_COST * sum(map(len, chunks))
-        self._idle_bytes = max(0, self._idle_bytes + len(data) - accounted)
-        idle_bytes = self._idle_bytes
+        self._overhead_bytes = max(0, self._overhead_bytes + len(data) - accounted)
+        overhead_bytes = self._overhead_bytes
         if self._tail is not None:
             self._tail.follow(data)
-            idle_bytes -= len(self._tail)
-        if idle_bytes > self.idle_max:
-            raise TlsExcessError(f"more than {self.idle_max} bytes in a second that say nothing")
+            overhead_bytes -= len(self._tail)
+        if overhead_bytes > self.overhead_max:
+            raise TlsExcessError(f"more than {self.overhead_max} bytes of TLS overhead in one second")
         return chunks, ended
 
     def _decrypt(self, data: bytes | memoryview) -> tuple[list[bytes], bool]:
@@ -248,8 +244,8 @@ class TlsStream:
             return chunks, True
 
     def close_notify(self) -> bytes:
-        """The ciphertext of the closing alert."""
-        with contextlib.suppress(ssl.SSLError):  # it waits for the other side's alert; we do not
+        """Return the ciphertext of the closing alert."""
+        with contextlib.suppress(ssl.SSLError):  # Do not wait for the peer's alert.
             self._object.unwrap()
         return self._outgoing.read()
 
@@ -259,9 +255,7 @@ class TlsStream:
         return int(ssl.cert_time_to_seconds(str(certificate["notAfter"]))) * 1000
 
     def certified_hosts(self) -> tuple[str, ...]:
-        """The names and addresses in the other side's certificate, where it showed one; after the
-        handshake.
-        """
+        """Return the DNS names and IP addresses in the peer's certificate, after the handshake."""
         certificate = self._object.getpeercert() or {}
         names: Sequence[tuple[str, str]] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
         return tuple(value for kind, value in names if kind in ("DNS", "IP Address"))
@@ -316,14 +310,14 @@ def check_successor(fresh: TlsContexts, present: TlsContexts, host: str) -> None
 
 
 def first_record_complete(data: bytes | bytearray) -> bool:
-    """Whether a TLS handshake can begin: its first record is there, or what came is no TLS at all."""
+    """Return whether the first record is complete, or the input is not TLS at all."""
     if not data or data[0] != _HANDSHAKE_RECORD:
         return bool(data)
     return len(data) >= 5 and len(data) >= 5 + int.from_bytes(data[3:5])
 
 
 def describe_not_tls(data: bytes | bytearray) -> str | None:
-    """What spoke to a TLS port without TLS, for the log; None for TLS."""
+    """Describe non-TLS input for the log. Return None for TLS."""
     if not data or data[0] == _HANDSHAKE_RECORD:
         return None
     start = bytes(data[:8])
