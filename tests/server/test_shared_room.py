@@ -200,7 +200,7 @@ class Scene:
         for socket in self.sockets:
             pool_entry = PendingConnection("here")
             self.clients.admission.arrive(pool_entry, 0.0)
-            connection = ClientConnection(self.clients, pool_entry, "here:1", None)
+            connection = ClientConnection(self.clients, socket, pool_entry, "here:1", None)
             pool_entry.owner = connection
             socket.protocol = connection
             connection.connection_made(socket)  # type: ignore[arg-type]

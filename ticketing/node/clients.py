@@ -209,7 +209,8 @@ class Clients:
         if session.out and not self.mute:
             self._replace_stale_grants(session)
             self._shell.write(session, b"".join(session.out))
-            session.out.clear()
+            if not session.unreachable:
+                session.out.clear()
         # Anything left in `out` was never sent, so the lock manager releases the grants in it.
         self._forget(session, by_timeout=False)
         self._finish(session, last)
@@ -413,7 +414,11 @@ class Clients:
             self.dirty.append(session)
 
     def write_out(self, now_ns: int) -> None:
-        """Send this iteration's responses, with one write per session."""
+        """Send this iteration's responses, with one write per session.
+
+        Invariant: a frame stays in `out` only if none of its bytes can reach the client. The lock manager
+        releases the grants that it finds there when the session ends.
+        """
         write = self._shell.write
         dirty = self.dirty  # Shared with the lock manager, so never rebind it.
         revise = self.overtaken_by is not None
@@ -424,6 +429,8 @@ class Clients:
             out = session.out
             if out and not session.ended:
                 write(session, out[0] if len(out) == 1 else b"".join(out))
+                if session.unreachable:
+                    continue
                 session.written_ns = now_ns
             out.clear()
         dirty.clear()

@@ -12,7 +12,17 @@ from ticketing.protocol.handshake import ServerHandshake
 class ClientSession(ManagerSession):
     """A client connection from its banner until it closes. `handshake` is None once it has authenticated."""
 
-    __slots__ = ("decoder", "domain", "handshake", "heard_ns", "io", "probed_ns", "remote", "written_ns")
+    __slots__ = (
+        "decoder",
+        "domain",
+        "handshake",
+        "heard_ns",
+        "io",
+        "probed_ns",
+        "remote",
+        "unreachable",
+        "written_ns",
+    )
 
     def __init__(self, source: str, remote: str, handshake: ServerHandshake, now_ns: int) -> None:
         super().__init__(source)
@@ -25,5 +35,7 @@ class ClientSession(ManagerSession):
         self.heard_ns = now_ns
         self.written_ns = now_ns
         self.probed_ns = 0
+        self.unreachable = False
+        """Set by the shell when a write sent nothing and no later one can. `session_ended` follows."""
         self.io: Any = None
         """Reserved for the shell's connection object."""

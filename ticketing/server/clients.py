@@ -36,6 +36,8 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         "_draining",
         "_eof_pending",
         "_first_record",
+        "_socket",
+        "_timed_out",
         "_timer",
         "_write_blocked",
         "admitted",
@@ -48,12 +50,19 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
     )
 
     def __init__(
-        self, clients: ClientConnections, pool_entry: PendingConnection, remote: str, tls: TlsStream | None
+        self,
+        clients: ClientConnections,
+        sock: socket.socket,
+        pool_entry: PendingConnection,
+        remote: str,
+        tls: TlsStream | None,
     ) -> None:
         limits = clients.limits
         super().__init__(
             clients.loop, tls, high=limits.write_buffer, low=limits.write_buffer // 2, drain_s=limits.drain_s
         )
+        self._socket = sock
+        self._timed_out = False
         self.clients = clients
         self.node = clients.node
         self.pool_entry = pool_entry
@@ -233,6 +242,35 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
 
     # --- called by the node
 
+    def write(self, data: bytes) -> None:
+        """Send responses, or mark the session unreachable if certainly no byte of them was sent.
+
+        Transports report a failed write later, without saying how much was sent. So the first attempt goes
+        straight to the socket, and the transport only buffers what the kernel did not take.
+        """
+        transport = self.transport
+        if self.state is not OPEN or transport is None or transport.is_closing():
+            self._mark_unreachable()
+            return
+        try:
+            if self._tls is not None:
+                data = self._tls.encrypt(data)
+            if not transport.get_write_buffer_size():
+                data = data[self._socket.send(data) :]
+        except BlockingIOError:
+            pass
+        except OSError as error:  # Includes SSLError.
+            self._timed_out = is_timeout(error)
+            self._mark_unreachable()
+            self.abort()
+            return
+        if data:
+            transport.write(data)
+
+    def _mark_unreachable(self) -> None:
+        if self.session is not None:
+            self.session.unreachable = True
+
     def admit(self) -> None:
         """Mark the connection as authenticated."""
         self.admitted = True
@@ -278,7 +316,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         rest, self._deferred = self._deferred, b""
         if session.ended:
             rest = b""  # The node closed the session and accepts no more input from it.
-        self.node.session_ended(session, by_timeout=is_timeout(exc))
+        self.node.session_ended(session, by_timeout=self._timed_out or is_timeout(exc))
         if not rest:
             return
         # Deferred input may contain releases. Many connections can break together, so it keeps its position in
@@ -402,7 +440,7 @@ class ClientConnections:
             sock.close()
             return
         connection = ClientConnection(
-            self, pool_entry, remote, None if context is None else TlsStream(context)
+            self, sock, pool_entry, remote, None if context is None else TlsStream(context)
         )
         self._connections[connection] = None
         pool_entry.owner = connection

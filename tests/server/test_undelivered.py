@@ -1,0 +1,34 @@
+"""A session is marked unreachable exactly when a write sends nothing, on both event loops."""
+
+import socket
+import struct
+
+import pytest
+
+from tests.server.scripted import BANNER, open_door
+
+
+@pytest.mark.parametrize("ending", ["reset", "aborted by the node", "half-closed", "not reading"])
+def test_write_reports_only_certain_failure(on_loop, tmp_path, ending):
+    async def scenario():
+        async with open_door(tmp_path) as door:
+            with socket.create_connection(("127.0.0.1", door.client_port), timeout=5) as client:
+                session = await door.node.next("opened")
+                assert client.recv(100) == BANNER
+                # No await follows, so the loop cannot notice the change before the write.
+                if ending == "reset":
+                    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                    client.close()
+                elif ending == "aborted by the node":
+                    session.io.abort()
+                elif ending == "half-closed":
+                    client.shutdown(socket.SHUT_WR)
+                else:
+                    door.shell.write(session, bytes(16 << 20))
+                door.shell.write(session, b"grant")
+                assert session.unreachable is (ending in ("reset", "aborted by the node"))
+                if ending == "half-closed":
+                    assert client.recv(100) == b"grant"
+            assert await door.node.next("ended") == (session, False)
+
+    on_loop(scenario())
