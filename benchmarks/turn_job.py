@@ -179,6 +179,12 @@ class Process:
         del name, content
         self.inbox.append(("disk", lambda _node: done()))
 
+    def store_lease_bound(
+        self, bound: object, done: Callable[[], None] | None, *, final: bool = False
+    ) -> None:
+        if done is not None:
+            done()
+
     def remove(self, name: str) -> None:
         """There is no disk."""
 

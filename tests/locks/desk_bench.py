@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tests.locks.inspection import budget_left
 from ticketing.locks.commands import LockCommand
 from ticketing.locks.manager.manager import LockManager, ManagerLimits
 from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
@@ -59,16 +61,36 @@ class Bench:
         gate: bool = True,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
-        self.lock_manager = LockManager(self.table, limits, legacy_resend=legacy, term=3)
+        self.stats = LockStats()
+        self.dirty: list[ManagerSession] = []
+        self.lock_manager = LockManager(
+            self.table, limits or ManagerLimits(), legacy_resend=legacy, stats=self.stats, dirty=self.dirty
+        )
         self.now = 100 * S
         self.log: list[list[LockCommand]] = []
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
         self.lock_manager.open()
-        self.lock_manager.room = room
-        self.lock_manager.reserved_room = room
+        self.room = room
+        self.reserved_room = room
         self.lock_manager.gate_open = gate
-        self.lock_manager.wall_ms = 1_700_000_000_000
+        self.lock_manager.proposals.wall_ms = 1_700_000_000_000
+
+    @property
+    def room(self) -> int:
+        return budget_left(self.lock_manager)[0]
+
+    @room.setter
+    def room(self, value: int) -> None:
+        self.lock_manager.proposals.allow(value, self.lock_manager.proposals._reserve)
+
+    @property
+    def reserved_room(self) -> int:
+        return budget_left(self.lock_manager)[1]
+
+    @reserved_room.setter
+    def reserved_room(self, value: int) -> None:
+        self.lock_manager.proposals.allow(self.lock_manager.proposals._budget, value)
 
     # --- requests, numbered for short
 
@@ -107,7 +129,7 @@ class Bench:
 
     def propose(self) -> None:
         """Takes what is pending as one entry."""
-        commands = self.lock_manager.take_pending(self.now)
+        commands = self.lock_manager.proposals.take_pending(self.now)
         if commands:
             self.log.append(commands)
 
@@ -121,12 +143,12 @@ class Bench:
     def barrier(self) -> None:
         """One barrier, from its beginning to its end."""
         self._barriers += 1
-        self.lock_manager.barrier_begun(self._barriers)
+        self.lock_manager.barriers.begin(self._barriers)
         self.lock_manager.barrier_passed(self._barriers, self.now)
 
     def write(self) -> None:
         """Hands every answer to its client."""
-        for session in self.lock_manager.dirty:
+        for session in self.dirty:
             assert isinstance(session, Client)
             session.queued = False
             decoder = ReplyDecoder()
@@ -135,7 +157,7 @@ class Bench:
             if not session.ended:
                 session.replies.extend(replies)
             session.out.clear()
-        self.lock_manager.dirty.clear()
+        self.dirty.clear()
 
     def wait(self, seconds: float) -> None:
         self.now += round(seconds * S)
@@ -153,7 +175,7 @@ class Bench:
         """A whole turn with everything committed at once; what follows from it too."""
         self.run()
         self.propose()
-        while self.log or self.lock_manager.barrier_wanted:
+        while self.log or self.lock_manager.barriers.wanted:
             while self.log:
                 self.commit()
                 self.propose()
@@ -174,7 +196,7 @@ class Bench:
         return self.lock_manager.more
 
     def barrier_wanted(self) -> bool:
-        return self.lock_manager.barrier_wanted
+        return self.lock_manager.barriers.wanted
 
     def said(self, client: Client) -> list[str]:
         """What the client was told since the last look: letter and the owner's or token's number."""

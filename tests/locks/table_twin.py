@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 from hypothesis import strategies as st
 
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
-from ticketing.locks.table.record import SECOND_NS, LockRecord
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
+from ticketing.units import SECOND
 
 FIRST_TOKEN = 1 << 50
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c", "좌석".encode(), b"z" * 128]
@@ -36,7 +37,7 @@ MOVES = st.builds(
     aim=st.sampled_from([0, 0, 0, 0, 1, 7]),
     owner=OWNERS,
     lease=st.sampled_from([1, 2, 2, 3, 250]),
-    passing_ns=st.integers(0, 3 * SECOND_NS),
+    passing_ns=st.integers(0, 3 * SECOND),
 )
 
 AIMED_MOVES = st.builds(
@@ -46,7 +47,7 @@ AIMED_MOVES = st.builds(
     aim=st.just(0),
     owner=OWNERS,
     lease=st.sampled_from([1, 2, 2, 3]),
-    passing_ns=st.integers(0, 3 * SECOND_NS),
+    passing_ns=st.integers(0, 3 * SECOND),
 )
 """Each of these changes something, if only the key is held."""
 

@@ -18,7 +18,7 @@ def test_a_free_key_is_granted_when_its_entry_is_applied_and_not_before() -> Non
     bench.commit()
     assert bench.said(a) == ["A1"]
     assert bench.holder == 1
-    assert bench.lock_manager.keys_in_flight_or_waited_for == 0
+    assert bench.lock_manager.keys.states == {}
 
 
 def test_a_release_hands_the_key_to_the_head_of_the_queue_with_one_entry() -> None:
@@ -27,7 +27,7 @@ def test_a_release_hands_the_key_to_the_head_of_the_queue_with_one_entry() -> No
     token = bench.hold(a, 1)
     bench.ask(b, 2)
     bench.ask(c, 3)
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     bench.release(a, token)
     bench.propose()
     (turn,) = bench.in_flight
@@ -74,7 +74,7 @@ def test_a_lease_that_runs_out_hands_the_key_on() -> None:
     bench.ask(b, 2)
     bench.wait(2.999)
     bench.run()
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     bench.wait(0.001)
     assert bench.lock_manager.next_deadline_ns == bench.now
     bench.turn()
@@ -82,7 +82,7 @@ def test_a_lease_that_runs_out_hands_the_key_on() -> None:
     bench.release(a, token)
     bench.turn()
     assert bench.said(a) == [f"N{token}"]
-    assert bench.lock_manager.counters["expired"] == 1
+    assert bench.stats.counters["expired"] == 1
 
 
 def test_an_expiry_in_flight_is_not_proposed_twice_and_does_not_keep_the_desk_awake() -> None:
@@ -94,7 +94,7 @@ def test_an_expiry_in_flight_is_not_proposed_twice_and_does_not_keep_the_desk_aw
     bench.propose()
     bench.run()
     assert len(bench.in_flight) == 1
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     due_ns = bench.lock_manager.next_deadline_ns
     assert due_ns is not None
     assert due_ns > bench.now
@@ -104,12 +104,12 @@ def test_no_lease_expires_while_the_leaders_clock_rate_is_proved_wrong() -> None
     bench = Bench()
     (a,) = clients("a")
     bench.hold(a, 1, lease=1)
-    bench.lock_manager.rate_ok = False
+    bench.lock_manager.expiry.rate_ok = False
     bench.wait(5)
     bench.turn()
     assert bench.holder == 1
     assert bench.lock_manager.next_deadline_ns is None
-    bench.lock_manager.rate_ok = True
+    bench.lock_manager.expiry.rate_ok = True
     bench.turn()
     assert bench.holder == 0
 
@@ -156,7 +156,7 @@ def test_out_of_range_is_refused_for_itself_alone(wait: int, lease: int, owner: 
     bench.ask(b, 2, wait=255, lease=250)
     bench.turn()
     assert (bench.said(a)[0][0], bench.said(b)) == ("B", ["A2"])
-    assert bench.lock_manager.counters["busy_range"] == 1
+    assert bench.stats.counters["busy_range"] == 1
 
 
 def test_stepping_down_answers_what_was_never_proposed_and_names_who_cannot_be_answered() -> None:
@@ -172,7 +172,7 @@ def test_stepping_down_answers_what_was_never_proposed_and_names_who_cannot_be_a
     bench.lock_manager.step_down(bench.now)
     assert bench.lock_manager.stranded == [a, d]
     assert (bench.said(b), bench.said(c), bench.said(d), bench.said(e)) == (["B2"], ["V3"], [], ["V5"])
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     assert bench.lock_manager.waiting == 0
 
 
@@ -181,12 +181,23 @@ def test_a_barrier_that_is_begun_twice_before_it_was_sent_serves_all_who_asked_b
     bench = Bench()
     a, b, c = clients("abc")
     bench.release(a, 5)
-    bench.lock_manager.barrier_begun(1)
+    bench.lock_manager.barriers.begin(1)
     bench.release(b, 6)
-    bench.lock_manager.barrier_begun(1)
+    bench.lock_manager.barriers.begin(1)
     bench.release(c, 7)
-    bench.lock_manager.barrier_begun(2)
+    bench.lock_manager.barriers.begin(2)
     bench.lock_manager.barrier_passed(1, bench.now)
     assert [bench.said(client) for client in (a, b, c)] == [["N5"], ["N6"], []]
     bench.lock_manager.barrier_passed(2, bench.now)
     assert bench.said(c) == ["N7"]
+
+
+def test_barrier_that_raft_refused_answers_nothing() -> None:
+    bench = Bench()
+    (a,) = clients("a")
+    bench.release(a, 5)
+    bench.lock_manager.barriers.begin(0)
+    bench.lock_manager.barrier_passed(1, bench.now)
+    assert bench.said(a) == []
+    bench.lock_manager.step_down(bench.now)
+    assert bench.lock_manager.stranded == [a]

@@ -36,9 +36,9 @@ class Scene:
         if "closed" in notes:
             self.bench.lock_manager.gate_open = False
         if "no room" in notes:
-            self.bench.lock_manager.room = self.bench.lock_manager.reserved_room = 0
+            self.bench.room = self.bench.reserved_room = 0
         if "no room for grants" in notes:
-            self.bench.lock_manager.room = 0
+            self.bench.room = 0
         if "waited" in notes and base != "held":
             self.bench.ask(self.h, 2)
         self.bench.write()
@@ -101,7 +101,7 @@ class Scene:
             bench.propose()
             bench.ask(me, 9)
         elif words.endswith("cancelled"):
-            bench.table.ring.add(OWNER + 9)
+            bench.table.cancelled.add(OWNER + 9)
             requests[words.split(maxsplit=1)[0]]()
         elif words == "cancel h twice":
             bench.cancel(me, 2)
@@ -121,7 +121,7 @@ class Scene:
         bench.run()
         bench.propose()
         words = [self._command(command) for entry in bench.log[before:] for command in entry]
-        if bench.lock_manager.barrier_wanted:
+        if bench.lock_manager.barriers.wanted:
             words.append("barrier")
         return ", ".join(words)
 
@@ -159,7 +159,7 @@ def test_cell(cell: Cell) -> None:
         # Its own grant, not the one that was in flight: that one was released, for nobody was left to be
         # told.
         assert bench.table.next_token == token_before + 2
-        assert bench.lock_manager.counters["undeliverable"] == 1
+        assert bench.stats.counters["undeliverable"] == 1
 
 
 def test_no_cell_is_listed_twice() -> None:

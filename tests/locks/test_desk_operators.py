@@ -24,7 +24,7 @@ def test_a_revocation_hands_the_key_to_the_head_of_the_queue() -> None:
     bench.turn()
     assert outcomes == [token + 1]
     assert (bench.said(a), bench.said(b)) == ([], ["A2"])
-    assert bench.lock_manager.counters["revoked"] == 1
+    assert bench.stats.counters["revoked"] == 1
 
 
 def test_a_revocation_of_what_holds_no_more_has_no_effect_and_nobody_is_granted_anything() -> None:
@@ -45,7 +45,7 @@ def test_a_free_key_is_within_the_bound_on_keys_though_a_revocation_of_it_is_und
     bench.hold(a, 2, b"two")
     outcomes = revoke(bench, 5)
     bench.ask(b, 3)
-    assert (bench.said(b), bench.lock_manager.counters["busy_keys"]) == (["B3"], 1)
+    assert (bench.said(b), bench.stats.counters["busy_keys"]) == (["B3"], 1)
     bench.release(a, first, b"one")
     bench.turn()
     assert outcomes == [NO_EFFECT]
@@ -81,12 +81,12 @@ def test_a_head_that_was_cancelled_while_a_vain_revocation_was_in_flight_is_not_
     token = bench.hold(a, 1)
     bench.ask(b, 2)
     bench.cancel(a, 2)
-    bench.lock_manager.take_pending(bench.now)
-    bench.lock_manager._cancels_in_flight.clear()
-    bench.lock_manager.cancelling.clear()
+    bench.lock_manager.proposals.take_pending(bench.now)
+    bench.lock_manager.proposals._cancels_in_flight.clear()
+    bench.lock_manager.proposals.cancelling.clear()
     revoke(bench, token, "same")
     bench.propose()
-    bench.table.ring.add(OWNER + 2)
+    bench.table.cancelled.add(OWNER + 2)
     bench.commit()
     assert bench.said(b) == ["T2"]
 
@@ -118,38 +118,28 @@ def test_a_lead_that_ends_leaves_a_revocation_open() -> None:
 def test_the_view_of_a_key_shows_holder_and_queue_in_order() -> None:
     bench = Bench()
     a, b, c = clients("abc")
-    token = bench.hold(a, 1, lease=30)
+    bench.hold(a, 1, lease=30)
     bench.wait(1)
     bench.ask(b, 2, wait=5)
     bench.ask(c, 3)
-    view = bench.lock_manager.view(b"k", 10)
-    assert view is not None
-    assert (view.token, view.owner, view.name, view.waiting, view.in_flight) == (
-        token,
-        OWNER + 1,
-        "client a",
-        2,
-        False,
-    )
-    assert view.due_ns == bench.now + 29 * S
+    view = bench.lock_manager.queue_page(b"k", None, 10)
+    assert not view.more
     assert [(w.owner - OWNER, w.name, w.source) for w in view.queue] == [
         (2, "client b", "host-b"),
         (3, "client c", "host-c"),
     ]
     assert view.queue[0].due_ns == bench.now + 5 * S
-    first_only = bench.lock_manager.view(b"k", 1)
-    assert first_only is not None
+    first_only = bench.lock_manager.queue_page(b"k", None, 1)
+    assert first_only.more
     assert len(first_only.queue) == 1
-    assert bench.lock_manager.view(b"unknown", 10) is None
+    assert bench.lock_manager.queue_page(b"unknown", None, 10) == ((), False)
 
 
 def test_a_free_key_with_waiters_has_a_view_too() -> None:
     bench = Bench(gate=False)
     (a,) = clients("a")
     bench.ask(a, 1)
-    view = bench.lock_manager.view(b"k", 10)
-    assert view is not None
-    assert (view.token, view.waiting) == (0, 1)
+    assert (bench.holder, bench.lock_manager.waiting_for(b"k")) == (0, 1)
 
 
 def test_queues_are_listed_by_their_length() -> None:
@@ -200,5 +190,5 @@ def test_entries_of_earlier_terms_concern_nobody_here() -> None:
     commands = [ChangeOwner(b"k", 0, OWNER + 1, 20)]
     outcomes = bench.table.apply(commands, bench.now)
     bench.lock_manager.applied(commands, outcomes, bench.now, mine=False)
-    assert bench.lock_manager.keys_in_flight_or_waited_for == 0
-    assert bench.lock_manager.counters["granted"] == 0
+    assert bench.lock_manager.keys.states == {}
+    assert bench.stats.counters["granted"] == 0

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from tests.locks.desk_bench import NAMES, OWNER, ROOM, Bench, Client
 from tests.locks.desk_twin import Acquire, Told, Twin
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
-from ticketing.locks.manager.keystate import GRANT, UNMARKED
+from ticketing.locks.manager.keystate import GRANTING
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 
@@ -68,7 +68,7 @@ class Pair:
 
     def step(self, name: str) -> None:
         twin, bench = self.twin, self.bench
-        bench.lock_manager.room, bench.lock_manager.reserved_room = ROOMS[twin.room]
+        bench.room, bench.reserved_room = ROOMS[twin.room]
         twin.now = bench.now
         getattr(self, f"do_{name}")()
         twin.now = bench.now
@@ -81,7 +81,7 @@ class Pair:
         assert sorted(told) == sorted(self.twin.told), name
         self.twin.told.clear()
         proposed = [facts(command) for command in self.fresh]
-        proposed += [facts(command) for command in self.bench.lock_manager.pending]
+        proposed += [facts(command) for command in self.bench.lock_manager.proposals._pending]
         untaken = [command.facts() for command in self.twin.pending]
         assert sorted(map(str, proposed)) == sorted(map(str, [*self.taken, *untaken])), name
         self.fresh = []
@@ -171,7 +171,7 @@ class Pair:
         self.twin.propose()
         self.taken += self.twin.emitted[before:]
         self.twin.emitted.clear()
-        commands = self.bench.lock_manager.take_pending(self.bench.now)
+        commands = self.bench.lock_manager.proposals.take_pending(self.bench.now)
         if commands:
             self.bench.log.append(commands)
             self.fresh += commands
@@ -195,10 +195,10 @@ class Pair:
         self.twin.write()
 
     def do_barrier_begun(self) -> None:
-        if self.bench.lock_manager.barrier_wanted:
+        if self.bench.lock_manager.barriers.wanted:
             self.serial += 1
             self.barriers.append(self.serial)
-            self.bench.lock_manager.barrier_begun(self.serial)
+            self.bench.lock_manager.barriers.begin(self.serial)
             self.twin.barrier_begun()
 
     def do_barrier_passed(self) -> None:
@@ -211,7 +211,7 @@ class Pair:
 
     def do_room(self) -> None:
         self.twin.room = self.draw.choice(("full", "full", "ends", "none"))
-        self.bench.lock_manager.room, self.bench.lock_manager.reserved_room = ROOMS[self.twin.room]
+        self.bench.room, self.bench.reserved_room = ROOMS[self.twin.room]
 
     def do_wait(self) -> None:
         self.bench.wait(self.draw.choice((0.2, 0.7, 1.0, 3.0)))
@@ -265,10 +265,10 @@ def check(bench: Bench) -> None:
     desk = bench.lock_manager
     waiters = desk._waiters
     counted = 0
-    for key, state in desk._states.items():
+    for key, state in desk.keys.states.items():
         assert state.key == key
         assert not state.idle, "state for a key that needs none"
-        assert (state.next is not None) == (state.flight == GRANT)
+        assert (state.grantee is not None) == (state.in_flight == GRANTING)
         length = 0
         waiter = state.first
         while waiter is not None:
@@ -278,18 +278,18 @@ def check(bench: Bench) -> None:
             waiter = waiter.behind
         assert length == state.waiting
         assert not length or state in waiters.by_length[length.bit_length()]
-        counted += length + (state.once is not None)
-        if key not in bench.table.held and not state.flight and state.mark == UNMARKED:
-            assert all(w.owner in desk.cancelling for w in _queue(state)), (
+        counted += length + (state.try_waiter is not None)
+        if key not in bench.table.held and not state.in_flight and state.deferred_in is None:
+            assert all(w.owner in desk.proposals.cancelling for w in _queue(state)), (
                 "free with a head, and nobody cares"
             )
     assert counted == waiters.count
     assert sum(len(keys) for keys in waiters.by_length) == desk.keys_waited_for
-    assert desk._free_states == sum(state.free for state in desk._states.values())
-    assert sum(seat.count for seat in waiters._seats.values()) == counted
-    in_flight = [c.key for c in (*bench.in_flight, *desk.pending) if not isinstance(c, Cancel)]  # type: ignore[union-attr]
+    assert desk.keys.free_count == sum(state.free for state in desk.keys.states.values())
+    assert sum(seat.count for seat in waiters._sessions.values()) == counted
+    in_flight = [c.key for c in (*bench.in_flight, *desk.proposals._pending) if not isinstance(c, Cancel)]  # type: ignore[union-attr]
     assert len(in_flight) == len(set(in_flight)), "two in flight for one key"
-    assert sorted(in_flight) == sorted(k for k, state in desk._states.items() if state.flight)
+    assert sorted(in_flight) == sorted(k for k, state in desk.keys.states.items() if state.in_flight)
 
 
 def _queue(state: Any) -> list[Any]:
@@ -305,24 +305,24 @@ def leftovers(bench: Bench) -> None:
     desk = bench.lock_manager
     waiters = desk._waiters
     assert not bench.table.held
-    assert not desk._states
+    assert not desk.keys.states
     assert waiters.count == 0
     assert not waiters.by_owner
-    assert not waiters._seats
-    assert not waiters.onces
+    assert not waiters._sessions
+    assert not waiters.try_keys
     assert not any(waiters.by_length)
     assert not any((*waiters._due_first, *waiters._due_last))
-    assert not desk.cancelling
-    assert not desk._watching
-    assert not desk._expiring
-    assert not desk._ends_kept
-    assert not desk._grants_kept
-    assert not desk._leaving
-    assert desk._free_states == 0
+    assert not desk.proposals.cancelling
+    assert not desk.keys._watchers
+    assert not desk.expiry.in_flight
+    assert not desk.keys.deferred_ends
+    assert not desk.keys.deferred_grants
+    assert not desk._ended_sessions
+    assert desk.keys.free_count == 0
     assert desk.next_deadline_ns is None
     resends = desk._resends
     if resends is not None:
-        assert (resends._sessions, resends._handed, resends.unhanded) == ({}, {}, {})
+        assert (resends._sessions, resends._maybe_read, resends._reclaimed) == ({}, set(), {})
 
 
 def run(seed: int, steps: int, span: tuple[tuple[bytes, ...], int], *, legacy: bool) -> None:

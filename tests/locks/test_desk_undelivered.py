@@ -8,7 +8,7 @@ import pytest
 
 from tests.locks.desk_bench import MS, OWNER, ROOM, Bench, Client, clients
 from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.manager.keystate import Ask
+from ticketing.locks.manager.keystate import Request
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol import frames
 
@@ -16,7 +16,9 @@ from ticketing.protocol import frames
 def turns(bench: Bench) -> list[tuple[int, int]]:
     """(expect, the next one's number) of what waits to be taken."""
     return [
-        (c.expect, max(0, c.owner - OWNER)) for c in bench.lock_manager.pending if isinstance(c, ChangeOwner)
+        (c.expect, max(0, c.owner - OWNER))
+        for c in bench.lock_manager.proposals._pending
+        if isinstance(c, ChangeOwner)
     ]
 
 
@@ -34,7 +36,7 @@ def test_an_answer_that_was_not_written_when_the_session_ends_is_taken_back_in_t
     assert turns(bench) == [(1_000, 2)]
     bench.turn()
     assert bench.said(b) == ["A2"]
-    assert bench.lock_manager.counters["undeliverable"] == 1
+    assert bench.stats.counters["undeliverable"] == 1
 
 
 def test_an_answer_that_was_handed_to_the_transport_stands() -> None:
@@ -73,7 +75,7 @@ def test_what_an_earlier_term_granted_is_never_released_for_want_of_a_session() 
     # The former desk of this process had answered in the same turn; its frame still stands there.
     a.out.append(frames.encode_granted(1_000, OWNER + 1, b"k"))
     bench.end(a)
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
 
 
 def test_whoever_takes_a_grant_over_and_ends_in_turn_leaves_it_undeliverable_again() -> None:
@@ -110,7 +112,7 @@ def test_a_waiting_request_of_the_same_owner_takes_over_when_the_older_session_e
     bench.write()
     # Read after the grant was proposed: it has waited for nothing, and its wait did not end it.
     assert c.replies == [(frames.GRANTED_WAITED, 1_000, OWNER + 1, 0, b"k")]
-    assert bench.lock_manager.counters["taken_over"] == 1
+    assert bench.stats.counters["taken_over"] == 1
 
 
 def test_the_rival_of_a_head_takes_over_after_the_hand_over_was_proposed() -> None:
@@ -168,7 +170,7 @@ def test_an_answer_whose_token_holds_no_more_is_a_time_out() -> None:
     bench.table.apply([ChangeOwner(b"k", 1_000)], bench.now)
     bench.lock_manager.applied(commands, outcomes, bench.now, mine=True)
     assert bench.said(a) == ["T1"]
-    assert bench.lock_manager.counters["void"] == 1
+    assert bench.stats.counters["void"] == 1
 
 
 # --- where published 0.3.0 programs may ask again for what they hold
@@ -183,7 +185,7 @@ def test_asking_again_for_a_grant_that_nobody_received_keeps_it() -> None:
     bench.propose()
     bench.commit()
     bench.end(a)
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     bench.barrier()
     assert bench.said(c) == ["A1"]
     assert bench.table.held[b"k"].token == 1_000
@@ -288,12 +290,12 @@ def test_a_release_that_waits_for_room_is_given_up_when_its_grant_is_asked_for_a
     bench.ask(a, 1)
     bench.propose()
     bench.commit()
-    bench.lock_manager.room = bench.lock_manager.reserved_room = 0
+    bench.room = bench.reserved_room = 0
     bench.end(a)
     bench.ask(b, 1)
-    bench.lock_manager.room = bench.lock_manager.reserved_room = ROOM
+    bench.room = bench.reserved_room = ROOM
     bench.run()
-    assert not bench.lock_manager.has_pending
+    assert not bench.lock_manager.proposals.has_pending
     bench.turn()
     assert (bench.said(b), bench.table.held[b"k"].token) == (["A1"], 1_000)
 
@@ -334,10 +336,10 @@ def test_a_cancel_reaches_a_copy_that_waits_for_a_barrier_too() -> None:
 def test_whether_a_grant_is_asked_for_again_is_known_without_a_walk_over_all_who_wait_for_a_barrier() -> None:
     """Counted, not timed: thousands of cancels may come in one turn with thousands of stray releases."""
 
-    class Counted(list[Ask]):
+    class Counted(list[Request]):
         walks = 0
 
-        def __iter__(self) -> Iterator[Ask]:
+        def __iter__(self) -> Iterator[Request]:
             Counted.walks += 1
             return super().__iter__()
 
@@ -346,7 +348,7 @@ def test_whether_a_grant_is_asked_for_again_is_known_without_a_walk_over_all_who
     bench.hold(a, 1)
     bench.ask(b, 2)
     bench.ask(b, 3)
-    bench.lock_manager._barrier_next = Counted()
+    bench.lock_manager.barriers._unassigned = Counted()
     bench.release(b, 5, b"stray")
     bench.cancel(b, 2)
     bench.cancel(b, 3)

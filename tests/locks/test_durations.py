@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from tests.locks.desk_bench import MS, Bench, S, clients
 from ticketing.locks.commands import ChangeOwner, Revoke
-from ticketing.locks.manager.durations import BOUNDS_S, CLASSES, Durations
+from ticketing.locks.manager.stats import BOUNDS_S, BUCKETS, Durations
 
 
 @given(st.lists(st.integers(-(1 << 70), 1 << 70), max_size=30))
@@ -16,7 +16,7 @@ def test_every_duration_is_counted_once_below_the_bounds_that_it_is_below(values
     for value in values:
         durations.add(value)
     cumulative = durations.cumulative()
-    assert len(cumulative) == CLASSES == len(BOUNDS_S) + 1
+    assert len(cumulative) == BUCKETS == len(BOUNDS_S) + 1
     assert cumulative[-1] == len(values)
     assert durations.sum_ns == sum(max(value, 0) for value in values)
     for bound_s, below in zip(BOUNDS_S, cumulative, strict=False):

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from tests.locks.table_twin import AIMED_MOVES, FIRST_TOKEN, Move, TwinTable, filled
 from ticketing.locks.commands import ChangeOwner, Extend
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import SECOND_NS
 from ticketing.locks.table.table import LockTable
+from ticketing.units import SECOND
 
 
 def keys_of(page: KeyPage) -> list[bytes]:
@@ -27,8 +27,8 @@ def test_oldest_lists_by_token() -> None:
 def test_least_left_lists_by_the_end_of_the_lease() -> None:
     table = LockTable(FIRST_TOKEN)
     for number, (lease, stamp_s) in enumerate([(9, 0), (1, 3), (9, 5), (3, 5), (1, 6)]):
-        table.apply([ChangeOwner(b"%d" % number, 0, 9, lease)], stamp_s * SECOND_NS)
-    table.apply([Extend(b"0", FIRST_TOKEN, 9)], 8 * SECOND_NS)
+        table.apply([ChangeOwner(b"%d" % number, 0, 9, lease)], stamp_s * SECOND)
+    table.apply([Extend(b"0", FIRST_TOKEN, 9)], 8 * SECOND)
     assert [held.key for held in table.least_left(9)] == [b"1", b"4", b"3", b"2", b"0"]
     assert [held.key for held in table.least_left(2)] == [b"1", b"4"]
 
@@ -88,7 +88,7 @@ def test_a_page_given_up_is_closed() -> None:
     page = table.page(b"", b"", 10)
     page.step(2)
     page.close()
-    assert not table.held.walks
+    assert not table.held.cursors
     table.apply([ChangeOwner(b"key-000002", FIRST_TOKEN + 2)], 0)
     with pytest.raises(AssertionError):
         page.step()
@@ -136,4 +136,4 @@ def test_a_page_has_every_key_that_was_held_all_the_while(
     assert [key for key in wanted if page.last_key is None or key <= page.last_key] == [
         key for key in keys if key in held_throughout
     ]
-    assert not table.held.walks
+    assert not table.held.cursors

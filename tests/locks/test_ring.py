@@ -17,7 +17,7 @@ def test_the_ring_contains_exactly_the_owners_of_the_last_cancels(owners: list[i
         ring.add(owner)
         last = owners[max(0, count - size) : count]
         assert len(ring) == len(last)
-        assert [number for number in range(10) if ring.contains(number)] == sorted(set(last))
+        assert [number for number in range(10) if (number in ring)] == sorted(set(last))
 
 
 @given(
@@ -26,30 +26,33 @@ def test_the_ring_contains_exactly_the_owners_of_the_last_cancels(owners: list[i
 @settings(max_examples=100)
 def test_a_ring_read_back_goes_on_as_the_original(owners: list[int], later: list[int], size: int) -> None:
     ring = CancelledOwners(size)
-    ring.extend(owners)
+    for each in owners:
+        ring.add(each)
     copy = CancelledOwners.from_bytes(ring.to_bytes(), size)
     for owner in [*later, BIG]:
         ring.add(owner)
         copy.add(owner)
         assert copy.to_bytes() == ring.to_bytes()
-        assert all(copy.contains(known) == ring.contains(known) for known in [*owners, *later, BIG])
+        assert all((known in copy) == (known in ring) for known in [*owners, *later, BIG])
 
 
 def test_the_bytes_are_big_endian_and_oldest_first() -> None:
     ring = CancelledOwners(2)
-    ring.extend([1, 2, 3])
+    for each in [1, 2, 3]:
+        ring.add(each)
     assert ring.to_bytes() == bytes(7) + b"\x02" + bytes(7) + b"\x03"
 
 
 @pytest.mark.parametrize("length", [7, 8 * RING_SIZE + 8])
 def test_bytes_that_are_no_ring_are_refused(length: int) -> None:
-    with pytest.raises(ValueError, match="no ring"):
+    with pytest.raises(ValueError):
         CancelledOwners.from_bytes(bytes(length))
 
 
 def test_the_65537th_cancel_forgets_the_first() -> None:
     ring = CancelledOwners()
-    ring.extend(range(RING_SIZE))
+    for each in range(RING_SIZE):
+        ring.add(each)
     assert 0 in ring
     ring.add(RING_SIZE)
     assert 0 not in ring

@@ -20,11 +20,11 @@ from tests.locks.table_twin import (
 )
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend
 from ticketing.locks.table.checksum import TableChecksum
-from ticketing.locks.table.record import SECOND_NS
 from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.snapshot import SnapshotReader
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 from ticketing.locks.table.table import LockTable
+from ticketing.units import SECOND
 
 RECEIPT_NS = 5_000_000_000_000
 
@@ -103,7 +103,7 @@ def test_a_snapshot_is_the_state_at_its_begin_whatever_is_applied_meanwhile(
                 reading.go_on(int(step[-1]))
     for reading in readings:
         reading.check()
-    assert not table.held.walks
+    assert not table.held.cursors
 
 
 @given(st.lists(AIMED_MOVES, min_size=8, max_size=30), st.lists(MOVES, max_size=30))
@@ -146,7 +146,7 @@ def test_a_closed_reader_tells_nothing_more_and_costs_nothing() -> None:
     table.apply([ChangeOwner(b"key-000005", FIRST_TOKEN + 5)], 0)
     reader.close()
     reader.close()
-    assert not table.held.walks
+    assert not table.held.cursors
     assert reader.next_slice(3) == b""
 
 
@@ -179,7 +179,7 @@ def test_the_header_is_fixed_at_begin() -> None:
     table.remember_admin("second")
     loaded = load(reader, read_all(reader))
     assert loaded.checksum() == before
-    assert (7 in loaded.ring, 8 in loaded.ring) == (True, False)
+    assert (7 in loaded.cancelled, 8 in loaded.cancelled) == (True, False)
     assert list(loaded.admin_ids) == ["first"]
 
 
@@ -187,9 +187,9 @@ def test_the_header_is_fixed_at_begin() -> None:
 
 
 def test_an_age_counts_for_less_here_so_that_no_lease_ends_early() -> None:
-    table = filled(1, stamp_ns=1_000 * SECOND_NS)
+    table = filled(1, stamp_ns=1_000 * SECOND)
     reader = table.begin_snapshot()
-    loaded = load(reader, read_all(reader), clock_ns=1_050 * SECOND_NS)
+    loaded = load(reader, read_all(reader), clock_ns=1_050 * SECOND)
     assert loaded.held[b"key-000000"].stamp_ns == RECEIPT_NS - 49_900_000_000
 
 
@@ -202,11 +202,11 @@ def test_a_stamp_after_the_senders_clock_becomes_the_receipt() -> None:
 
 def test_one_extension_late_in_time_does_not_delay_the_leases_granted_after_it() -> None:
     table = filled(1, lease=60, stamp_ns=0)
-    table.apply([ChangeOwner(b"second", 0, 9, 60)], 10 * SECOND_NS)
-    table.apply([Extend(b"key-000000", FIRST_TOKEN, 60)], 50 * SECOND_NS)
+    table.apply([ChangeOwner(b"second", 0, 9, 60)], 10 * SECOND)
+    table.apply([Extend(b"key-000000", FIRST_TOKEN, 60)], 50 * SECOND)
     reader = table.begin_snapshot()
-    loaded = load(reader, read_all(reader), clock_ns=50 * SECOND_NS)
-    assert loaded.held[b"second"].stamp_ns == RECEIPT_NS - 40 * SECOND_NS * 998 // 1000
+    loaded = load(reader, read_all(reader), clock_ns=50 * SECOND)
+    assert loaded.held[b"second"].stamp_ns == RECEIPT_NS - 40 * SECOND * 998 // 1000
     assert [held.key for held in loaded.least_left(2)] == [b"second", b"key-000000"]
 
 
@@ -214,10 +214,10 @@ def test_the_last_work_of_loading_comes_in_slices_too() -> None:
     table = filled(100, lease=60)
     extended = [held for held in in_token_order(table) if held.token % 2]
     for held in reversed(extended):
-        table.apply([Extend(held.key, held.token, 60)], SECOND_NS)
+        table.apply([Extend(held.key, held.token, 60)], SECOND)
     reader = table.begin_snapshot()
     slices = read_all(reader, 50)
-    loader = SnapshotLoader(reader.header(), RECEIPT_NS, SECOND_NS)
+    loader = SnapshotLoader(reader.header(), RECEIPT_NS, SECOND)
     for data in slices:
         loader.feed(data)
     count = 1
@@ -230,9 +230,9 @@ def test_the_last_work_of_loading_comes_in_slices_too() -> None:
 
 def test_a_loader_that_is_dropped_half_way_frees_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
     table = filled(4, lease=60)
-    table.apply([Extend(held.key, held.token, 60) for held in in_token_order(table)[:2]], SECOND_NS)
+    table.apply([Extend(held.key, held.token, 60) for held in in_token_order(table)[:2]], SECOND)
     reader = table.begin_snapshot()
-    loader = SnapshotLoader(reader.header(), RECEIPT_NS, SECOND_NS)
+    loader = SnapshotLoader(reader.header(), RECEIPT_NS, SECOND)
     loader.feed(reader.next_slice(3))
     raised: list[object] = []
     monkeypatch.setattr(sys, "unraisablehook", raised.append)
@@ -300,7 +300,7 @@ def test_missing_keys_are_noticed() -> None:
 def test_format_1_is_pinned() -> None:
     # Nodes of two versions send each other snapshots: other bytes need another format number.
     table = filled(1)
-    table.ring.add(7)
+    table.cancelled.add(7)
     table.remember_admin("id")
     reader = table.begin_snapshot()
     header = msgspec.msgpack.encode(reader.header())

@@ -20,8 +20,9 @@ from tests.locks.table_twin import (
 )
 from ticketing.locks.codec import decode_commands, encode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
-from ticketing.locks.table.record import DETACHED, SECOND_NS
+from ticketing.locks.table.record import DETACHED
 from ticketing.locks.table.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
+from ticketing.units import SECOND
 
 A, B = 1 << 63, (1 << 63) | 1
 
@@ -124,8 +125,8 @@ def test_an_extension_with_an_older_stamp_keeps_the_later_one() -> None:
 def test_a_cancel_fills_the_ring_and_touches_no_key() -> None:
     table = table_with()
     assert table.apply([Cancel((A, B))], 0) == [0]
-    assert A in table.ring
-    assert B in table.ring
+    assert A in table.cancelled
+    assert B in table.cancelled
     assert table.held[b"k"].owner == A
 
 
@@ -162,7 +163,7 @@ def test_a_grant_with_an_impossible_lease_stops_the_node(lease: int) -> None:
 
 def test_a_lease_is_over_when_the_clock_is_past_the_stamp_by_it_and_not_before() -> None:
     table = table_with(lease=10, stamp_ns=7)
-    due_ns = 7 + 10 * SECOND_NS
+    due_ns = 7 + 10 * SECOND
     assert table.next_due_ns() == due_ns
     assert table.overdue(due_ns - 1, 10) == []
     assert table.overdue(due_ns, 10) == [table.held[b"k"]]
@@ -179,8 +180,8 @@ def test_nothing_held_is_never_due() -> None:
 def test_a_release_lets_the_next_look_move_the_due_time_on() -> None:
     table = table_with(lease=1)
     table.apply([ChangeOwner(b"later", 0, B, 3), ChangeOwner(b"k", FIRST_TOKEN)], 0)
-    assert table.overdue(SECOND_NS, 10) == []
-    assert table.next_due_ns() == 3 * SECOND_NS
+    assert table.overdue(SECOND, 10) == []
+    assert table.next_due_ns() == 3 * SECOND
 
 
 def test_the_next_due_time_is_the_least_over_all_leases() -> None:
@@ -188,9 +189,9 @@ def test_the_next_due_time_is_the_least_over_all_leases() -> None:
     table.apply(
         [ChangeOwner(b"middle", 0, B, 3), ChangeOwner(b"long", 0, B, 9), ChangeOwner(b"k", FIRST_TOKEN)], 0
     )
-    table.overdue(SECOND_NS, 10)
-    assert table.next_due_ns() == 3 * SECOND_NS
-    assert [held.key for held in table.overdue(3 * SECOND_NS, 10)] == [b"middle"]
+    table.overdue(SECOND, 10)
+    assert table.next_due_ns() == 3 * SECOND
+    assert [held.key for held in table.overdue(3 * SECOND, 10)] == [b"middle"]
 
 
 def test_stamps_never_fall_within_one_lease() -> None:
@@ -201,8 +202,8 @@ def test_stamps_never_fall_within_one_lease() -> None:
 
 
 def test_a_stamp_may_lie_before_the_machine_was_started() -> None:
-    table = table_with(lease=1, stamp_ns=-5 * SECOND_NS)
-    assert table.next_due_ns() == -4 * SECOND_NS
+    table = table_with(lease=1, stamp_ns=-5 * SECOND)
+    assert table.next_due_ns() == -4 * SECOND
     assert len(table.overdue(0, 1)) == 1
 
 
@@ -211,7 +212,7 @@ def test_overdue_comes_in_slices_that_pass_over_what_is_in_flight() -> None:
     table.apply([ChangeOwner(b"longer", 0, A, 2)], 0)
     in_flight: dict[bytes, None] = {}
     slices = []
-    while found := table.overdue(2 * SECOND_NS, 4, in_flight):
+    while found := table.overdue(2 * SECOND, 4, in_flight):
         slices.append(len(found))
         in_flight.update(dict.fromkeys(held.key for held in found))
     assert slices == [4, 4, 3]
@@ -235,11 +236,11 @@ def test_the_table_does_what_its_naive_twin_does(moves: list[Move], batch: int) 
             expected.append(twin.apply(commands[-1]))
         moves = moves[batch:]
         assert table.apply(commands, now_ns) == expected
-        assert replica.apply(decode_commands(encode_commands(commands)), 7 * SECOND_NS - now_ns) == expected
+        assert replica.apply(decode_commands(encode_commands(commands)), 7 * SECOND - now_ns) == expected
         assert [plain(held) for held in in_token_order(table)] == twin.holds
         assert table.next_token == twin.next_token
         assert list(table.admin_ids) == twin.admin_ids
-        assert all(owner in table.ring for owner in twin.cancelled)
+        assert all(owner in table.cancelled for owner in twin.cancelled)
         check_orders(table)
         check_orders(replica)
         due = [held for held in in_token_order(table) if held.due_ns <= now_ns]
@@ -257,7 +258,7 @@ def test_a_lease_never_ends_before_the_stamp_of_its_last_entry_plus_its_length(m
     now_ns = 0
     for move in moves:
         # Entries sent again carry an age: the next one's stamp may lie before this one's.
-        now_ns += move.passing_ns - SECOND_NS
+        now_ns += move.passing_ns - SECOND
         command = twin.command(move)
         twin.apply(command)
         outcome = table.apply([command], now_ns)[0]
@@ -386,3 +387,13 @@ def test_keys_are_compared_as_bytes() -> None:
     table = LockTable(FIRST_TOKEN)
     assert min(table.apply([ChangeOwner(key, 0, A, 1) for key in KEYS], 0)) > 0
     assert len(table.held) == len(KEYS)
+
+
+def test_release_lowers_the_last_expiry_but_not_the_high_water_mark() -> None:
+    table = LockTable(1)
+    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (0, 0)
+    table.apply([ChangeOwner(b"long", 0, A, 200), ChangeOwner(b"short", 0, B, 5)], SECOND)
+    table.apply([Extend(b"long", 1, 1)], 3 * SECOND)
+    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (203 * SECOND, 203 * SECOND)
+    table.apply([ChangeOwner(b"long", 1)], 4 * SECOND)
+    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (6 * SECOND, 203 * SECOND)

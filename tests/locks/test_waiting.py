@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 
 from tests.locks.desk_bench import OWNER, Client, S
-from ticketing.locks.manager.keystate import KeyState
-from ticketing.locks.manager.wait_queue import NEVER_NS, Waiter, Waiters
+from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
+from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.protocol import frames
 
 
@@ -15,7 +15,7 @@ def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:
 
 
 def test_one_that_comes_back_to_its_queue_is_timed_out_at_its_own_time_and_holds_nobody_up() -> None:
-    waiters, state, client = Waiters(), KeyState(b"k", free=False), Client("a")
+    waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
     early = waiter(client, 1, 5, 0)
     late = waiter(client, 2, 5, 3 * S)
     waiters.add(state, late)
@@ -28,31 +28,31 @@ def test_one_that_comes_back_to_its_queue_is_timed_out_at_its_own_time_and_holds
 
 
 def test_one_that_is_put_back_is_first_again() -> None:
-    waiters, state, client = Waiters(), KeyState(b"k", free=False), Client("a")
+    waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
     first, second = waiter(client, 1, 5, 0), waiter(client, 2, 5, 1 * S)
     waiters.add(state, first)
     waiters.add(state, second)
     waiters.remove(first)
-    waiters.put_back(state, first)
+    waiters.add(state, first, front=True)
     assert state.first is first
     assert first.behind is second
     assert waiters.overdue(9 * S, 10) == [first, second]
 
 
 def test_who_waits_not_at_all_is_never_timed_out() -> None:
-    waiters, state = Waiters(), KeyState(b"k", free=True)
+    waiters, state = WaitQueues(), KeyState(b"k", free=True)
     once = waiter(Client("a"), 1, 0, 0)
     waiters.add(state, once)
     assert waiters.next_due_ns == NEVER_NS
     assert waiters.overdue(1 << 61, 10) == []
     assert waiters.count == 1
     waiters.remove(once)
-    assert (waiters.count, state.once) == (0, None)
+    assert (waiters.count, state.try_waiter) == (0, None)
 
 
 def test_removing_in_any_order_keeps_every_list_whole() -> None:
     draw = Random(7)
-    waiters = Waiters()
+    waiters = WaitQueues()
     states = [KeyState(b"k%d" % n, free=False) for n in range(3)]
     people = [Client(f"c{n}") for n in range(3)]
     present: list[Waiter] = []
@@ -69,7 +69,7 @@ def test_removing_in_any_order_keeps_every_list_whole() -> None:
             check(waiters, states, people, present)
 
 
-def check(waiters: Waiters, states: list[KeyState], people: list[Client], present: list[Waiter]) -> None:
+def check(waiters: WaitQueues, states: list[KeyState], people: list[Client], present: list[Waiter]) -> None:
     for state in states:
         mine = [one for one in present if one.state is state]
         queue = []
@@ -82,8 +82,8 @@ def check(waiters: Waiters, states: list[KeyState], people: list[Client], presen
         assert state.waiting == len(mine)
     for person in people:
         mine = [one for one in present if one.session is person]
-        assert waiters.some_of_session(person, 10_000) == mine
-        assert waiters.of_session(person) == len(mine)
+        assert waiters.of_session(person, 10_000) == mine
+        assert waiters.count_of_session(person) == len(mine)
     assert sorted(waiters.some(10_000), key=id) == sorted(present, key=id)
     for owner in range(1, 41):
         assert waiters.of_owner(OWNER + owner, 100) == [one for one in present if one.owner == OWNER + owner]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tests.locks.inspection import is_starved
 from tests.sim.world import MS, World
 
 if TYPE_CHECKING:
@@ -117,7 +118,7 @@ class ServingNotes:
 
     def _note(self, process: Process, lead: Lead) -> None:
         now, desk = self._world.now, lead.lock_manager
-        ends, gate = desk.rate_ok and not desk.starved, desk.gate_open
+        ends, gate = desk.expiry.rate_ok and not is_starved(desk), desk.gate_open
         present = self._present.get(process)
         number = -1
         if present is not None and present[0] is lead:

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tests.locks.inspection import budget_left
 from tests.sim.world import MS, S, Violation
-from ticketing.locks.manager.keystate import GRANT, Ask, KeyState
+from ticketing.locks.manager.keystate import GRANTING, KeyState, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.locks.manager.wait_queue import Waiter
 from ticketing.node.leader.state import Lead
 from ticketing.raft.core import Raft
 
@@ -35,7 +35,7 @@ TURNS_CROWDED = 20
 DROPPED_MAX = 500
 """Waiters of ended sessions that leave in one turn."""
 
-Debt = Waiter | Ask | int | ManagerSession
+Debt = Waiter | Request | int | ManagerSession
 
 
 class _Unreceived:
@@ -82,8 +82,8 @@ class Owed:
     def before_applying(self, lead: Lead) -> None:
         """To be called before the lead's entries are applied."""
         if lead is self._lead:
-            for state in lead.lock_manager._states.values():
-                waiter = state.next
+            for state in lead.lock_manager.keys.states.values():
+                waiter = state.grantee
                 if waiter is not None and waiter.session.ended:
                     self._unreceived[state.key] = _Unreceived(waiter)
 
@@ -91,14 +91,14 @@ class Owed:
         """To be called after every turn of a process with a lead that had any work."""
         if lead is not self._lead:
             self._lead = lead
-            self._taken_over = lead.lock_manager.counters["taken_over"]
+            self._taken_over = lead.lock_manager._stats.counters["taken_over"]
             self._debts.clear()
             self._unreceived.clear()
             self._overdue.clear()
             self._able_ns = self._rate_ns = None
         self._check_bounds(process, lead)
         desk = lead.lock_manager
-        may_end = desk.room + desk.reserved_room >= ROOM_BYTES
+        may_end = sum(budget_left(desk)) >= ROOM_BYTES
         if not lead.serving or lead._entries or raft.transferring is not None or not may_end:
             self._debts.clear()
             self._able_ns = self._rate_ns = None
@@ -109,11 +109,11 @@ class Owed:
         self._seen_ns = now_ns
         if self._able_ns is None:
             self._able_ns = now_ns
-        if not desk.rate_ok:
+        if not desk.expiry.rate_ok:
             self._rate_ns = None
         elif self._rate_ns is None:
             self._rate_ns = now_ns
-        if desk._states or self._debts or desk.waiting:
+        if desk.keys.states or self._debts or desk.waiting:
             self._check_debts(process, lead, now_ns)
         if not process.node.settings.legacy_resend and not process.node.settings.standalone:
             self._check_unreceived(process, lead, now_ns)
@@ -127,22 +127,27 @@ class Owed:
     def _check_bounds(self, process: Process, lead: Lead) -> None:
         """Those of spec 4, counted anew, and the counts that refusals rest on."""
         desk, limits, clients = lead.lock_manager, process.node.settings.limits, process.node.clients
-        most = max(desk.waiting, len(desk._states) + len(desk._held), len(clients._ready), len(clients._held))
+        most = max(
+            desk.waiting,
+            len(desk.keys.states) + len(desk._table.held),
+            len(clients._ready),
+            len(clients._held),
+        )
         if most <= min(
             limits.waiters_per_session, limits.waiters_per_key, limits.keys, limits.sessions, limits.held_back
         ):
             return
         waiting, free, longest, free_states = 0, 0, 0, 0
-        held = desk._held
-        for key, state in desk._states.items():
-            waiting += state.waiting + (state.once is not None)
+        held = desk._table.held
+        for key, state in desk.keys.states.items():
+            waiting += state.waiting + (state.try_waiter is not None)
             # One that was only asked about, to release, extend or revoke it, is none that anybody wants to have.
-            wanted = state.waiting or state.once is not None or state.next is not None
+            wanted = state.waiting or state.try_waiter is not None or state.grantee is not None
             free += bool(wanted) and key not in held
             free_states += state.free
             if state.waiting > longest:
                 longest = state.waiting
-        seats = [seat.count for seat in desk._waiters._seats.values()]
+        seats = [seat.count for seat in desk._waiters._sessions.values()]
         for what, count, limit in (
             ("wait", waiting, limits.waiters),
             ("wait for one key", longest, limits.waiters_per_key),
@@ -156,7 +161,7 @@ class Owed:
         for what, count, counted in (
             ("wait", waiting, desk.waiting),
             ("wait in all sessions", sum(seats), desk.waiting),
-            ("free keys", free_states, desk._free_states),
+            ("free keys", free_states, desk.keys.free_count),
         ):
             if count != counted:
                 raise Violation("bounded queues", f"{process.name}: {count} {what}, {counted} are counted")
@@ -167,9 +172,9 @@ class Owed:
         desk = lead.lock_manager
         former = self._debts
         debts: dict[KeyState | ManagerSession, tuple[Debt, int]] = {}
-        limit = TURNS if desk.room >= AMPLE_BYTES else TURNS_CROWDED
-        for state in desk._states.values():
-            debt = None if state.flight else self._debt(lead, state, now_ns)
+        limit = TURNS if budget_left(desk)[0] >= AMPLE_BYTES else TURNS_CROWDED
+        for state in desk.keys.states.values():
+            debt = None if state.in_flight else self._debt(lead, state, now_ns)
             if debt is not None:
                 before, turns = former.get(state, (None, 0))
                 turns = turns + 1 if before is debt or before == debt else 1
@@ -179,7 +184,7 @@ class Owed:
                         f"{process.name}: {state.key!r}, {_shown(debt)}, {turns} turns in a row",
                     )
                 debts[state] = debt, turns
-        for session, seat in desk._waiters._seats.items():
+        for session, seat in desk._waiters._sessions.items():
             if session.ended and seat.count < DROPPED_MAX:
                 _, turns = former.get(session, (None, 0))
                 if turns + 1 >= TURNS:
@@ -191,34 +196,34 @@ class Owed:
 
     def _debt(self, lead: Lead, state: KeyState, now_ns: int) -> Debt | None:
         """What has to be decided next for a key with nothing in flight, where there is nothing to wait for."""
-        if state.doomed:
-            return state.doomed
-        if state.asides:
-            return state.asides[0]
+        if state.undelivered:
+            return state.undelivered
+        if state.backlog:
+            return state.backlog[0]
         desk = lead.lock_manager
-        if state.key in desk._held or not desk.gate_open or desk.room < ROOM_BYTES:
+        if state.key in desk._table.held or not desk.gate_open or budget_left(desk)[0] < ROOM_BYTES:
             return None
-        waiter = state.once or state.first
+        waiter = state.try_waiter or state.first
         while waiter is not None:
             if (
                 not waiter.session.ended
                 and waiter.due_ns > now_ns
-                and waiter.owner not in desk.cancelling
-                and not desk._in_ring(waiter.owner)
+                and waiter.owner not in desk.proposals.cancelling
+                and waiter.owner not in desk._table.cancelled
             ):
                 return waiter
-            waiter = state.first if waiter is state.once else waiter.behind
+            waiter = state.first if waiter is state.try_waiter else waiter.behind
         return None
 
     # --- what ends
 
     def _check_leases(self, process: Process, lead: Lead, now_ns: int) -> None:
         """At two looks in a row: what took long to commit may be over as it is applied, and ends in the next turn."""
-        states = lead.lock_manager._states
+        states = lead.lock_manager.keys.states
         former, self._overdue = self._overdue, set()
-        for held in lead.lock_manager._held.values():
+        for held in lead.lock_manager._table.held.values():
             state = states.get(held.key)
-            if now_ns - held.due_ns <= LATE_NS or (state is not None and state.flight):
+            if now_ns - held.due_ns <= LATE_NS or (state is not None and state.in_flight):
                 continue
             if (held.token, held.renewal) in former:
                 late_ms = (now_ns - held.due_ns) // MS
@@ -231,18 +236,18 @@ class Owed:
         """
         desk = lead.lock_manager
         unreceived = self._unreceived
-        taken_over = desk.counters["taken_over"]
+        taken_over = desk._stats.counters["taken_over"]
         if taken_over != self._taken_over:
             self._taken_over = taken_over
             unreceived.clear()
         for key, grant in list(unreceived.items()):
-            at_key, held = desk._states.get(key), desk._held.get(key)
-            if at_key is not None and at_key.flight == GRANT and at_key.next is grant.waiter:
+            at_key, held = desk.keys.states.get(key), desk._table.held.get(key)
+            if at_key is not None and at_key.in_flight == GRANTING and at_key.grantee is grant.waiter:
                 continue
             if held is None or held.owner != grant.waiter.owner or grant.token not in (0, held.token):
                 del unreceived[key]
                 continue
-            if (at_key is not None and at_key.flight) or not grant.token:
+            if (at_key is not None and at_key.in_flight) or not grant.token:
                 grant.token, grant.since_ns = held.token, now_ns
             assert self._able_ns is not None
             if now_ns - max(grant.since_ns, self._able_ns) > LATE_NS:
@@ -252,6 +257,6 @@ class Owed:
 def _shown(debt: Debt) -> str:
     if isinstance(debt, Waiter):
         return f"{debt.owner:x} waits"
-    if isinstance(debt, Ask):
+    if isinstance(debt, Request):
         return f"a request of kind {debt.kind} put aside"
     return f"{debt} is to be released"

@@ -1,1 +1,1 @@
-"""The replicated lock table (pure, deterministic) and the leader's desk of queues and in-flight keys. No I/O."""
+"""Lock logic without I/O: the replicated `table`, the leader's `manager`, and the `commands` between them."""

@@ -1,4 +1,4 @@
-"""Lock commands as the bytes of a log entry: one format byte, then one MessagePack list (spec 6)."""
+"""Encodes lock commands as a log entry: one format byte followed by one MessagePack list."""
 
 from __future__ import annotations
 
@@ -6,35 +6,37 @@ import msgspec
 
 from ticketing.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, LockCommand, Revoke
 
+INTEGER_BYTES_MAX = 9
 ENTRY_OVERHEAD_MAX = 64
-"""What an entry's bytes take beyond the sum of `size_of` of its commands, at most."""
+"""An upper bound on an entry's size beyond the sum of `size_of` over its commands."""
 
 _FORMAT_BYTE = bytes((FORMAT,))
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[LockCommand])
 
-# Encoded bytes without key, texts and owners: array header and tag 2, `bin8` 2, an integer at most 9,
-# a lease 3, a text header 5.
-_TURN_FIXED = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9
+# Encoded sizes without keys, texts and owners: array header and tag 2, `bin8` header 2, integer at most 9, lease 3,
+# text header 5.
+_CHANGE_FIXED = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9
 _EXTEND_FIXED = 2 + 2 + 9 + 3
 _CANCEL_FIXED = 2 + 5
-_REVOKE_FIXED = 2 + 5 + 5 + 5 + _TURN_FIXED
+_REVOKE_FIXED = 2 + 5 + 5 + 5 + _CHANGE_FIXED
 
 
 class UnknownEntry(Exception):  # noqa: N818
-    """The log holds what this program cannot read. Skipping it would part nodes: this one stops (spec 6)."""
+    """A log entry cannot be decoded. The node must stop, because skipping it would make the replicas diverge."""
 
 
 def encode_commands(commands: list[LockCommand]) -> bytes:
-    """The data of one entry that applies `commands` in order."""
+    """Return the data of an entry that applies `commands` in order."""
     return _FORMAT_BYTE + _encoder.encode(commands)
 
 
 def decode_commands(data: memoryview | bytes) -> list[LockCommand]:
-    """The commands of an entry's data; nothing of the result refers to `data`.
+    """Decode an entry. The result holds no reference to `data`.
 
-    Raises `UnknownEntry` for another format, an unknown command or anything else that `encode_commands`
-    never wrote.
+    Raises:
+        UnknownEntry: The format or a command is unknown, or the data is malformed.
+
     """
     if not len(data) or data[0] != FORMAT:
         found = f"format {data[0]}" if len(data) else "no format"
@@ -46,14 +48,14 @@ def decode_commands(data: memoryview | bytes) -> list[LockCommand]:
 
 
 def size_of(command: LockCommand) -> int:
-    """An upper bound of the encoded bytes of `command`, cheap to take, for the byte bound of the log."""
+    """Return a cheap upper bound on the encoded size of `command`, for the proposal budget."""
     if type(command) is ChangeOwner:
         name = command.name
-        return _TURN_FIXED + len(command.key) + (len(name) if name.isascii() else 4 * len(name))
+        return _CHANGE_FIXED + len(command.key) + (len(name) if name.isascii() else 4 * len(name))
     if type(command) is Extend:
         return _EXTEND_FIXED + len(command.key)
     if isinstance(command, Cancel):
-        return _CANCEL_FIXED + 9 * len(command.owners)
+        return _CANCEL_FIXED + INTEGER_BYTES_MAX * len(command.owners)
     assert isinstance(command, Revoke), f"not a lock command: {command!r}"
     texts = len(command.command_id) + len(command.who) + len(command.why)
     return _REVOKE_FIXED + 4 * (texts + len(command.turn.name)) + len(command.turn.key)

@@ -1,8 +1,7 @@
-"""The lock commands that go through the log (spec 5), and the bytes of the entry that carries a turn's worth.
+"""The replicated lock commands. Tags and field order are a released format.
 
-All that one turn of the leader's loop proposes travels as one log entry (several where it is much): a format byte and
-a list of commands, applied in that order. Each command is complete in itself; one that does not match has no effect on
-the others.
+The commands of one leader iteration share a log entry, or several entries if there are many. They are applied in
+order, and a command whose condition fails does not affect the others.
 """
 
 from __future__ import annotations
@@ -10,16 +9,16 @@ from __future__ import annotations
 import msgspec
 
 FORMAT = 1
-"""Version of the encoding below. A node reads its own version and the one before (spec 6)."""
+"""The encoding version. A node must read its own version and the previous one."""
 
 ANY_RENEWAL = -1
 
 
 class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Ends the ownership of `expect` and begins the next one, both or neither.
+    """Atomically ends the current grant of a key and makes the next one.
 
-    `expect` is the token that must hold the key, 0 for free. An expiry also states the `renewal` it saw. `owner` 0
-    means that nobody is next: the key becomes free.
+    `expect` is the fencing token that must hold the key, or 0 if the key must be free. An expiry also names the
+    `renewal` it saw, so that it cannot end an extended lease. With `owner` 0 the key becomes free.
     """
 
     key: bytes
@@ -28,14 +27,14 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     lease: int = 0
     """Whole seconds, 1..250."""
     wall_ms: int = 0
-    """The proposer's wall clock, Unix milliseconds: for people only."""
+    """The leader's Unix time in milliseconds, for display only."""
     name: str = ""
-    """What the client called itself (`H`), for operators."""
+    """The name from the client's `H` frame, for display only."""
     renewal: int = ANY_RENEWAL
 
 
 class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Counts the lease of `expect` anew from this entry; the lease never becomes shorter."""
+    """Restarts the lease of fencing token `expect` at this entry. It never shortens the lease."""
 
     key: bytes
     expect: int
@@ -43,13 +42,13 @@ class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Puts owners into the ring of the last 65,536 cancelled ones; touches no key."""
+    """Adds owners to the last 65,536 cancelled owners. It changes no key."""
 
     owners: tuple[int, ...]
 
 
 class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """An operator's turn: idempotent by `command_id`, and an audit line on every node that applies it."""
+    """An operator's `ChangeOwner`. `command_id` makes it idempotent, and every node that applies it audits it."""
 
     command_id: str
     turn: ChangeOwner

@@ -1,1 +1,1 @@
-"""The client wire: frames and handshake as pure functions and state machines over bytes. No I/O."""
+"""The client wire protocol, without I/O. Server and client share it, so it uses only the standard library."""

@@ -1,7 +1,6 @@
-"""The fields of the client protocol (spec 2): ranges, rules for keys and addresses, and how bytes are shown.
+"""Ranges, validation and display of protocol fields. See docs/internals/specification.md#fields.
 
-Keys are `bytes` everywhere: they are compared as bytes and never normalised. Nothing here clips a value;
-whoever has one out of range refuses it.
+Keys are compared as bytes and never normalised. Out-of-range values are refused, never clamped.
 """
 
 from __future__ import annotations
@@ -10,32 +9,32 @@ import unicodedata
 from typing import Final
 
 WAIT_MAX: Final = 255
-"""Seconds. 0 is one immediate try that is never queued; there is no endless wait."""
+"""Seconds. 0 is a single attempt that never queues. There is no unlimited wait."""
 TOKEN_LIMIT: Final = 1 << 62
-"""Every fencing token is below this value."""
+"""Every fencing token is below this value. Tokens start at 1, and 0 means none."""
 LEASE_MIN: Final = 1
 """Seconds."""
 LEASE_MAX: Final = 250
 """Seconds."""
 KEY_BYTES_MAX: Final = 128
 KEY_LINE_MAX: Final = 192
-"""Up to this, a key of too many bytes is a bad key; beyond it the frame is bad."""
+"""An overlong key is `bad_key` up to this length, and `bad_frame` beyond it."""
 HELLO_BYTES_MAX: Final = 64
-"""What a client may say of itself in `H`."""
+"""The length limit of the client name in an `H` frame."""
 ADDRESS_BYTES_MAX: Final = 120
 REASON_BYTES_MAX: Final = 64
 LINE_BYTES_MAX: Final = 256
-"""A line of the handshake, its newline included."""
+"""The length limit of a handshake line, including its newline."""
 OWNER_BYTES: Final = 8
 OWNER_TOP_BIT: Final = 1 << 63
-"""Set in every owner that can be cancelled, which no token has. Owners of published clients may lack it."""
+"""Distinguishes a cancellable owner from a fencing token in replies. Legacy clients may leave it clear."""
 TOKEN_MAX: Final = 1 << 62
-"""Tokens are 1 up to, and without, this number. 0 stands for no token."""
+"""The previous name of TOKEN_LIMIT."""
 U16_MAX: Final = 0xFFFF
 U64_MAX: Final = 0xFFFF_FFFF_FFFF_FFFF
 
-# Printable by their Unicode category, and yet nothing is to be seen of them: Hangul fillers, Braille blank,
-# combining grapheme joiner, Khmer inherent vowels, Mongolian and general variation selectors.
+# Characters that Unicode calls printable but that display nothing: Hangul fillers, the Braille blank, the combining
+# grapheme joiner, Khmer inherent vowels and variation selectors.
 _INVISIBLE = frozenset(
     (
         *(0x115F, 0x1160, 0x3164, 0xFFA0, 0x2800, 0x034F, 0x17B4, 0x17B5),
@@ -47,7 +46,7 @@ _INVISIBLE = frozenset(
 
 
 def is_utf8(data: bytes) -> bool:
-    """Whether `data` is well-formed UTF-8 (RFC 3629: no surrogates, nothing overlong)."""
+    """Return whether `data` is well-formed UTF-8 (RFC 3629: no surrogates or overlong forms)."""
     try:
         data.decode()
     except UnicodeDecodeError:
@@ -56,7 +55,7 @@ def is_utf8(data: bytes) -> bool:
 
 
 def key_problem(key: bytes) -> str | None:
-    """Says what makes `key` no valid key, for people, or None where it is one."""
+    """Return a message that says why `key` is invalid, or None if it is valid."""
     if not key:
         return "the key is empty"
     if len(key) > KEY_BYTES_MAX:
@@ -71,27 +70,24 @@ def key_problem(key: bytes) -> str | None:
 
 
 def new_owner(random_bytes: bytes) -> int:
-    """Makes the owner of one request, never to be used again, of 8 bytes from the system's random source."""
+    """Build a single-use owner from 8 bytes of the system's random source."""
     assert len(random_bytes) == OWNER_BYTES, len(random_bytes)
     return int.from_bytes(random_bytes, "big") | OWNER_TOP_BIT
 
 
 def hello_text(text: str) -> bytes:
-    """Makes any text fit for `H`: what cannot be printed becomes `?`, what goes beyond 64 bytes is cut
-    off.
-    """
+    """Encode a client name for `H`: replace unprintable characters with `?` and truncate to 64 bytes."""
     plain = "".join(char if char.isprintable() else "?" for char in text)
-    # The cut may fall into a character; what is left of it is dropped.
+    # Drop a character that the truncation split.
     return plain.encode()[:HELLO_BYTES_MAX].decode("utf-8", "ignore").encode()
 
 
 def escaped(data: bytes) -> str:
-    r"""Shows a key or another text from outside on one line: printable and unambiguous.
+    r"""Return untrusted bytes as one printable line. Different inputs give different results.
 
-    Control and format characters (those that turn the writing direction among them), blanks other than the
-    space and characters that show nothing become `\x1b`, `\u202e` or `\U000e0001`; a byte that is no UTF-8
-    becomes `\xff`; a backslash is doubled. Different bytes are shown differently. Brackets stay: they are
-    markup for some displays, and taking care of that is up to those.
+    Control, format, direction and invisible characters, and whitespace other than a space, become `\x1b`, `\u202e`
+    or `\U000e0001`. Invalid UTF-8 becomes `\xff`, and a backslash is doubled. Brackets are unchanged, so a display
+    that treats them as markup must escape them.
     """
     if data.isascii():
         text = data.decode("ascii")
@@ -116,39 +112,36 @@ def escaped(data: bytes) -> str:
 
 
 def _is_mark(char: str) -> bool:
-    # A mark joins the character before it, which at the beginning of a text is not the text's own.
+    # A leading combining mark would attach itself to the surrounding text.
     return unicodedata.category(char)[0] == "M"
 
 
-def address_problem(address: str) -> str | None:
-    """Says what makes `address` no `host:port` that can travel on the wire, for people, or None where it is
-    one.
+def address_problem(address: str, *, allow_zero_port: bool = False) -> str | None:
+    """Return a message that says why `address` is not a valid `host:port`, or None if it is valid.
 
-    Visible ASCII of at most 120 bytes; an IPv6 address stands in brackets. `+` is kept out because it
-    separates the fields of the banner. Names with other letters are written in their ASCII form (`xn--…`).
+    An address is at most 120 visible ASCII characters, without the `+` that separates banner fields. IPv6 hosts
+    need brackets, and international names their `xn--` form. A listener may allow port 0.
     """
     if not 0 < len(address) <= ADDRESS_BYTES_MAX:
-        return f"an address has 1 to {ADDRESS_BYTES_MAX} bytes"
+        return f"an address must have 1 to {ADDRESS_BYTES_MAX} bytes"
     if not address.isascii() or not address.isprintable() or " " in address or "+" in address:
-        return "an address consists of visible ASCII characters without space and +"
+        return "an address must be visible ASCII without spaces or +"
     host, colon, port = address.rpartition(":")
     if not colon or not host:
-        return "an address is written host:port"
-    if not port.isdigit() or len(port) > 5 or not 1 <= int(port) <= 65535:
-        return "the port of an address is a number from 1 to 65535"
+        return "an address must be written host:port"
+    if not port.isdigit() or len(port) > 5 or not (0 if allow_zero_port else 1) <= int(port) <= 65535:
+        return "the port must be a number from 1 to 65535"
     if host.startswith("["):
         if not host.endswith("]") or ":" not in host or "[" in host[1:] or "]" in host[:-1]:
-            return "an IPv6 address is written [host]:port"
+            return "an IPv6 address must be written [host]:port"
     elif ":" in host or "]" in host:
-        return "an IPv6 address is written [host]:port"
+        return "an IPv6 address must be written [host]:port"
     return None
 
 
-def split_address(address: str) -> tuple[str, int]:
-    """Takes `host:port` apart, without the brackets of an IPv6 host. ValueError says what is wrong with
-    it.
-    """
-    problem = address_problem(address)
+def split_address(address: str, *, allow_zero_port: bool = False) -> tuple[str, int]:
+    """Return the host, without IPv6 brackets, and the port. Raises ValueError if the address is invalid."""
+    problem = address_problem(address, allow_zero_port=allow_zero_port)
     if problem is not None:
         raise ValueError(problem)
     host, _, port = address.rpartition(":")

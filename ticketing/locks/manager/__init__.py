@@ -1,1 +1,14 @@
-"""The leader's lock manager: wait queues, proposals and replies. Nothing here is replicated."""
+"""The leader's lock manager. Nothing here is replicated, performs I/O or reads a clock.
+
+`manager.LockManager` is the entry point and owns one of each part. No part refers back to it.
+
+- `admission`: proposes, queues or refuses a new acquire.
+- `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
+- `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
+- `active_keys`, `wait_queue`, `resend`: hold the working state, made of the records in `keystate`.
+- `proposals`, `barriers`, `replies`: collect the output of one event-loop iteration.
+
+A command is *in flight* from the moment it is buffered until it is applied. A key is *deferred* while its next
+command waits for proposal budget or for the clock gate. Long jobs run in bounded *slices*, one per iteration.
+The rules are in docs/internals/specification.md#requests.
+"""

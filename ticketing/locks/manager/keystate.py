@@ -1,35 +1,25 @@
-"""What the leader's desk remembers of a key while somebody waits for it or something is in flight, and of a
-request.
-"""
+"""Records for active keys and the requests on them."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
+from ticketing.units import SECOND
 
-if TYPE_CHECKING:
-    from ticketing.locks.manager.proposals import Batch
-    from ticketing.locks.manager.wait_queue import Waiter
+NEVER_NS: Final = 1 << 62
+"""Later than every deadline."""
 
-NONE: Final = 0
-"""Nothing is in flight for the key."""
-ENDING: Final = 1
-"""A turn without a next."""
-GRANT: Final = 2
-"""A turn with a next."""
+# Values of `KeyState.in_flight`.
+NOTHING: Final = 0
+FREEING: Final = 1
+GRANTING: Final = 2
 EXTENDING: Final = 3
-"""An extend."""
 
-UNMARKED: Final = 0
-GRANT_KEPT: Final = 1
-"""The key is free and its head waits for the gate or for room."""
-END_KEPT: Final = 2
-"""A release, an expiry or an extension waits for room."""
-
+# Values of `Request.kind`.
 RELEASE: Final = 1
 EXTEND: Final = 2
 CANCEL: Final = 3
@@ -37,81 +27,145 @@ REVOKE: Final = 4
 RESEND: Final = 5
 
 
-class Ask:
-    """A request other than an acquire: put aside, in flight, or waiting for a barrier.
+class Batch:
+    """Shared by all commands of one iteration, so that one assignment timestamps them all."""
 
-    RESEND is an acquire all the same: of an owner whose grant is there already (`ticketing.locks.manager.resend`).
-    """
+    __slots__ = ("taken_ns",)
 
-    __slots__ = ("command", "done", "found", "joined", "key", "kind", "lease", "number", "session", "waiter")
-
-    command: Revoke
-    done: Callable[[int], None]
-    waiter: Waiter
-
-    def __init__(self, kind: int, session: ManagerSession, number: int, key: bytes, lease: int = 0) -> None:
-        self.kind = kind
-        self.session = session
-        self.number = number
-        """The token that it names; the owner for CANCEL."""
-        self.key = key
-        self.lease = lease
-        self.found = False
-        """CANCEL: there was a waiter when the cancel was applied."""
-        self.joined: tuple[Ask, ...] = ()
-        """EXTEND, in flight: the others that its entry answers as well."""
+    def __init__(self) -> None:
+        self.taken_ns = -1
+        """Elapsed time at which the node took the commands to propose them; negative until then."""
 
 
-class KeyState:
-    """One key with a queue or with something in flight; there is none for any other key.
+class Waiter:
+    """An acquire request, from arrival to reply.
 
-    Invariants: one turn or extension is in flight at most (`flight`). `next` is set exactly while a GRANT is.
-    `asides` are in the order of their arrival. `once` arrived while nobody waited, so it is served before the
-    queue. `batch` is the one in which the flight's command was taken.
+    Only `WaitQueues` changes the links. An uncontended acquire is proposed at once and is never linked.
     """
 
     __slots__ = (
-        "asides",
-        "ask",
+        "ahead",
+        "behind",
+        "due_ahead",
+        "due_behind",
+        "due_ns",
+        "lease",
+        "op",
+        "owner",
+        "read_ns",
+        "session",
+        "session_ahead",
+        "session_behind",
+        "state",
+        "wait",
+    )
+
+    ahead: Waiter | None
+    behind: Waiter | None
+    due_ahead: Waiter | None
+    due_behind: Waiter | None
+    session_ahead: Waiter | None
+    session_behind: Waiter | None
+
+    def __init__(
+        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, read_ns: int
+    ) -> None:
+        self.session = session
+        self.op = op
+        """`frames.ACQUIRE` or `frames.Q`, which selects the reply frames."""
+        self.wait = wait
+        """Seconds. 0 is a try-acquire, which never joins the key's queue and has no deadline."""
+        self.lease = lease
+        self.owner = owner
+        self.read_ns = read_ns
+        """Elapsed time, sampled after the request's bytes were read."""
+        self.due_ns = read_ns + wait * SECOND if wait else NEVER_NS
+        self.state: KeyState | None = None
+        """The key it is waiting for; None while it is not waiting."""
+
+
+class Request:
+    """A release, extension, cancel, revocation or resent acquire (see `resend`) that awaits its reply."""
+
+    __slots__ = (
+        "command",
+        "dequeued",
+        "done",
+        "ident",
+        "key",
+        "kind",
+        "lease",
+        "merged",
+        "session",
+        "waiter",
+    )
+
+    command: Revoke  # REVOKE only
+    done: Callable[[int], None]  # REVOKE only
+    waiter: Waiter  # RESEND only
+
+    def __init__(self, kind: int, session: ManagerSession, ident: int, key: bytes, lease: int = 0) -> None:
+        self.kind = kind
+        self.session = session
+        self.ident = ident
+        """The owner for CANCEL, otherwise the fencing token."""
+        self.key = key
+        self.lease = lease
+        self.dequeued = False
+        """CANCEL: applying the cancel removed a waiter of this key."""
+        self.merged: tuple[Request, ...] = ()
+        """EXTEND: other extensions that the same command answers."""
+
+
+class KeyState:
+    """An active key: one with waiters, unanswered requests or a command in flight.
+
+    Invariants: at most one command is in flight, and `grantee` is set exactly while that command is a grant.
+    """
+
+    __slots__ = (
+        "backlog",
         "batch",
-        "doomed",
+        "deferred_in",
         "first",
-        "flight",
         "free",
+        "grantee",
+        "in_flight",
         "key",
         "last",
-        "mark",
-        "next",
-        "once",
+        "request",
+        "try_waiter",
+        "undelivered",
         "waiting",
         "watched",
     )
 
     batch: Batch
+    """The batch of the command in flight."""
 
     def __init__(self, key: bytes, free: bool) -> None:
         self.key = key
-        self.flight = NONE
-        self.next: Waiter | None = None
-        self.ask: Ask | None = None
-        """Whoever is answered by the outcome, apart from `next`."""
-        self.asides: deque[Ask] | None = None
+        self.in_flight = NOTHING
+        self.grantee: Waiter | None = None
+        self.request: Request | None = None
+        """The request that caused the command in flight, if any."""
+        self.backlog: deque[Request] | None = None
+        """Requests that have not been proposed yet, in arrival order."""
         self.first: Waiter | None = None
         self.last: Waiter | None = None
         self.waiting = 0
-        self.once: Waiter | None = None
-        """An acquire with wait 0 that an ending in flight, or want of room, keeps for once."""
-        self.doomed = 0
-        """A token whose answer reached nobody: to be released before anything else (spec 4)."""
+        self.try_waiter: Waiter | None = None
+        """A try-acquire that awaits a release in flight, or budget. It found the queue empty, so it goes first."""
+        self.undelivered = 0
+        """The fencing token of a grant that reached no client. It is released before anything else."""
         self.watched: ManagerSession | None = None
-        """The session at whose end this key's waiters are to be looked at again."""
+        """When this session ends, a waiter with the same owner may take over its grant."""
         self.free = free
-        """Whether nobody held the key when that was last looked at: for the bound on keys."""
-        self.mark = UNMARKED
+        """The key had no holder when last settled. The key limit counts such keys on top of the table."""
+        self.deferred_in: dict[KeyState, None] | None = None
+        """The queue of `ActiveKeys` in which the key is deferred."""
 
     @property
     def idle(self) -> bool:
-        """Nothing of this key needs remembering."""
-        return not (
-            self.flight or self.first is not None or self.once is not None or self.asides or self.doomed
-        )
+        """Whether this record can be dropped."""
+        return not (self.in_flight or self.first or self.try_waiter or self.backlog or self.undelivered)

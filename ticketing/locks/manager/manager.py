@@ -1,497 +1,473 @@
-"""The desk of the serving leader: requests in, commands and answers out (spec 4 to 7).
-
-One desk lives as long as one lead. It reads the lock table, decides, appends frames to sessions and commands
-to `pending`; it sends nothing and reads no clock. Its layers: `proposing` (what leaves in this turn), `turns`
-(what is in flight and what follows), `requests` (what is asked), and here the ends of sessions, barriers, time
-and the end of the lead.
-
-All state is for keys that somebody waits for or that have something in flight. A key that is held, or free,
-with neither costs the desk nothing.
-"""
+"""The entry point of the lock manager: routes requests, applied entries and timers to its parts."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Sequence
+from typing import Any
 
+from ticketing.locks.commands import Cancel, ChangeOwner, LockCommand, Revoke
+from ticketing.locks.manager import views
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.admission import Admission, ManagerLimits
+from ticketing.locks.manager.barriers import BarrierQueue
+from ticketing.locks.manager.cancellations import Cancellations
+from ticketing.locks.manager.expiry import LeaseExpiry
 from ticketing.locks.manager.keystate import (
+    CANCEL,
+    EXTEND,
+    NEVER_NS,
+    RELEASE,
     RESEND,
     REVOKE,
-    Ask,
     KeyState,
+    Request,
+    Waiter,
 )
-from ticketing.locks.manager.limits import ManagerLimits
-from ticketing.locks.manager.requests import Requests
-from ticketing.locks.manager.scheduler import CANCELLED_PER_SLICE, DEAD_SKIPPED_MAX
-from ticketing.locks.manager.session import ManagerSession
-from ticketing.locks.manager.stats import KeyView, QueuePage, QueueView
-from ticketing.locks.manager.undelivered import unhanded_grants
-from ticketing.locks.manager.views import key_view, longest_queue, longest_queues, queue_page
-from ticketing.locks.manager.wait_queue import NEVER_NS, Waiter
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.replies import Replies, grants_in
+from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.session import NO_SESSION, ManagerSession
+from ticketing.locks.manager.stats import LockStats
+from ticketing.locks.manager.step_down import LOST, StepDown
+from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.table import LockTable
-from ticketing.protocol import frames
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 
 __all__ = ["LOST", "LockManager", "ManagerLimits"]
 
-LOST = -2
-"""The outcome of a revocation that the lead did not live to see. It may be repeated under its id."""
-
-# Each costs some 1 to 3 µs; all of them in one slice stay within 5 ms (spec 6) on a slow machine too.
+# One item costs 1 to 3 µs. The limits aim at slices of at most 5 ms, even on a slow machine.
 TIMEOUTS_PER_SLICE = 500
-DROPPED_PER_SLICE = 500
-EXPIRIES_PER_SLICE = 256
+DROPS_PER_SLICE = 500
 KEYS_PER_SLICE = 256
-ANSWERS_PER_SLICE = 6_000  # as many as a turn's reading can bring: nothing piles up
-EXPIRIES_IN_FLIGHT_MAX = 2_000
-EXPIRY_LOOK_NS = 5_000_000
-"""How long overdue keys that are all in flight are left alone."""
+BARRIER_REPLIES_PER_SLICE = 6_000  # one iteration cannot read more requests, so no backlog builds up
 
 
-class LockManager(Requests):
-    """See the module. Everything the node may touch has no underscore; all times are elapsed nanoseconds."""
+class LockManager:
+    """Serves lock requests for one leader term. All times are nanoseconds of the node's elapsed clock.
+
+    In each iteration the node sets the budget and the clock gate, passes in requests in the order it read them,
+    and then takes commands from `proposals`, begins a barrier if `barriers` wants one, and flushes `dirty`.
+
+    Args:
+        table: The replicated lock table, which the manager only reads.
+        limits: Capacity limits.
+        legacy_resend: Answer a repeated acquire with the existing grant (see `resend`).
+        stats: Statistics to add to.
+        dirty: Receives each session that has new reply frames.
+
+    """
 
     def __init__(
         self,
         table: LockTable,
-        limits: ManagerLimits | None = None,
+        limits: ManagerLimits,
         *,
-        legacy_resend: bool = False,
-        term: int = 0,
+        legacy_resend: bool,
+        stats: LockStats | None = None,
+        dirty: list[ManagerSession] | None = None,
+        term: int = 0,  # noqa: ARG002
     ) -> None:
-        super().__init__(table, limits or ManagerLimits(), legacy_resend=legacy_resend)
-        self.term = term
-        self.rate_ok = True
-        """False while this node's clock rate is proved wrong against a majority: no lease expires (spec 7)."""
-        self._first_token = 0
+        stats, dirty = stats or LockStats(), [] if dirty is None else dirty
+        self.keys = keys = ActiveKeys()
+        self.proposals = proposals = ProposalBuffer()
+        self.barriers = barriers = BarrierQueue()
+        self._waiters = waiters = WaitQueues()
+        self._replies = replies = Replies(stats, dirty)
+        self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
+        self._scheduler = KeyScheduler(table, keys, waiters, proposals, barriers, replies, resends, stats)
+        self._admission = Admission(
+            table, keys, waiters, proposals, replies, resends, self._scheduler, limits
+        )
+        self._cancellations = Cancellations(waiters, proposals, self._scheduler)
+        self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
+        self.probes = self._admission.probes
+        """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
+        self._step_down: StepDown | None = None
+        self._table = table
+        self._stats = stats
+        self._first_token = 0  # of this term; 0 until `open`
         self._now_ns = 0
-        self._passed: int | None = None
-        """The newest barrier that has passed, while requests that waited for it are to be answered."""
-        self._leaving: deque[ManagerSession] = deque()
-        self._drops_left = DROPPED_PER_SLICE  # many sessions may end in one turn
-        self._more_overdue = False
-        self._expiry_kept = False  # for want of room
-        self._onces_left = 0  # to be looked at since the gate has closed
-        self._states_left: Iterator[KeyState] | None = None  # to be looked at since the lead is over
-        self._stranded: dict[ManagerSession, None] = {}
-
-    # --- the lead begins
+        self._ended_sessions: deque[ManagerSession] = deque()
+        self._drops_left = DROPS_PER_SLICE  # shared, because many sessions can end in one iteration
+        self._tries_to_refuse = 0
 
     def open(self) -> None:
-        """From now on requests may come: the first entry of this term is applied. May be called again."""
-        if not self._open:
-            self._open = True
-            self._first_token = self._table.next_token
+        """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing."""
+        self._first_token = self._first_token or self._table.next_token
 
     @property
     def gate_open(self) -> bool:
-        """The clock gate (spec 8). Opening it makes `more` true where somebody waits: the pump goes on in
-        slices of `run_due`. So does closing it where acquires with wait 0 were kept: they are refused.
-        """
-        return self._gate_open
+        """The clock gate. After it opens, `run_due` resumes grants; after it closes, it refuses try-acquires."""
+        return self._scheduler.gate_open
 
     @gate_open.setter
     def gate_open(self, value: bool) -> None:
-        if value != self._gate_open:
-            self._gate_open = value
-            self._onces_left = 0 if value else len(self._waiters.onces)
+        if value != self._scheduler.gate_open:
+            self._scheduler.gate_open = value
+            self._tries_to_refuse = 0 if value else len(self._waiters.try_keys)
 
-    # --- a session ends
+    # --- requests
 
-    def session_ended(
-        self,
-        session: ManagerSession,
-        now_ns: int,
-        *,
-        by_timeout: bool = False,
+    def acquire(
+        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, key: bytes, read_ns: int
     ) -> None:
-        """A session is over: its waiters are dead at once (they leave in slices), what it holds stays held.
+        """Handle `A` or `Q`. `read_ns` must be sampled after the request's bytes were read."""
+        assert self._first_token
+        waiter = Waiter(session, op, wait, lease, owner, read_ns)
+        # Owner 0 is out of range because it means "no new owner" in a command.
+        if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner:
+            self._replies.busy(waiter, key, "busy_range")
+        else:
+            self._admission.admit(waiter, key, read_ns)
 
-        What still stands in `session.out` was not handed to the transport: call this before clearing it.
+    def release(self, session: ManagerSession, token: int, key: bytes, now_ns: int) -> None:
+        """Handle `R`. The reply is `R` once the release is applied, or `N` if `token` does not hold the key."""
+        assert self._first_token
+        request = Request(RELEASE, session, token, key)
+        if key not in self.keys.states:
+            # Hot path: with one request on the key, `settle` would have no other choice.
+            held = self._table.held.get(key)
+            if held is None or held.token != token:
+                self.barriers.add(request)
+                return
+            if self._scheduler.propose_end(self.keys.activate(key), held, request, now_ns):
+                return
+        self._submit(request, now_ns)
+
+    def extend(self, session: ManagerSession, token: int, lease: int, key: bytes, now_ns: int) -> None:
+        """Handle `X`: restart the lease without ever shortening it, or reply `N`."""
+        assert LEASE_MIN <= lease <= LEASE_MAX, "the decoder checks this"
+        self._submit(Request(EXTEND, session, token, key, lease), now_ns)
+
+    def cancel(self, session: ManagerSession, owner: int, key: bytes, _now_ns: int) -> None:
+        """Handle `C`: dequeue the owner's request or release its grant, and refuse any late copy of it.
+
+        A request that is only queued, and is cancelled on its own session, needs no log entry: frames of one
+        session arrive in order, so no other copy exists. One `R` then answers both the request and the cancel.
+        Any other cancel is replicated, so that future leaders know of it.
         """
-        session.ended = True
-        if not self._open or self._closing:
-            return
-        self.counters["sessions_timed_out" if by_timeout else "sessions_closed"] += 1
-        unhanded = [
-            (token, key)
-            for token, _owner, key in unhanded_grants(session.out)
-            if token >= self._first_token and self._holds_token(token, key)
-        ]
-        for token, key in unhanded:
-            self._doom(token, key)
-        resends = self._resends
-        if resends is not None and resends.unhanded:
-            for token, key in list(resends.unhanded.items()):
-                if not self._resend_waits(token, key):
-                    del resends.unhanded[token]
-                    self._doom(token, key)
-                    unhanded.append((token, key))
-        for state in self._watching.pop(session, ()):
-            state.watched = None
-            self._look_again(state, now_ns)
-        for _token, key in unhanded:
-            at_key = self._states.get(key)
-            if at_key is not None:
-                self._settle(at_key, now_ns)
-        self._leaving.append(session)
-        self._drop_leaving()
+        assert self._first_token
+        request = Request(CANCEL, session, owner, key)
+        waiter = self._waiters.by_owner.get(owner)
+        if (
+            isinstance(waiter, Waiter)
+            and waiter.session is session
+            and owner not in self.proposals.cancelling
+            and waiter.state is not None
+            and waiter.state.key == key
+            and (waiter.state.grantee is None or waiter.state.grantee.owner != owner)
+            and not self._owner_holds(owner, key)
+            and (self._resends is None or not self._resends.is_pending(owner, key))
+        ):
+            self.keys.drop_if_idle(self._waiters.remove(waiter))
+            self._replies.result(request, succeeded=True)
+        else:
+            self.proposals.add_cancel(request)
 
-    def _holds_token(self, token: int, key: bytes) -> bool:
-        held = self._held.get(key)
+    def revoke(self, command: Revoke, done: Callable[[int], None], now_ns: int) -> None:
+        """Release a lock for an operator. `done` receives the outcome from `LockTable.apply`, or LOST."""
+        change = command.turn
+        assert change == ChangeOwner(change.key, change.expect), "the scheduler chooses the next owner"
+        request = Request(REVOKE, NO_SESSION, change.expect, change.key)
+        request.command, request.done = command, done
+        self._submit(request, now_ns)
+
+    def _submit(self, request: Request, now_ns: int) -> None:
+        assert self._first_token
+        self._scheduler.settle(self._scheduler.enqueue(request), now_ns)
+
+    def _owner_holds(self, owner: int, key: bytes) -> bool:
+        held = self._table.held.get(key)
+        return held is not None and held.owner == owner
+
+    def _token_holds(self, token: int, key: bytes) -> bool:
+        held = self._table.held.get(key)
         return held is not None and held.token == token
 
-    def _doom(self, token: int, key: bytes) -> None:
-        """Has a grant released whose answer reached nobody."""
-        if self._resends is not None and self._resends.may_have_been_read(token):
-            return
-        state = self._states.get(key) or self._open_state(key, free=False)
-        state.doomed = token
+    # --- applied entries and barriers
 
-    def _look_again(self, state: KeyState, now_ns: int) -> None:
-        """A session ended that held, or had in flight, what another request of the same owner waits for."""
-        older = state.next
-        if older is not None and older.session.ended:
-            waiter = self._waiters.rival(state, older.owner, now_ns, older.lease)
-            if waiter is not None and waiter.owner not in self.cancelling:
-                self._take_over(state, waiter)
-        elif not state.flight:
-            self._settle(state, now_ns)
+    def applied(
+        self, commands: Sequence[LockCommand], outcomes: Sequence[int], now_ns: int, *, mine: bool
+    ) -> None:
+        """Reply to the requests of an entry that the table has applied, and propose what follows from it.
 
-    def _drop_leaving(self) -> None:
-        leaving = self._leaving
-        while leaving and self._drops_left:
-            waiters = self._waiters.some_of_session(leaving[0], self._drops_left)
-            self._drops_left -= len(waiters)
-            for waiter in waiters:
-                self.counters["dropped"] += 1
-                self._close_if_idle(self._waiters.remove(waiter))
-            if self._drops_left:
-                leaving.popleft()
-
-    # --- barriers
-
-    @property
-    def barrier_wanted(self) -> bool:
-        """Some answers need proof that this node led after their request had come (spec 5, *barrier*)."""
-        return bool(self._barrier_next)
-
-    def barrier_begun(self, barrier_id: int) -> None:
-        """A barrier begins now: it serves every request that waits for one.
-
-        The same one may be begun again before it was sent: Raft shares it among all who ask in one turn.
+        Call this in log order. `mine` is False for an entry of an earlier term, which its own leader may have
+        answered already.
         """
-        if self._barrier_next:
-            if self._barriers and self._barriers[-1][0] == barrier_id:
-                self._barriers[-1][1].extend(self._barrier_next)
-            else:
-                self._barriers.append((barrier_id, deque(self._barrier_next)))
-            self._barrier_next = []
+        if self._step_down is not None:
+            return
+        if not mine:
+            assert not self.keys.states, "an entry of an earlier term follows the first entry of this term"
+            return
+        touched: dict[KeyState, None] = {}
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if type(command) is not ChangeOwner:
+                if isinstance(command, Cancel):
+                    self._cancellations.applied()
+                    self._advance_cancels(touched)
+                    continue
+                command = command.turn if isinstance(command, Revoke) else command
+            state = self.keys.states[command.key]
+            self._scheduler.applied(state, command, outcome)
+            if command.key in self.expiry.in_flight:
+                self.expiry.applied(command.key)
+            if not self.keys.drop_if_idle(state):
+                touched[state] = None
+        if touched:
+            self._settle_touched(touched, now_ns)
+
+    def _advance_cancels(self, touched: dict[KeyState, None]) -> None:
+        while requests := self._cancellations.advance(touched):
+            for request in requests:
+                # The owner may hold the key, now or once the command in flight is applied.
+                if request.key in self.keys.states or self._owner_holds(request.ident, request.key):
+                    touched[self._scheduler.enqueue(request)] = None
+                else:
+                    self._replies.result(request, succeeded=request.dequeued)
+
+    def _settle_touched(self, touched: dict[KeyState, None], now_ns: int) -> None:
+        for state in touched:
+            if self.keys.states.get(state.key) is state:
+                self._scheduler.settle(state, now_ns)
 
     def barrier_passed(self, barrier_id: int, now_ns: int) -> None:
-        """The barrier has passed, and so has each begun before it.
-
-        Everything that was committed when it began has to be applied already: answers are read from the table.
-        """
-        if all(begun != barrier_id for begun, _asks in self._barriers):
-            return
-        self._passed = barrier_id
+        """Answer the requests behind a barrier. Every entry committed before it began must already be applied."""
+        self.barriers.passed(barrier_id)
         self._answer_passed(now_ns)
 
     def _answer_passed(self, now_ns: int) -> None:
-        """One slice of those whose barrier has passed. What is answered later is as true: no token comes back."""
-        left = ANSWERS_PER_SLICE
-        while self._passed is not None:
-            passed, asks = self._barriers[0]
-            while asks:
-                if not left:
-                    return
-                left -= 1
-                # Those behind it still wait: a grant that one of them asks for again is not undeliverable.
-                self._after_barrier(asks.popleft(), now_ns)
-            self._barriers.popleft()
-            if passed == self._passed:
-                self._passed = None
-
-    def _after_barrier(self, ask: Ask, now_ns: int) -> None:
-        held = self._held.get(ask.key)
-        if ask.kind == RESEND:
-            self._answer_resend(ask, held, now_ns)
-        elif held is not None and held.token == ask.number:
-            state = self._states.get(ask.key) or self._open_state(ask.key, free=False)
-            self._put_aside(state, ask)
-            self._settle(state, now_ns)
-        else:
-            self.counters["not_held"] += 1
-            self._send(ask.session, frames.encode_not_held(ask.number, ask.key))
-
-    def _answer_resend(self, ask: Ask, held: LockRecord | None, now_ns: int) -> None:
-        resends = self._resends
-        assert resends is not None
-        resends.brought_back(ask)
-        waiter, session = ask.waiter, ask.session
-        if session.ended:
-            return
-        state = self._states.get(ask.key)
-        if (
-            held is None
-            or held.token != ask.number
-            or (state is not None and state.flight)
-            or self._in_ring(waiter.owner)
-            or waiter.owner in self.cancelling
-        ):
-            # Not the grant's holder any more, or not for long: an acquire like any other.
-            token = ask.number
-            unhanded = resends.unhanded.pop(token, None) is not None
-            if waiter.due_ns <= now_ns:
-                self.counters["timeout"] += 1
-                self._send(session, frames.encode_timeout(waiter.owner, ask.key))
+        # A reply in a later slice is still true, because a fencing token never becomes valid again.
+        for _ in range(BARRIER_REPLIES_PER_SLICE):
+            if not self.barriers.ready:
+                return
+            request = self.barriers.pop()
+            if request.kind == RESEND:
+                self._answer_resend(request, now_ns)
+            elif self._token_holds(request.ident, request.key):
+                self._submit(request, now_ns)
             else:
-                self._admit(waiter, ask.key, now_ns)
-            if unhanded and self._resend_waits(token, ask.key):
-                resends.unhanded[token] = ask.key
-            elif unhanded:
-                self._doom(token, ask.key)
-                self._settle(self._states[ask.key], now_ns)
+                self._replies.result(request, succeeded=False)
+
+    def _answer_resend(self, request: Request, now_ns: int) -> None:
+        resends, waiter, token, key = self._resends, request.waiter, request.ident, request.key
+        assert resends is not None
+        resends.barrier_passed(request)
+        if waiter.session.ended:
             return
-        self.counters["resent"] += 1
-        resends.answered(held.token, session)
-        if waiter.op == frames.ACQUIRE:
-            self._send(session, frames.encode_granted(held.token, held.owner, held.key))
+        state = self.keys.states.get(key)
+        cancelled = waiter.owner in self._table.cancelled or waiter.owner in self.proposals.cancelling
+        if self._token_holds(token, key) and not cancelled and (state is None or not state.in_flight):
+            resends.answered(token, waiter.session)
+            self._replies.granted(waiter, key, token, 0, "resent")
+            return
+        # The grant has ended or may be about to, so this becomes an ordinary acquire.
+        if waiter.due_ns <= now_ns:
+            self._replies.timeout(waiter, key, "timeout")
         else:
-            self._send(session, frames.encode_granted_waited(held.token, held.owner, 0, held.key))
+            self._admission.admit(waiter, key, now_ns)
+        if resends.abandon(token, key):
+            self._settle_touched(self._mark_undelivered([(token, key)]), now_ns)
 
-    # --- room and time
+    # --- ended sessions
 
-    @property
-    def starved(self) -> bool:
-        """Something is kept for want of room: `make_room` is to be called once there is some."""
-        ends = self._cancels_kept or self._ends_kept or self._expiry_kept
-        return bool(ends or (self._grants_kept and self._gate_open))
+    def session_ended(self, session: ManagerSession, now_ns: int, *, by_timeout: bool = False) -> None:
+        """Drop a session's waiters and release its undelivered grants. Its other locks stay held.
 
-    def make_room(self, now_ns: int) -> None:
-        """Room has come back: one slice of what was kept for it, releases, cancels and expiries first."""
-        self._grants_short = self._ends_short = False
-        self._next_look_ns = 0
-        self._skips_left = DEAD_SKIPPED_MAX
-        self._work_off(now_ns)
+        `session.out` must still contain exactly the frames of which no byte was sent.
+        """
+        session.ended = True
+        if not self._first_token or self._step_down is not None:
+            return
+        self._stats.counters["sessions_timed_out" if by_timeout else "sessions_closed"] += 1
+        grants = [
+            (token, key)
+            for token, key in (grants_in(session.out) if session.out else ())
+            if token >= self._first_token and self._token_holds(token, key)
+        ]
+        if self._resends is not None:
+            grants += self._resends.pop_abandoned()
+        touched = self._mark_undelivered(grants)
+        for state in self.keys.pop_watchers(session):
+            grantee = state.grantee
+            if grantee is not None and grantee.session.ended:
+                waiter = self._waiters.find(state, grantee.owner, now_ns, grantee.lease)
+                if waiter is not None and waiter.owner not in self.proposals.cancelling:
+                    self._scheduler.take_over(state, waiter)
+            else:
+                self._scheduler.settle(state, now_ns)
+        self._settle_touched(touched, now_ns)
+        self._ended_sessions.append(session)
+        self._drop_disconnected()
 
-    def _work_off(self, now_ns: int) -> None:
-        left = self._settle_kept(self._ends_kept, KEYS_PER_SLICE, now_ns, reserve=True)
-        if not self._is_short(reserve=True):
-            self._propose_kept_cancels()
-        self._expire(now_ns)
-        if self._gate_open:
-            self._settle_kept(self._grants_kept, left, now_ns, reserve=False)
-            if not self._grants_kept:
-                self._room_queue = False
-        elif self._onces_left:
-            self._refuse_onces(left, now_ns)
+    def _mark_undelivered(self, grants: list[tuple[int, bytes]]) -> dict[KeyState, None]:
+        """Mark grants for release, and return the keys to settle."""
+        touched: dict[KeyState, None] = {}
+        for token, key in grants:
+            state = self.keys.activate(key)
+            touched[state] = None
+            if self._resends is None or not self._resends.may_have_been_read(token):
+                state.undelivered = token
+        return touched
 
-    def _refuse_onces(self, limit: int, now_ns: int) -> None:
-        """The gate has closed: what an acquire with wait 0 was kept for does not come."""
-        onces = self._waiters.onces
-        for _ in range(min(limit, self._onces_left, len(onces))):
-            state = next(iter(onces))
-            del onces[state]
-            onces[state] = None
-            self._settle(state, now_ns)
-        self._onces_left = min(max(0, self._onces_left - limit), len(onces))
+    def _drop_disconnected(self) -> None:
+        while self._ended_sessions and self._drops_left:
+            for waiter in self._waiters.of_session(self._ended_sessions[0], self._drops_left):
+                self._drops_left -= 1
+                self._stats.counters["dropped"] += 1
+                self.keys.drop_if_idle(self._waiters.remove(waiter))
+            if self._drops_left:
+                self._ended_sessions.popleft()
 
-    def _settle_kept(self, kept: dict[KeyState, None], limit: int, now_ns: int, *, reserve: bool) -> int:
-        for _ in range(min(limit, len(kept))):
-            if not kept or self._is_short(reserve=reserve):
-                break
-            state = next(iter(kept))
-            self._unmark(state)
-            self._settle(state, now_ns)
-            limit -= 1
-        return limit
+    # --- timers and deferred work
 
     @property
     def next_deadline_ns(self) -> int | None:
-        """When `run_due` has to be called at the latest; None where nothing is due ever."""
+        """The latest time for the next `run_due`, or None if nothing is scheduled."""
         due_ns = self._waiters.next_due_ns
-        lease_ns = self._table.next_due_ns() if self._open and self.rate_ok else None
-        if lease_ns is not None:
-            due_ns = min(due_ns, max(lease_ns, self._next_look_ns))
+        if self._first_token and self._table.held.count:
+            due_ns = min(due_ns, self.expiry.next_deadline_ns())
         return due_ns if due_ns < NEVER_NS else None
 
     @property
     def more(self) -> bool:
-        """A slice left work that can go on: `run_due` is to be called in the next turn."""
-        if self._closing:
-            return self._states_left is not None or self._waiters.count > 0
+        """Whether work can continue at once, so that the next iteration must call `run_due`."""
+        if self._step_down is not None:
+            return self._step_down.more
+        keys, proposals = self.keys, self.proposals
+        ends_deferred = keys.deferred_ends or proposals.deferred_cancels or self.expiry.deferred
         return bool(
-            self._leaving
-            or self._passed is not None
-            or self._cancelled
-            or self._more_overdue
-            or self._onces_left
-            or self._waiters.next_due_ns <= self._now_ns
-            or (not self._ends_short and (self._ends_kept or self._cancels_kept or self._expiry_kept))
-            or (not self._grants_short and self._grants_kept and self._gate_open)
+            self._ended_sessions
+            or self.barriers.ready
+            or self._cancellations.unfinished
+            or self.expiry.more
+            or self._tries_to_refuse
+            or (self._waiters.count and self._waiters.next_due_ns <= self._now_ns)
+            or (ends_deferred and not proposals.ends_blocked)
+            or (keys.deferred_grants and not proposals.grants_blocked and self._scheduler.gate_open)
         )
 
     def run_due(self, now_ns: int) -> None:
-        """One slice of what time brings (waits and leases that are over) and of what earlier slices left.
-
-        To be called at `next_deadline_ns`, and in the turn after one that left `more`.
-        """
+        """Run one slice of timeouts, expiries and deferred work. Commands that free keys go before grants."""
         self._now_ns = now_ns
-        if self._closing:
-            self._close(TIMEOUTS_PER_SLICE)
+        if self._step_down is not None:
+            self._step_down.advance(TIMEOUTS_PER_SLICE)
             return
-        if not self._open:
+        if not self._first_token:
             return
-        self._drops_left = DROPPED_PER_SLICE
-        self._skips_left = DEAD_SKIPPED_MAX
-        self._cancelled_left = CANCELLED_PER_SLICE
-        self._drop_leaving()
+        self._drops_left = DROPS_PER_SLICE
+        self._scheduler.begin_slice()
+        self._cancellations.begin_slice()
+        self._drop_disconnected()
         self._answer_passed(now_ns)
-        if self._cancelled:
-            touched: dict[KeyState, None] = {}
-            self._remove_cancelled(touched)
-            self._settle_touched(touched, now_ns)
+        touched: dict[KeyState, None] = {}
+        self._advance_cancels(touched)
+        self._settle_touched(touched, now_ns)
         for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):
-            state = waiter.state
-            assert state is not None
-            self._time_out(waiter, "timeout")
-            self._close_if_idle(state)
-        self._work_off(now_ns)
+            self.keys.drop_if_idle(self._scheduler.time_out(waiter, "timeout"))
+        left = self._resume_deferred(KEYS_PER_SLICE, now_ns, ends=True)
+        self.proposals.resume_cancels()
+        self.expiry.scan(now_ns)
+        if self.gate_open:
+            self._resume_deferred(left, now_ns, ends=False)
+            if not self.keys.deferred_grants:
+                self.proposals.clear_congestion()
+        else:
+            # With the gate closed, settling a key refuses its try-acquire.
+            for _ in range(min(left, self._tries_to_refuse, len(self._waiters.try_keys))):
+                self._scheduler.settle(self._waiters.next_try_key(), now_ns)
+            self._tries_to_refuse = min(max(0, self._tries_to_refuse - left), len(self._waiters.try_keys))
 
-    def _expire(self, now_ns: int) -> None:
-        """Proposes to end what is over by this node's elapsed clock."""
-        self._more_overdue = False
-        if not self.rate_ok or self._ends_short or (now_ns < self._next_look_ns and not self._expiry_kept):
-            return
-        self._expiry_kept = False
-        expiring = self._expiring
-        limit = min(EXPIRIES_PER_SLICE, EXPIRIES_IN_FLIGHT_MAX - len(expiring))
-        overdue = self._table.overdue(now_ns, limit, expiring) if limit > 0 else []
-        for held in overdue:
-            key = held.key
-            state = self._states.get(key) or self._open_state(key, free=False)
-            if state.flight or self._end(state, held, None, now_ns, held.renewal):
-                expiring[key] = None
-                continue
-            self._close_if_idle(state)
-            if self._is_short(reserve=True):
-                self._expiry_kept = True
+    def _resume_deferred(self, limit: int, now_ns: int, *, ends: bool) -> int:
+        """Settle deferred keys while the budget lasts, and return what is left of `limit`."""
+        queue = self.keys.deferred_ends if ends else self.keys.deferred_grants
+        for _ in range(min(limit, len(queue))):
+            if not queue or (self.proposals.ends_blocked if ends else self.proposals.grants_blocked):
                 break
-        self._more_overdue = len(overdue) == EXPIRIES_PER_SLICE and not self._is_short(reserve=True)
-        due_ns = self._table.next_due_ns()
-        if not self._more_overdue and due_ns is not None and due_ns <= now_ns:
-            self._next_look_ns = now_ns + EXPIRY_LOOK_NS
+            state = next(iter(queue))
+            self.keys.defer(state, None)
+            self._scheduler.settle(state, now_ns)
+            limit -= 1
+        return limit
 
-    # --- the lead ends
+    # --- end of leadership
 
-    def step_down(self, now_ns: int, limit: int | None = None) -> None:
-        """The lead is lost or given away: what was never proposed is answered `V` (`B` to an `A`).
-
-        With a `limit` at most so many waiters, or keys, are dealt with now: `more` and `run_due` go on with the
-        others. Commands not taken yet are dropped: they were never proposed. `stranded` then tells who has to go.
-        """
+    def step_down(self, now_ns: int, limit: int = TIMEOUTS_PER_SLICE) -> None:
+        """Stop serving and handle the first `limit` open requests. Call `run_due` while `more` is true."""
         self._now_ns = now_ns
-        self._closing = True
-        self.pending = []
-        applied = (asks for asks, _waited in self._cancelled)
-        cancels = (self._cancels, self._cancels_kept, *self._cancels_in_flight, *applied)
-        barriers = (self._barrier_next, *(asks for _id, asks in self._barriers))
-        for group in (*cancels, *barriers):
-            for ask in group:
-                self._stranded[ask.session] = None
-        # Nothing is opened or closed any more, so this goes on from one slice to the next.
-        self._states_left = iter(self._states.values())
-        self._close(len(self._states) + self._waiters.count + 1 if limit is None else limit)
+        applied_cancels = [request for group in self._cancellations.unfinished for request in group]
+        others = self.proposals.abandon() + applied_cancels + self.barriers.unanswered()
+        self._step_down = StepDown(self.keys, self._waiters, self._replies, others)
+        self._step_down.advance(limit)
 
     @property
     def stranded(self) -> list[ManagerSession]:
-        """The sessions, each once, that have a request which cannot be answered here any more; the node sends them
-        `M` or `E`. Known when a desk that steps down has no `more`.
-        """
-        assert self._closing and not self.more  # noqa: PT018
-        return [session for session in self._stranded if not session.ended]
+        """After the step-down: sessions with a request that has no reply. The node closes them with `M` or `E`."""
+        assert self._step_down is not None and not self.more  # noqa: PT018
+        return [session for session in self._step_down.stranded if not session.ended]
 
-    def _close(self, limit: int) -> None:
-        """One slice of the end: what is in flight or put aside, key by key, then those that wait."""
-        if self._states_left is not None:
-            for state in islice(self._states_left, limit):
-                limit -= 1
-                self._strand(state)
-            if limit:
-                self._states_left = None
-        self._answer_waiters(limit)
-
-    def _strand(self, state: KeyState) -> None:
-        waiter = state.next
-        if waiter is not None:
-            if state.batch is self._batch:
-                self._answer_not_leading(waiter, state.key)
-            else:
-                self._stranded[waiter.session] = None
-        asks = list(state.asides or ())
-        if state.ask is not None:
-            asks += (state.ask, *state.ask.joined)
-        for ask in asks:
-            if ask.kind == REVOKE:
-                ask.done(LOST)
-            else:
-                self._stranded[ask.session] = None
-
-    def _answer_waiters(self, limit: int) -> None:
-        for waiter in self._waiters.some(limit):
-            state = self._waiters.remove(waiter)
-            self._answer_not_leading(waiter, state.key)
-
-    def _answer_not_leading(self, waiter: Waiter, key: bytes) -> None:
-        self.counters["not_leading"] += 1
-        encode = frames.encode_busy if waiter.op == frames.ACQUIRE else frames.encode_not_leading
-        self._send(waiter.session, encode(waiter.owner, key))
-
-    # --- figures
+    # --- status
 
     @property
     def waiting(self) -> int:
-        """Acquires that wait."""
+        """The number of waiting acquires."""
         return self._waiters.count
 
     @property
     def keys_waited_for(self) -> int:
-        """Keys with a queue."""
+        """The number of keys with a queue."""
         return sum(len(keys) for keys in self._waiters.by_length)
 
-    @property
-    def keys_in_flight_or_waited_for(self) -> int:
-        """Keys that the desk has any state for."""
-        return len(self._states)
-
     def longest_wait_ns(self, now_ns: int) -> int:
-        """How long the oldest waiting request has waited; 0 where nobody waits."""
-        oldest_ns = self._waiters.oldest_read_ns
-        return 0 if oldest_ns is None else max(0, now_ns - oldest_ns)
-
-    def view(self, key: bytes, limit: int) -> KeyView | None:
-        """The key with the first `limit` of its queue; None where it is free and nobody waits."""
-        return key_view(self._held.get(key), self._states.get(key), limit)
+        """Return how long the oldest waiter has waited, or 0 if there is none."""
+        return now_ns - self._waiters.oldest_read_ns(now_ns)
 
     def waiting_for(self, key: bytes) -> int:
-        """How many wait for a key."""
-        state = self._states.get(key)
+        """Return the length of a key's queue."""
+        state = self.keys.states.get(key)
         return 0 if state is None else state.waiting
 
-    def queue_page(self, key: bytes, after: tuple[int, int] | None, limit: int) -> QueuePage:
-        """At most `limit` of those that wait for a key, from the front, or behind the one that `after` names by
-        (time of reading, owner).
-        """
-        return queue_page(self._waiters, self._states.get(key), after, limit)
+    def queue_page(self, key: bytes, after: tuple[int, int] | None, limit: int) -> views.QueuePage:
+        """Return one page of a key's queue; see `views.queue_page`."""
+        return views.queue_page(self._waiters, self.keys.states.get(key), after, limit)
 
     @property
     def longest_queue(self) -> int:
-        """The most that wait for one key; exact among long queues as `longest_queues` is."""
-        return longest_queue(self._waiters)
+        """The length of the longest queue, with the precision of `longest_queues`."""
+        return max((state.waiting for state in views.longest_candidates(self._waiters, 1)), default=0)
 
-    def longest_queues(self, limit: int) -> list[QueueView]:
-        """Keys by how many wait, longest first; exact among long queues, see `views.longest_queues`."""
-        return longest_queues(self._waiters, limit)
+    def longest_queues(self, limit: int) -> list[views.QueueView]:
+        """Return the keys with the longest queues; see `views.longest_queues`."""
+        return views.longest_queues(self._waiters, limit)
+
+    # --- previous spellings, kept until their callers have moved
+
+    dirty: list[ManagerSession]
+    has_pending: bool
+    barrier_wanted: bool
+
+    def __getattr__(self, name: str) -> Any:
+        part, attribute = _MOVED[name]
+        return getattr(getattr(self, part), attribute)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in _MOVED:
+            setattr(getattr(self, _MOVED[name][0]), _MOVED[name][1], value)
+        else:
+            object.__setattr__(self, name, value)
+
+
+_MOVED = {
+    **{
+        n: ("proposals", n)
+        for n in ("allow", "wall_ms", "has_pending", "pending_bytes", "take_pending", "cancelling")
+    },
+    **{n: ("_stats", n) for n in ("counters", "waits", "holds")},
+    "_ends_short": ("proposals", "ends_blocked"),
+    "barrier_wanted": ("barriers", "wanted"),
+    "barrier_begun": ("barriers", "begin"),
+    "rate_ok": ("expiry", "rate_ok"),
+    "_states": ("keys", "states"),
+    "dirty": ("_replies", "_dirty"),
+}

@@ -1,164 +1,142 @@
-"""What one turn of the leader's loop proposes: its commands in order, its cancels, the room for both."""
+"""The commands that one event-loop iteration proposes, and the byte budget that limits them."""
 
 from __future__ import annotations
 
 from collections import deque
 
-from ticketing.locks.codec import size_of
+from ticketing.locks.codec import INTEGER_BYTES_MAX, size_of
 from ticketing.locks.commands import Cancel, LockCommand
-from ticketing.locks.manager.keystate import Ask
+from ticketing.locks.manager.keystate import Batch, Request
 
-CANCELS_PER_TURN = 6_000
-"""Owners in one cancel entry: as many as clients can name in what is read of them in a turn, so that nothing piles up.
-Applying it stays within a few milliseconds.
-"""
-OWNER_BYTES_MAX = 9
+CANCELS_PER_BATCH = 6_000
+"""Owners per cancel command. One iteration cannot read more, and applying them takes a few milliseconds."""
 _CANCEL_BYTES = size_of(Cancel(()))
 
 
-class Batch:
-    """The commands of one turn, as far as their grants need it."""
+class ProposalBuffer:
+    """Buffers commands until the node takes them. Callers may set only `wall_ms`.
 
-    __slots__ = ("taken_ns",)
-
-    def __init__(self) -> None:
-        self.taken_ns = -1
-        """The elapsed clock when they were taken for proposing; below zero: not yet."""
-
-
-class Proposals:
-    """The outgoing side of the desk."""
+    Grants of free keys use the ordinary budget. *Ends* (releases, expiries, revocations, and with them
+    extensions and cancels) may also use a reserve, so a flood of acquires cannot stop keys from being released.
+    """
 
     def __init__(self) -> None:
         self.wall_ms = 0
-        """The wall clock, Unix milliseconds, for the records that people read. Set by the node."""
-        self.pending: list[LockCommand] = []
-        """Turns and extensions to be proposed, in order. The turn's cancel joins them in `take_pending`."""
+        """Unix time in milliseconds, recorded in grants for display."""
+        self.batch = Batch()
+        self.pending_bytes = 0
+        """An upper bound on the encoded size of what `take_pending` would return."""
         self.cancelling: dict[int, int] = {}
-        """Owners with cancels that are not applied yet, and how many. None of them is granted anything."""
-        self._batch = Batch()
-        self._cancels: list[Ask] = []
+        """The number of unfinished cancels by owner. These owners are granted nothing."""
+        self.deferred_cancels: deque[Request] = deque()
+        # A command of this kind did not fit, and the budget has not grown since.
+        self.grants_blocked = False
+        self.ends_blocked = False
+        self.congested = False
+        """The budget ran out, and new grants must queue behind the deferred ones until those have drained."""
+        self._pending: list[LockCommand] = []
+        self._cancels: list[Request] = []
         self._cancel_owners: dict[int, None] = {}
-        self._cancels_in_flight: deque[list[Ask]] = deque()
-        self._cancels_kept: deque[Ask] = deque()
-        self._room = 0
-        self._reserved_room = 0
-        self._untaken = 0  # bytes emitted since the last `take_pending`
-        # Something did not fit, and there has not been more room since.
-        self._grants_short = False
-        self._ends_short = False
-        self._room_queue = False  # a grant was kept for room: later ones stand behind it
+        self._cancels_in_flight: deque[list[Request]] = deque()
+        self._budget = 0
+        self._reserve = 0
 
-    @property
-    def room(self) -> int:
-        """Bytes that Raft would still take for grants. Set by the node when that changes; 0 while a transfer
-        is under way. What was emitted and is not taken yet counts against it whenever it is set.
-        """
-        return max(0, self._room - self._untaken)
+    def allow(self, budget: int, reserve: int) -> None:
+        """Set how many more bytes Raft accepts. Commands that are already buffered count against them."""
+        budget, reserve = max(0, budget), max(0, reserve)
+        if budget > self._budget:
+            self.grants_blocked = self.ends_blocked = False
+        elif reserve > self._reserve:
+            self.ends_blocked = False
+        self._budget, self._reserve = budget, reserve
 
-    @room.setter
-    def room(self, value: int) -> None:
-        self.allow(value, self._reserved_room)
+    def add(self, command: LockCommand, *, reserve: bool) -> bool:
+        """Buffer a command if it fits the budget, and return whether it did."""
+        fits = self._charge(size_of(command), reserve)
+        if fits:
+            self._pending.append(command)
+        return fits
 
-    @property
-    def reserved_room(self) -> int:
-        """Bytes on top of `room` for cancels and for what ends or extends an ownership. Set by the node."""
-        return max(0, self._reserved_room - max(0, self._untaken - self._room))
+    def _charge(self, size: int, reserve: bool) -> bool:
+        size += self.pending_bytes
+        if size <= self._budget or (reserve and size <= self._budget + self._reserve):
+            self.pending_bytes = size
+            return True
+        self.grants_blocked = self.congested = True
+        self.ends_blocked |= reserve
+        return False
 
-    @reserved_room.setter
-    def reserved_room(self, value: int) -> None:
-        self.allow(self._room, value)
+    def check_budget(self) -> bool:
+        """Return whether any budget is left. If none is, block both grants and ends."""
+        if self.pending_bytes < self._budget + self._reserve:
+            return True
+        self.grants_blocked = self.ends_blocked = True
+        return False
 
-    def allow(self, room: int, reserved_room: int) -> None:
-        """Sets `room` and `reserved_room`; below zero counts as none."""
-        room, reserved_room = max(0, room), max(0, reserved_room)
-        if room > self._room:
-            self._grants_short = self._ends_short = False
-        elif reserved_room > self._reserved_room:
-            self._ends_short = False
-        self._room, self._reserved_room = room, reserved_room
+    def clear_congestion(self) -> None:
+        """Record that all deferred grants have been proposed."""
+        self.congested = False
 
     @property
     def has_pending(self) -> bool:
-        """Whether `take_pending` would return anything."""
-        return bool(self.pending or self._cancels)
-
-    @property
-    def pending_bytes(self) -> int:
-        """What `take_pending` would return takes at most, encoded."""
-        return self._untaken
+        """Whether `take_pending` would return any command."""
+        return bool(self._pending or self._cancels)
 
     def take_pending(self, now_ns: int) -> list[LockCommand]:
-        """The commands of this turn, each once, to be proposed as one entry right after this call.
+        """Remove and return the buffered commands, which the caller must propose in this order.
 
-        `now_ns` is a reading made before that: the second of the two that `waited` lies between (spec 3,
-        `G`). They come back through `applied` in the same order.
+        `now_ns` must be sampled before the proposal, because it ends the `waited` interval of a `G` reply.
         """
         if self._cancels:
-            self.pending.append(Cancel(tuple(self._cancel_owners)))
+            self._pending.append(Cancel(tuple(self._cancel_owners)))
             self._cancels_in_flight.append(self._cancels)
-            self._cancels = []
-            self._cancel_owners = {}
-        pending = self.pending
+            self._cancels, self._cancel_owners = [], {}
+        pending, self._pending = self._pending, []
         if pending:
-            self._batch.taken_ns = now_ns
-            self._batch = Batch()
-            self.pending = []
-            self._room, self._reserved_room = self.room, self.reserved_room
-            self._untaken = 0
+            self.batch.taken_ns = now_ns
+            self.batch = Batch()
+            left = self._budget - self.pending_bytes
+            self._budget, self._reserve = max(0, left), max(0, self._reserve + min(0, left))
+            self.pending_bytes = 0
         return pending
 
-    def _take_room(self, size: int, *, reserve: bool) -> bool:
-        size += self._untaken
-        if size <= self._room or (reserve and size <= self._room + self._reserved_room):
-            self._untaken = size
-            return True
-        self._grants_short = self._room_queue = True
-        if reserve:
-            self._ends_short = True
-        return False
+    def abandon(self) -> list[Request]:
+        """Discard the buffered commands, and return every cancel that has not been applied."""
+        self._pending = []
+        groups = (self._cancels, self.deferred_cancels, *self._cancels_in_flight)
+        return [request for group in groups for request in group]
 
-    def _has_room(self) -> bool:
-        """Whether there is any room at all."""
-        if self._untaken < self._room + self._reserved_room:
-            return True
-        self._grants_short = self._ends_short = True
-        return False
+    # --- cancels: all cancels of an iteration share one command
 
-    def _is_short(self, *, reserve: bool) -> bool:
-        return self._ends_short if reserve else self._grants_short
+    def add_cancel(self, request: Request) -> None:
+        """Buffer a cancel, or defer it until there is budget."""
+        self.cancelling[request.ident] = self.cancelling.get(request.ident, 0) + 1
+        if self.deferred_cancels or not self._collect(request):
+            self.deferred_cancels.append(request)
 
-    def _propose_cancel(self, ask: Ask) -> None:
-        """Collects a cancel for this turn's entry, or keeps it until there is room."""
-        self.cancelling[ask.number] = self.cancelling.get(ask.number, 0) + 1
-        if self._cancels_kept or not self._collect(ask):
-            self._cancels_kept.append(ask)
+    def resume_cancels(self) -> None:
+        """Buffer as many deferred cancels as fit."""
+        while self.deferred_cancels and not self.ends_blocked and self._collect(self.deferred_cancels[0]):
+            self.deferred_cancels.popleft()
 
-    def _propose_kept_cancels(self) -> None:
-        kept = self._cancels_kept
-        while kept and self._collect(kept[0]):
-            kept.popleft()
-
-    def _collect(self, ask: Ask) -> bool:
+    def _collect(self, request: Request) -> bool:
         owners = self._cancel_owners
-        if ask.number not in owners:
-            if len(owners) >= CANCELS_PER_TURN:
+        if request.ident not in owners:
+            size = INTEGER_BYTES_MAX if owners else INTEGER_BYTES_MAX + _CANCEL_BYTES
+            if len(owners) >= CANCELS_PER_BATCH or not self._charge(size, reserve=True):
                 return False
-            size = OWNER_BYTES_MAX if owners else OWNER_BYTES_MAX + _CANCEL_BYTES
-            if not self._take_room(size, reserve=True):
-                return False
-            owners[ask.number] = None
-        elif len(self._cancels) >= 2 * CANCELS_PER_TURN:
+            owners[request.ident] = None
+        elif len(self._cancels) >= 2 * CANCELS_PER_BATCH:
             return False
-        self._cancels.append(ask)
+        self._cancels.append(request)
         return True
 
-    def _cancel_done(self, asks: list[Ask]) -> None:
-        """A cancel was applied and its owners wait for nothing any more: they count as cancelling no longer."""
-        cancelling = self.cancelling
-        for ask in asks:
-            left = cancelling[ask.number] - 1
-            if left:
-                cancelling[ask.number] = left
-            else:
-                del cancelling[ask.number]
+    def pop_applied_cancels(self) -> list[Request]:
+        """Return the requests behind the cancel command that was just applied."""
+        return self._cancels_in_flight.popleft()
+
+    def finish_cancel(self, owner: int) -> None:
+        """Record that one cancel has been applied and has removed all of its owner's waiters."""
+        self.cancelling[owner] -= 1
+        if not self.cancelling[owner]:
+            del self.cancelling[owner]

@@ -1,74 +1,100 @@
-"""Asking again for what one holds already: only where `legacy_resend` is set (spec 5, owner = holder or
-waiter).
+"""Answers a repeated acquire with the grant that its owner already has. Used only with `legacy_resend`.
 
-Published 0.3.0 programs repeat a request, owner and all, when its answer was lost. Where their operator has
-declared that they never fork after import, such a repetition is answered with the token that is there. This
-needs the session of every grant, some 100 bytes for each key held: without the setting nothing of it is kept.
+The published 0.3.0 client repeats a request under the same owner when the reply is lost. Returning the existing
+fencing token is safe only if those programs never fork after import, so the operator must opt in. Tracking the
+session of every grant costs about 100 bytes per held key.
 """
 
 from __future__ import annotations
 
-from ticketing.locks.manager.keystate import RESEND, Ask
-from ticketing.locks.manager.session import ManagerSession
-from ticketing.locks.manager.wait_queue import Waiter
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.barriers import BarrierQueue
+from ticketing.locks.manager.keystate import RESEND, KeyState, Request, Waiter
+from ticketing.locks.manager.session import NO_SESSION, ManagerSession
+from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
 
 
 class Resends:
-    """Who was told of each grant of this term."""
+    """Tracks which session received each grant of this term, and the resends that wait for a barrier."""
 
-    def __init__(self) -> None:
+    def __init__(self, keys: ActiveKeys, waiters: WaitQueues, barriers: BarrierQueue) -> None:
+        self._keys = keys
+        self._waiters = waiters
+        self._barriers = barriers
         self._sessions: dict[int, ManagerSession] = {}
-        self._handed: dict[int, None] = {}
-        self.asked: dict[bytes, dict[Ask, None]] = {}
-        """By key: what `ask` made and no barrier has brought back yet."""
-        self.unhanded: dict[int, bytes] = {}
-        """Token → key: grants whose session ended before a byte of its answer left. Whoever asks again for
-        one keeps it from being released, for as long as that request lasts.
-        """
+        self._maybe_read: set[int] = set()
+        self._pending: dict[bytes, dict[Request, None]] = {}
+        # Fencing token to key: undelivered grants that stay held only while a resend waits for them.
+        self._reclaimed: dict[int, bytes] = {}
 
     def granted(self, token: int, session: ManagerSession) -> None:
-        """A grant of this term was applied for `session`."""
+        """Record the session that a grant is for."""
         self._sessions[token] = session
 
-    def ended(self, token: int) -> None:
-        """`token` holds no more."""
+    def forget(self, token: int) -> None:
+        """Drop the records of a grant that has ended."""
         self._sessions.pop(token, None)
-        self._handed.pop(token, None)
-        self.unhanded.pop(token, None)
+        self._maybe_read.discard(token)
+        self._reclaimed.pop(token, None)
 
-    def session_of(self, token: int) -> ManagerSession | None:
-        """The session that was told of the grant last; None for a grant of an earlier term."""
-        return self._sessions.get(token)
+    def session_of(self, token: int) -> ManagerSession:
+        """Return the session that last received the grant. For an earlier term's grant it counts as ended."""
+        return self._sessions.get(token, NO_SESSION)
 
-    def is_lost(self, token: int) -> bool:
-        """Whether the grant's session has ended here or the grant is from an earlier term."""
-        session = self._sessions.get(token)
-        return session is None or session.ended
-
-    def ask(self, waiter: Waiter, held: LockRecord) -> Ask:
-        """`waiter` as a request that waits for a barrier and then gets the holder's token."""
+    def begin(self, waiter: Waiter, held: LockRecord, state: KeyState | None) -> None:
+        """Treat `waiter` as a resend, which receives the holder's fencing token after a barrier."""
         assert waiter.owner == held.owner
-        ask = Ask(RESEND, waiter.session, held.token, held.key)
-        ask.waiter = waiter
-        self.asked.setdefault(held.key, {})[ask] = None
-        return ask
+        if state is not None and state.undelivered == held.token:
+            state.undelivered = 0
+            self._reclaimed[held.token] = held.key
+        request = Request(RESEND, waiter.session, held.token, held.key)
+        request.waiter = waiter
+        self._pending.setdefault(held.key, {})[request] = None
+        self._barriers.add(request)
 
-    def brought_back(self, ask: Ask) -> None:
-        """The barrier of `ask` has passed."""
-        asked = self.asked[ask.key]
-        del asked[ask]
-        if not asked:
-            del self.asked[ask.key]
+    def collect(self, state: KeyState, held: LockRecord, now_ns: int) -> None:
+        """Turn queued requests of the holder's owner into resends, once the grant's session has ended."""
+        session = self.session_of(held.token)
+        while (waiter := self._waiters.find(state, held.owner, now_ns)) is not None:
+            if not session.ended:
+                self._keys.watch(state, session)
+                return
+            self.begin(waiter, held, self._waiters.remove(waiter))
+
+    def reclaim(self, state: KeyState, held: LockRecord, now_ns: int) -> bool:
+        """Keep an undelivered grant if its owner has asked again, and return whether it has."""
+        if self._waiters.find(state, held.owner, now_ns) is None:
+            return False
+        self._reclaimed[held.token] = held.key
+        self.collect(state, held, now_ns)
+        return True
+
+    def is_pending(self, ident: int, key: bytes) -> bool:
+        """Return whether a connected client's resend with this fencing token or owner waits for a barrier."""
+        requests = self._pending.get(key, ())
+        return any(not each.session.ended and ident in (each.ident, each.waiter.owner) for each in requests)
+
+    def barrier_passed(self, request: Request) -> None:
+        """Record that a resend no longer waits."""
+        del self._pending[request.key][request]
+        if not self._pending[request.key]:
+            del self._pending[request.key]
 
     def answered(self, token: int, session: ManagerSession) -> None:
-        """`session` was told of `token`, which had been granted to another one."""
-        if token in self.unhanded:
-            del self.unhanded[token]
-        else:
-            self._handed[token] = None
+        """Record that an existing grant was sent to another session."""
+        if self._reclaimed.pop(token, None) is None:
+            self._maybe_read.add(token)
         self._sessions[token] = session
 
     def may_have_been_read(self, token: int) -> bool:
-        """Whether an answer with this token was handed to some transport before the present one."""
-        return token in self._handed
+        """Return whether an earlier reply with this fencing token may have reached a client."""
+        return token in self._maybe_read
+
+    def abandon(self, token: int, key: bytes) -> bool:
+        """Give up a reclaimed grant if no resend waits for it any more, and return whether it was given up."""
+        return not self.is_pending(token, key) and self._reclaimed.pop(token, None) is not None
+
+    def pop_abandoned(self) -> list[tuple[int, bytes]]:
+        """Apply `abandon` to every reclaimed grant, and return (fencing token, key) for those given up."""
+        return [(token, key) for token, key in list(self._reclaimed.items()) if self.abandon(token, key)]

@@ -1,19 +1,21 @@
-"""What operators see of the desk: counters and the queue of a key."""
+"""Counters and histograms of lock activity."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from itertools import accumulate
+
+from ticketing.units import SECOND
 
 COUNTERS = (
-    "granted",  # of a free key
+    "granted",  # the key was free
     "handed_over",
     "released",
     "extended",
     "expired",
     "revoked",
     "cancelled",
-    "undeliverable",  # released because no session was left to tell
-    "void",  # granted, and ended again before it could be answered
+    "undeliverable",  # released because the grant reached no client
+    "void",  # the grant ended before its reply was written
     "taken_over",
     "resent",
     "timeout",
@@ -27,61 +29,57 @@ COUNTERS = (
     "busy_key",
     "busy_waiters",
     "busy_keys",
-    "dropped",  # waiting when their session ended
+    "dropped",  # the session ended while the request waited
     "not_leading",
-    "sessions_closed",  # by their peers or by us
+    "sessions_closed",  # by either side
     "sessions_timed_out",
 )
 
+FIRST_BOUND_NS = 125_000
+BUCKETS = 22
+"""Each bucket's bound is twice the previous one. The last bucket has no bound."""
+BOUNDS_S = tuple((FIRST_BOUND_NS << n) / SECOND for n in range(BUCKETS - 1))
+
+
+class Durations:
+    """A histogram with power-of-two buckets, cheap enough to update on every request."""
+
+    __slots__ = ("counts", "maxima_ns", "sum_ns")
+
+    def __init__(self) -> None:
+        self.counts = [0] * BUCKETS
+        self.maxima_ns = [0] * BUCKETS
+        """The longest duration in each bucket, which caps quantile estimates."""
+        self.sum_ns = 0
+
+    def add(self, duration_ns: int) -> None:
+        """Record a duration. A negative one, caused by a wall-clock step, counts as zero."""
+        if duration_ns < 0:
+            duration_ns = 0
+        self.sum_ns += duration_ns
+        bucket = (duration_ns // FIRST_BOUND_NS).bit_length()
+        if bucket >= BUCKETS:
+            bucket = BUCKETS - 1
+        self.counts[bucket] += 1
+        if duration_ns > self.maxima_ns[bucket]:
+            self.maxima_ns[bucket] = duration_ns
+
+    def cumulative(self) -> list[int]:
+        """Return the number of durations below each of `BOUNDS_S`, followed by the total."""
+        return list(accumulate(self.counts))
+
+
+class LockStats:
+    """Lock statistics across all leader terms of a process. The values never decrease."""
+
+    def __init__(self) -> None:
+        self.counters = dict.fromkeys(COUNTERS, 0)
+        self.waits = Durations()
+        """Time from reading an acquire to proposing its grant."""
+        self.holds = Durations()
+        """Time from a grant to the proposal that ends it, for any reason."""
+
 
 def new_counters() -> dict[str, int]:
-    """All counters at 0."""
-    return dict.fromkeys(COUNTERS, 0)
-
-
-class WaiterView(NamedTuple):
-    """One request in a queue."""
-
-    owner: int
-    name: str
-    source: str
-    since_ns: int
-    """The elapsed clock when it was read."""
-    due_ns: int
-    """When its wait is over."""
-    lease: int
-
-
-class KeyView(NamedTuple):
-    """A key as the leader sees it."""
-
-    key: bytes
-    token: int
-    """0: nobody holds it."""
-    owner: int
-    name: str
-    lease: int
-    granted_wall_ms: int
-    due_ns: int
-    """When the lease is over by this leader's elapsed clock."""
-    in_flight: bool
-    waiting: int
-    queue: tuple[WaiterView, ...]
-    """The first of those that wait, in their order."""
-
-
-class QueuePage(NamedTuple):
-    """Some of a key's queue, in order."""
-
-    queue: tuple[WaiterView, ...]
-    more: bool
-    """Somebody waits behind the last one."""
-
-
-class QueueView(NamedTuple):
-    """A key by how many wait for it."""
-
-    key: bytes
-    waiting: int
-    since_ns: int
-    """When the request at its head was read."""
+    """Return all counters at zero."""
+    return LockStats().counters

@@ -1,34 +1,33 @@
-"""The checksum of a lock table, reckoned in slices while applies go on: of the table as it stood when it was begun."""
+"""Computes a lock table's checksum in slices while entries continue to be applied."""
 
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import Any
 
 import msgspec
 
-if TYPE_CHECKING:
-    from ticketing.locks.table.table import LockTable
+from ticketing.locks.table.snapshot import SnapshotReader
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class TableChecksum:
-    """64 bits over everything that is replicated, stamps not among it: equal on all nodes at equal index. O(n) in all.
+    """A 64-bit digest of a snapshot's replicated state, equal on all nodes at the same log index.
 
-    One that is begun is to be taken to its end or closed, as a snapshot.
+    Timestamps are local and are left out. Call `step` until it finishes, or call `close`.
     """
 
     __slots__ = ("_digest", "_reader")
 
-    def __init__(self, table: LockTable) -> None:
-        self._reader = table.begin_snapshot()
+    def __init__(self, reader: Any) -> None:
+        self._reader = reader if isinstance(reader, SnapshotReader) else reader.begin_snapshot()
         self._digest = blake2b(digest_size=8)
         header = self._reader.header()
         self._digest.update(_encode((header.next_token, header.ring, list(header.admin_ids))))
 
     def step(self, limit: int) -> int | None:
-        """Reckons at most `limit` more keys in; the checksum once there are none left."""
+        """Hash up to `limit` more keys. Return the checksum when none is left, otherwise None."""
         records = self._reader.next_records(limit)
         if not records:
             return int.from_bytes(self._digest.digest(), "big")
@@ -37,5 +36,5 @@ class TableChecksum:
         return None
 
     def close(self) -> None:
-        """Ends it and frees what was kept for it."""
+        """Abandon the computation and free its memory."""
         self._reader.close()

@@ -1,19 +1,15 @@
-"""All held keys of a table: by their bytes, and in the order of their tokens.
+"""The held keys of a table, indexed by key and ordered by fencing token.
 
-Python rebuilds a dict that has to grow, or to be tidied after many removals, in one piece: a sixth of a second at a
-million keys. So the keys are spread over `PARTS` dicts, none of which is ever large.
+Python resizes a dict in one step, which takes about 170 ms for a million keys. Spreading the keys over `PARTS`
+dicts keeps each resize short.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from ticketing.locks.table.record import DETACHED, LockRecord, sentinel
-
-if TYPE_CHECKING:
-    from ticketing.locks.table.cursor import TokenWalk
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
@@ -21,25 +17,23 @@ _SHIFT = sys.hash_info.width - _PART_BITS
 
 
 class HeldKeys:
-    """The held keys. Readable by anybody, changed by the table alone.
+    """The held keys. Only the table changes them.
 
-    A key's part follows from the upper bits of its hash (a dict goes by the lower ones), so it differs from process
-    to process. It shows nowhere: whatever visits keys does so in token order.
+    The high bits of a key's hash select its dict, because the dict itself uses the low bits. The choice differs
+    between processes but is never visible, since all iteration is in token order.
     """
-
-    __slots__ = ("_count", "_parts", "tokens", "walks")
 
     def __init__(self) -> None:
         self.tokens = sentinel()
-        """Closes the ring of all held keys in token order."""
-        self.walks: list[TokenWalk] = []
-        """Are told what is about to leave."""
-        # The shift keeps the sign: parts are -128..127, which a list takes as they are.
+        """The sentinel of the circular list of all records in token order."""
+        self.cursors: list[TokenCursor] = []
+        self.walks = self.cursors
+        # The shift keeps the sign, and -128..127 are all valid list indexes.
         self._parts: list[dict[bytes, LockRecord]] = [{} for _ in range(PARTS)]
-        self._count = 0
+        self.count = 0
 
     def get(self, key: bytes) -> LockRecord | None:
-        """Who holds `key`, if anybody does."""
+        """Return the record of a held key, or None."""
         return self._parts[hash(key) >> _SHIFT].get(key)
 
     def __getitem__(self, key: bytes) -> LockRecord:
@@ -49,13 +43,13 @@ class HeldKeys:
         return key in self._parts[hash(key) >> _SHIFT]
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     def __iter__(self) -> Iterator[bytes]:
         return (held.key for held in self.values())
 
     def values(self) -> Iterator[LockRecord]:
-        """All, the oldest token first. Nothing may be changed meanwhile: `TokenWalk` allows that."""
+        """Iterate in token order. To change the table between steps, use a `TokenCursor` instead."""
         end = self.tokens
         held = end.newer
         while held is not end:
@@ -63,56 +57,89 @@ class HeldKeys:
             held = held.newer
 
     def items(self) -> Iterator[tuple[bytes, LockRecord]]:
-        """As `values`, with the keys."""
+        """Iterate over (key, record) in token order."""
         return ((held.key, held) for held in self.values())
 
     def add(self, held: LockRecord) -> None:
-        """A free key is held from now on, under a token above all others."""
-        self._count += 1
+        """Insert the record of a free key. Its fencing token must be the highest."""
+        self.count += 1
         key = held.key
         self._parts[hash(key) >> _SHIFT][key] = held
-        self._enter_newest(held)
+        self._link_newest(held)
 
     def replace(self, former: LockRecord, held: LockRecord) -> None:
-        """A held key passes on, under a token above all others."""
+        """Hand a key over to a new record. Its fencing token must be the highest."""
         key = held.key
-        assert key is former.key, "the dict keeps its first key object: the records share it"
+        assert key is former.key, "records must share the key object that the dict keeps"
         self._parts[hash(key) >> _SHIFT][key] = held
-        self._enter_newest(held)
-        # Only now: a walk that stood at this last record goes on to its successor, not to the end.
-        self._leave(former)
+        self._link_newest(held)
+        # Unlink last, so that a cursor on the final record moves to its replacement and not to the end.
+        self._unlink(former)
 
     def remove(self, held: LockRecord) -> None:
-        """A held key becomes free."""
-        self._count -= 1
+        """Free a held key."""
+        self.count -= 1
         del self._parts[hash(held.key) >> _SHIFT][held.key]
-        self._leave(held)
+        self._unlink(held)
 
     def take_any(self) -> LockRecord | None:
-        """Takes a table apart, whatever order that is in; None once nothing is left. Nothing else may be asked of it
-        any more but its length.
-        """
+        """Remove any record, or return None if none is left. Lookups are invalid after the first call."""
         parts = self._parts
         while parts:
             if parts[-1]:
-                self._count -= 1
+                self.count -= 1
                 held = parts[-1].popitem()[1]
-                self._leave(held)
+                self._unlink(held)
                 return held
             parts.pop()
         return None
 
-    def _enter_newest(self, held: LockRecord) -> None:
+    def _link_newest(self, held: LockRecord) -> None:
         end = self.tokens
         newest = end.older
         held.older = newest
         held.newer = end
         newest.newer = end.older = held
 
-    def _leave(self, held: LockRecord) -> None:
-        for walk in self.walks:
-            walk.leaving(held)
+    def _unlink(self, held: LockRecord) -> None:
+        for cursor in self.cursors:
+            cursor.on_remove(held)
         before, after = held.older, held.newer
         before.newer = after
         after.older = before
         held.older = held.newer = DETACHED
+
+
+class TokenCursor:
+    """A position in fencing-token order that stays valid while the table changes.
+
+    The index notifies every open cursor of each change, so close a cursor when it is no longer needed.
+    """
+
+    __slots__ = ("_table", "at", "index")
+
+    def __init__(self, index: HeldKeys, table: object) -> None:
+        self._table = table  # only kept alive: a table dismantles its index when it is collected
+        self.index = index
+        self.at = index.tokens.newer
+        """The next record to visit, or the sentinel `tokens` at the end."""
+        index.cursors.append(self)
+
+    def on_remove(self, held: LockRecord) -> None:
+        """Handle a record that is about to be removed."""
+        if held is self.at:
+            self.at = held.newer
+
+    def on_extend(self, held: LockRecord) -> None:
+        """Handle a record that is about to change in place."""
+
+    @property
+    def open(self) -> bool:
+        """Whether the cursor still receives notifications."""
+        return self in self.index.cursors
+
+    def close(self) -> None:
+        """Stop the notifications. Repeated calls do nothing."""
+        if self.open:
+            self.index.cursors.remove(self)
+        self.at = self.index.tokens

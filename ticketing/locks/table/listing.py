@@ -1,33 +1,27 @@
-"""Lists of held keys for people, from orders that are kept anyway: nothing here sorts the table (spec 9)."""
+"""Lists of held keys for the admin API. They use the existing orders and never sort the whole table."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import heapify, heappop, heapreplace
-from itertools import islice
-from typing import TYPE_CHECKING
 
-from ticketing.locks.table.cursor import TokenWalk
-from ticketing.locks.table.record import SECOND_NS, LockRecord
-
-if TYPE_CHECKING:
-    from ticketing.locks.table.table import LockTable
+from ticketing.locks.table.index import HeldKeys, TokenCursor
+from ticketing.locks.table.record import LockRecord
+from ticketing.units import SECOND
 
 PAGE_MAX = 1_000
+
+KeyFilter = Callable[[bytes], object] | None
 
 _ABOVE_ALL_KEYS = b"\xff"
 """No UTF-8 text begins with this byte."""
 
 
-def oldest(table: LockTable, count: int) -> list[LockRecord]:
-    """At most `count` ownerships, those granted longest ago first."""
-    return list(islice(table.held.values(), count))
-
-
-def least_left(table: LockTable, count: int) -> list[LockRecord]:
-    """At most `count` ownerships in the order in which their leases are over, overdue ones included."""
+def least_left(due: list[LockRecord], count: int) -> list[LockRecord]:
+    """Return the `count` records that expire first, by merging the per-lease lists in `due`."""
     firsts = [
-        (end.due_next.stamp_ns + lease * SECOND_NS, lease, end.due_next)
-        for lease, end in enumerate(table.due)
+        (end.due_next.stamp_ns + lease * SECOND, lease, end.due_next)
+        for lease, end in enumerate(due)
         if end.due_next is not end
     ]
     heapify(firsts)
@@ -36,47 +30,51 @@ def least_left(table: LockTable, count: int) -> list[LockRecord]:
         _, lease, held = firsts[0]
         found.append(held)
         held = held.due_next
-        if held is table.due[lease]:
+        if held is due[lease]:
             heappop(firsts)
         else:
-            heapreplace(firsts, (held.stamp_ns + lease * SECOND_NS, lease, held))
+            heapreplace(firsts, (held.stamp_ns + lease * SECOND, lease, held))
     return found
 
 
-class KeyPage(TokenWalk):
-    """One page of held keys by their bytes, found in slices: the smallest `count` above `after_key`.
+class KeyPage(TokenCursor):
+    """Finds the `count` smallest held keys above `after_key`, in slices.
 
-    Call `step` until it returns True, then read `result` and `last_key`. Every key that is held all the while
-    is on its page, by whatever hand-overs it goes; one that becomes held or free meanwhile may be or not.
+    Call `step` until it returns True, then read `result` and `last_key`. A key that is held throughout is always
+    found, even across hand-overs. A key that is acquired or freed meanwhile may be missed.
     """
 
-    __slots__ = ("_after_key", "_below_key", "_count", "_found", "_prefix", "last_key", "result")
+    __slots__ = ("_after_key", "_below_key", "_count", "_found", "_matches", "_prefix", "last_key", "result")
 
-    def __init__(self, table: LockTable, after_key: bytes, prefix: bytes, count: int) -> None:
+    def __init__(
+        self, index: HeldKeys, table: object, after_key: bytes, prefix: bytes, count: int, matches: KeyFilter
+    ) -> None:
         assert 0 < count <= PAGE_MAX, count
-        super().__init__(table)
+        super().__init__(index, table)
         self._after_key = after_key
         self._prefix = prefix
         self._count = count
-        # Candidates, a few more than wanted; all below _below_key, which falls as better ones are found.
+        self._matches = matches
+        # Candidates. `_below_key` is their upper bound, and falls as smaller keys are found.
         self._found: dict[bytes, None] = {}
         self._below_key = _ABOVE_ALL_KEYS
         self.result: list[LockRecord] = []
-        """The page, as it stands in the moment in which the last step ends."""
+        """The records as of the final step."""
         self.last_key: bytes | None = None
-        """`after_key` for the next page; None where this is the last one."""
+        """`after_key` for the next page, or None on the last page."""
 
     def step(self, limit: int = 4_096) -> bool:
-        """Looks at most at `limit` keys (under a millisecond by default). True once the page is complete."""
-        assert self.open, "this page is complete or was given up"
-        held, end = self.at, self.table.held.tokens
-        after_key, prefix, found = self._after_key, self._prefix, self._found
+        """Examine up to `limit` keys (under a millisecond by default), and return whether the page is complete."""
+        assert self.open, "this page is complete or closed"
+        held, end = self.at, self.index.tokens
+        after_key, prefix, found, matches = self._after_key, self._prefix, self._found, self._matches
         below_key, trim_at = self._below_key, 2 * self._count + 2
         for _ in range(limit):
             if held is end:
                 break
-            if after_key < held.key < below_key and held.key.startswith(prefix):
-                found[held.key] = None
+            key = held.key
+            if after_key < key < below_key and key.startswith(prefix) and (matches is None or matches(key)):
+                found[key] = None
                 if len(found) >= trim_at:
                     below_key = self._trim()
             held = held.newer
@@ -87,13 +85,12 @@ class KeyPage(TokenWalk):
         if len(keys) > self._count:
             del keys[self._count :]
             self.last_key = keys[-1]
-        table_held = self.table.held
-        self.result = [table_held[key] for key in keys if key in table_held]
+        self.result = [self.index[key] for key in keys if key in self.index]
         self.close()
         return True
 
     def _trim(self) -> bytes:
-        """Keeps one more than wanted (it tells that there is a next page); returns the new bound."""
+        """Keep one candidate more than needed, to detect a next page, and return the new upper bound."""
         keys = sorted(self._found)[: self._count + 1]
         self._found.clear()
         self._found.update(dict.fromkeys(keys))

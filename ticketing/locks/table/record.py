@@ -1,63 +1,61 @@
-"""One held key and the two linked orders that it stands in.
+"""The record of a held key.
 
-The orders are intrusive doubly linked rings, each closed by a sentinel: entering and leaving cost the same
-at a million keys, and what left is freed at once by its reference count (its links point at `DETACHED`,
-never at neighbours, so no cycle keeps it).
+Each record is in two intrusive circular lists with sentinels: token order and expiry order. Insertion and removal
+take constant time. A removed record links to `DETACHED`, so reference counting frees it at once.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-SECOND_NS = 1_000_000_000
-LEASE_MAX_S = 250
+from ticketing.units import SECOND
 
-NEVER_NS = -(1 << 62)
-"""Before every stamp. A stamp may be negative: it can lie before this machine was started."""
+EARLIEST_NS = -(1 << 62)
+"""Earlier than every timestamp. A timestamp can be negative, because a grant can predate this machine's boot."""
 
 
 class LockRecord(msgspec.Struct, gc=False, eq=False):
-    """One ownership of one key: a hand-over makes another object, an extension changes this one.
+    """One grant of one key. A hand-over creates a new record, and an extension changes the existing one.
 
-    The garbage collector does not know it: 16 bytes less each, and no pause for a million of them. So whoever takes
-    one out of its orders cuts its links, and whoever drops a table has it dismantled first.
+    The garbage collector does not track records, which saves 16 bytes each and avoids long pauses. Code that
+    removes a record must therefore clear its links, and a discarded table must be dismantled.
     """
 
     key: bytes
     token: int
     renewal: int
-    """0 at the grant, one more with each effective extension."""
+    """The number of extensions applied so far."""
     owner: int
     name: str
     lease: int
     """Whole seconds, 1..250."""
     granted_wall_ms: int
-    """The proposer's wall clock, Unix ms: for people only."""
+    """The leader's Unix time in milliseconds, for display only."""
     stamp_ns: int
-    """By this node's elapsed clock, never before the grant or last extension (spec 7). Not replicated."""
-    # The four links are set by whoever puts it into the orders, at once.
+    """The lease's start by this node's elapsed clock. It is never before the grant or extension, and not replicated."""
+    # The table sets the links when it inserts the record.
     newer: LockRecord = None  # type: ignore[assignment]
-    """The next one in token order (each grant's token is above all earlier ones)."""
+    """The next record in fencing-token order."""
     older: LockRecord = None  # type: ignore[assignment]
     due_next: LockRecord = None  # type: ignore[assignment]
-    """The next one of the same lease in the order of stamps."""
+    """The next record with the same lease length, in timestamp order."""
     due_prev: LockRecord = None  # type: ignore[assignment]
 
     @property
     def due_ns(self) -> int:
-        """When the lease is over by this node's elapsed clock."""
-        return self.stamp_ns + self.lease * SECOND_NS
+        """The lease's expiry by this node's elapsed clock."""
+        return self.stamp_ns + self.lease * SECOND
 
     def __repr__(self) -> str:
         return f"LockRecord({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"
 
 
 def sentinel() -> LockRecord:
-    """The closing member of an empty ring in either order; its stamp lies before all others."""
-    held = LockRecord(b"", 0, 0, 0, "", 0, 0, NEVER_NS)
+    """Return the sentinel of an empty list, for either order."""
+    held = LockRecord(b"", 0, 0, 0, "", 0, 0, EARLIEST_NS)
     held.newer = held.older = held.due_next = held.due_prev = held
     return held
 
 
 DETACHED = sentinel()
-"""Where the links of a record point that stands in no order."""
+"""The link target of records that are in no list."""

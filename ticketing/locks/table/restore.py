@@ -1,4 +1,4 @@
-"""The receiving side of a lock table's snapshot: builds a table from header and slices (spec 6, 7)."""
+"""Builds a lock table from a snapshot's header and slices."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from heapq import heappop, heappush
 import msgspec
 
 from ticketing.locks.table.cancelled_owners import CancelledOwners
-from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, LockRecord
+from ticketing.locks.table.record import DETACHED, LockRecord
 from ticketing.locks.table.snapshot import HeldRecord
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
-from ticketing.locks.table.table import ADMIN_IDS_MAX, TOKEN_LIMIT, LockTable
+from ticketing.locks.table.table import ADMIN_IDS_MAX, LockTable
+from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
 
 
 class BadSnapshot(Exception):  # noqa: N818
-    """Header or slices are not what a `SnapshotReader` of our format tells; nothing was installed."""
+    """A snapshot is malformed or has an unknown format. Nothing was installed."""
 
 
 class SnapshotLoader:
-    """Builds the table of one snapshot.
+    """Builds the table of one snapshot. Any method can raise `BadSnapshot`, after which the loader is unusable.
 
-    `receipt_ns` is this node's elapsed clock when the header came, `sender_clock_ns` the sender's, read
-    before the first byte left: a stamp becomes the receipt less 0.998 of its age, so it never lies before
-    the true one (the two clocks' rates differ by less than 0.2 %). Every method may raise `BadSnapshot`;
-    the loader is of no use then.
+    `receipt_ns` is this node's elapsed time when the header arrived. `sender_clock_ns` is the sender's, sampled
+    before it sent the first byte. Each timestamp becomes the receipt time minus 0.998 of its age. Clock rates
+    differ by less than 0.2 %, so no lease starts earlier than it really did.
     """
 
     __slots__ = (
@@ -45,10 +45,12 @@ class SnapshotLoader:
                 f"lock snapshot of format {header.format}, this program reads {SNAPSHOT_FORMAT}"
             )
         if not 0 < header.next_token < TOKEN_LIMIT or len(header.admin_ids) > ADMIN_IDS_MAX:
-            raise BadSnapshot(f"next token {header.next_token}, {len(header.admin_ids)} admin ids")
+            raise BadSnapshot(
+                f"invalid header: next token {header.next_token}, {len(header.admin_ids)} admin ids"
+            )
         table = LockTable(header.next_token)
         try:
-            table.ring = CancelledOwners.from_bytes(header.ring)
+            table.cancelled = CancelledOwners.from_bytes(header.ring)
         except ValueError as error:
             raise BadSnapshot(str(error)) from error
         table.admin_ids = dict.fromkeys(header.admin_ids)
@@ -57,24 +59,24 @@ class SnapshotLoader:
         self._receipt_ns = receipt_ns
         self._sender_clock_ns = sender_clock_ns
         self._last_token = 0
-        # By lease, a heap: keys that were extended come in token order, not in that of their stamps. All
-        # others come in both, since a later grant never has an earlier stamp among those of its lease.
+        # One heap per lease length. Records arrive in token order, which is also timestamp order except for
+        # extended ones, so those are merged in at the end.
         self._extended: dict[int, list[tuple[int, int, LockRecord]]] = {}
         self._merging: Iterator[None] | None = None
 
     def abandon(self) -> LockTable:
-        """What there is so far, to be taken apart: the rest will not come."""
+        """Return the partial table, for the caller to dismantle."""
         return self._table
 
     def feed(self, data: memoryview | bytes) -> None:
-        """Takes one slice. Slices come in the order in which they were told."""
+        """Add the next slice."""
         assert self._merging is None
         try:
             records = _decoder.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BadSnapshot(f"lock snapshot slice of {len(data)} bytes cannot be read: {error}") from error
         if len(self._table.held) + len(records) > self._count:
-            raise BadSnapshot(f"more held keys than the {self._count} that the header said")
+            raise BadSnapshot(f"more held keys than the {self._count} in the header")
         for record in records:
             self._take(record)
 
@@ -82,9 +84,9 @@ class SnapshotLoader:
         key, token, renewal, owner, name, lease, granted_wall_ms, stamp_ns = record
         table = self._table
         if not self._last_token < token < table.next_token or key in table.held:
-            raise BadSnapshot(f"token {token} of {key!r} after {self._last_token}, next {table.next_token}")
-        if not (0 < lease <= LEASE_MAX_S and owner > 0 and renewal >= 0):
-            raise BadSnapshot(f"{key!r} has lease {lease}, owner {owner}, renewal {renewal}")
+            raise BadSnapshot(f"duplicate or out-of-order record: {key!r} with fencing token {token}")
+        if not (0 < lease <= LEASE_MAX and owner > 0 and renewal >= 0):
+            raise BadSnapshot(f"invalid record {key!r}: lease {lease}, owner {owner}, renewal {renewal}")
         age_ns = max(0, self._sender_clock_ns - stamp_ns)
         own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000
         held = LockRecord(
@@ -93,14 +95,14 @@ class SnapshotLoader:
         self._last_token = token
         table.held.add(held)
         if renewal:
-            # Until it is merged it is in no order of stamps, and a loader may be dropped before.
+            # Valid links are needed in case the loader is abandoned before the merge.
             held.due_prev = held.due_next = DETACHED
             heappush(self._extended.setdefault(lease, []), (own_stamp_ns, token, held))
         else:
             table.queue_due(held)
 
     def finish_slice(self, limit: int = 500) -> LockTable | None:
-        """One slice of the last work, about `limit` keys; the table once all is done, None before."""
+        """Merge about `limit` records. Return the table when it is complete, otherwise None."""
         if self._merging is None:
             if len(self._table.held) != self._count:
                 raise BadSnapshot(f"{len(self._table.held)} held keys, the header said {self._count}")
@@ -110,7 +112,7 @@ class SnapshotLoader:
         return self._table
 
     def finish(self) -> LockTable:
-        """The table, in one go."""
+        """Complete the table in one call."""
         while (table := self.finish_slice()) is None:
             pass
         return table

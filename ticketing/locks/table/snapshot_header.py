@@ -1,4 +1,4 @@
-"""What a snapshot of the lock table begins with."""
+"""The header of a lock table snapshot. It has its own module because mypyc cannot compile msgspec structs."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ SNAPSHOT_FORMAT = 1
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What comes before the slices."""
+    """The state that precedes the slices. Field order is a released format."""
 
     format: int
     next_token: int
     count: int
-    """How many held keys the slices tell, all together."""
+    """The total number of records in the slices."""
     ring: bytes
     """The cancelled owners, oldest first, 8 big-endian bytes each."""
     admin_ids: tuple[str, ...]

@@ -1,28 +1,30 @@
-"""The replicated lock table: who holds what, which owners were cancelled, in what order leases run out.
+"""The replicated lock table.
 
-Every node of a domain applies the same commands in the same order and has the same table, stamps apart.
-Apply reads nothing but the commands and the replicated state: no clock, no limit, no configuration, no
-session (spec 5, 6).
+Every node applies the same commands in the same order, so all tables are equal except for their local timestamps.
+Outcomes depend only on the commands and the replicated state, never on clocks, limits, configuration or sessions.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Container, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, LockCommand, Revoke
-from ticketing.locks.table import listing as lists
+from ticketing.locks.table import listing
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import DETACHED, LEASE_MAX_S, SECOND_NS, LockRecord, sentinel
+from ticketing.locks.table.record import DETACHED, LockRecord, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
-from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
+from ticketing.units import SECOND
 
 NO_EFFECT = -1
-"""The outcome of a command whose condition did not hold: nothing of it took effect."""
+"""The outcome of a command whose condition failed."""
 
 ADMIN_IDS_MAX = 1_024
 NAMES_SHARED_MAX = 4_096
@@ -30,14 +32,14 @@ CHECKSUM_SLICE = 1_000
 
 
 class Revocation(NamedTuple):
-    """An ownership that an operator has ended."""
+    """An applied revocation, for the audit log."""
 
     command: Revoke
     owner: int
     name: str
-    """Whoever held the key, and what it called itself."""
+    """`owner` and `name` describe the revoked holder."""
     next_token: int
-    """The token of the head of the queue, which holds the key now; 0 where nobody waited."""
+    """The new holder's fencing token, or 0 if the key became free."""
 
 
 _NO_KEYS: frozenset[bytes] = frozenset()
@@ -47,58 +49,54 @@ __all__ = ["ADMIN_IDS_MAX", "NO_EFFECT", "TOKEN_LIMIT", "LockRecord", "LockTable
 
 
 class LockTable:
-    """All replicated state of the locks of one domain, and this node's expiry order beside it.
+    """The replicated lock state of one domain, plus this node's expiry order. Only `apply` changes it.
 
-    `next_token` is the token that the next grant gets; for a new domain its first token (spec 2).
+    `next_token` is the fencing token of the next grant.
     """
-
-    __slots__ = (
-        "_due_floor_ns",
-        "_names",
-        "_wall_ms",
-        "admin_ids",
-        "due",
-        "held",
-        "next_token",
-        "revocations",
-        "ring",
-    )
 
     def __init__(self, next_token: int) -> None:
         self.held = HeldKeys()
-        """Readable by anybody, changed by `apply` alone."""
-        self.due = [sentinel() for _ in range(LEASE_MAX_S + 1)]
-        """By lease in seconds: closes the ring of the keys held with it. Invariant: stamps never fall."""
+        self.due = [sentinel() for _ in range(LEASE_MAX + 1)]
+        """The sentinel of one expiry list per lease length. Invariant: timestamps never decrease along a list."""
         assert 0 < next_token < TOKEN_LIMIT, next_token
         self.next_token = next_token
-        self.ring = CancelledOwners()
+        self.expiry_high_water_ns = 0
+        """The latest expiry of any lease that this table has ever held. It never decreases."""
+        self.cancelled = CancelledOwners()
         self.admin_ids: dict[str, None] = {}
-        """The ids of the last 1,024 admin commands, oldest first; see `remember_admin`."""
+        """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
-        """What operators have ended since somebody looked last: whoever applies takes them for the audit."""
-        # Invariant: not after the due time of any held key. It may lag behind (a release does not raise it).
+        """Revocations that the node has not audited yet. The node clears the list."""
+        # Invariant: no lease expires before this time. It can lag, because a release does not raise it.
         self._due_floor_ns = _FOREVER_NS
-        # Names of few clients stand in many records: one string for all that are alike. Not replicated.
+        # Interned client names: a few names appear in many records.
         self._names: dict[str, str] = {}
         self._wall_ms = 0  # of the newest grant
+
+    @property
+    def ring(self) -> CancelledOwners:
+        """The previous name of `cancelled`."""
+        return self.cancelled
 
     # --- apply
 
     def apply(self, commands: Sequence[LockCommand], stamp_ns: int) -> list[int]:
-        """Applies one entry; one outcome a command.
+        """Apply one entry. `stamp_ns` is its receive timestamp on this node, and does not affect the outcomes.
 
-        ChangeOwner and Revoke: the new token, or 0 where it took effect and nobody is next. Extend: 1. Cancel: 0.
-        `NO_EFFECT` where the condition did not hold, for Revoke also where its id is known already.
-        `stamp_ns` is the entry's stamp on this node (spec 7); it has no influence on outcomes.
+        Returns:
+            One outcome per command. ChangeOwner and Revoke give the new fencing token, or 0 if the key became free.
+            Extend gives 1 and Cancel 0. A failed condition or a repeated revocation id gives NO_EFFECT.
+
         """
         outcomes = []
         for command in commands:
             if type(command) is ChangeOwner:
-                outcomes.append(self._turn(command, stamp_ns))
+                outcomes.append(self._change_owner(command, stamp_ns))
             elif type(command) is Extend:
                 outcomes.append(self._extend(command, stamp_ns))
             elif isinstance(command, Cancel):
-                self.ring.extend(command.owners)
+                for owner in command.owners:
+                    self.cancelled.add(owner)
                 outcomes.append(0)
             else:
                 assert isinstance(command, Revoke), f"not a lock command: {command!r}"
@@ -109,13 +107,13 @@ class LockTable:
         if not self.remember_admin(command.command_id):
             return NO_EFFECT
         held = self.held.get(command.turn.key)
-        outcome = self._turn(command.turn, stamp_ns)
+        outcome = self._change_owner(command.turn, stamp_ns)
         if outcome != NO_EFFECT and held is not None:
             self.revocations.append(Revocation(command, held.owner, held.name, outcome))
         return outcome
 
     def remember_admin(self, command_id: str) -> bool:
-        """Notes an admin command's id. False where it is among the last 1,024: it must not act again."""
+        """Record an admin command's id. Return False if it is among the last 1,024, so the command must not run."""
         ids = self.admin_ids
         if command_id in ids:
             return False
@@ -124,34 +122,36 @@ class LockTable:
             del ids[next(iter(ids))]
         return True
 
-    def _turn(self, turn: ChangeOwner, stamp_ns: int) -> int:
-        key = turn.key
+    def _change_owner(self, change: ChangeOwner, stamp_ns: int) -> int:
+        key = change.key
         held = self.held.get(key)
         if held is None:
-            if turn.expect:
+            if change.expect:
                 return NO_EFFECT
         else:
-            if turn.expect != held.token or (turn.renewal != ANY_RENEWAL and turn.renewal != held.renewal):
+            if change.expect != held.token or (
+                change.renewal != ANY_RENEWAL and change.renewal != held.renewal
+            ):
                 return NO_EFFECT
             key = held.key
-        owner = turn.owner
+        owner = change.owner
         if not owner:
             if held is not None:
                 self.held.remove(held)
-                self._leave_due(held)
+                self._unlink_due(held)
             return 0
-        lease = turn.lease
+        lease = change.lease
         token = self.next_token
-        assert 0 < lease <= LEASE_MAX_S, turn
+        assert 0 < lease <= LEASE_MAX, change
         assert token < TOKEN_LIMIT, token
         self.next_token = token + 1
-        name = self._names.get(turn.name)
+        name = self._names.get(change.name)
         if name is None:
-            name = self.share_name(turn.name)
-        wall_ms = turn.wall_ms
+            name = self.share_name(change.name)
+        wall_ms = change.wall_ms
         if wall_ms != self._wall_ms:
             self._wall_ms = wall_ms
-        # One number is kept for all grants of one moment, which come one after another.
+        # Consecutive grants with the same time share one integer object.
         new = LockRecord(key, token, 0, owner, name, lease, self._wall_ms, stamp_ns)
         if held is None:
             self.held.add(new)
@@ -159,25 +159,25 @@ class LockTable:
         else:
             self.held.replace(held, new)
             self.queue_due(new)
-            self._leave_due(held)
+            self._unlink_due(held)
         return token
 
     def _extend(self, extend: Extend, stamp_ns: int) -> int:
         held = self.held.get(extend.key)
         if held is None or held.token != extend.expect:
             return NO_EFFECT
-        for walk in self.held.walks:
-            walk.extending(held)
-        self._leave_due(held)
+        for cursor in self.held.cursors:
+            cursor.on_extend(held)
+        self._unlink_due(held)
         held.renewal += 1
         held.lease = max(held.lease, extend.lease)
-        assert held.lease <= LEASE_MAX_S, extend
+        assert held.lease <= LEASE_MAX, extend
         held.stamp_ns = max(held.stamp_ns, stamp_ns)
         self.queue_due(held)
         return 1
 
     def share_name(self, name: str) -> str:
-        """The one string kept for all that are equal to `name`."""
+        """Intern a client name."""
         names = self._names
         shared = names.get(name)
         if shared is None:
@@ -189,9 +189,9 @@ class LockTable:
     # --- expiry order
 
     def queue_due(self, held: LockRecord, before: LockRecord | None = None) -> None:
-        """Puts `held` last among those of its lease, or right before the later stamp of `before`.
+        """Insert a record into its expiry list, at the end or ahead of `before`.
 
-        Its stamp rises to that of its predecessor where it was earlier: later is safe (spec 7).
+        A timestamp earlier than its predecessor's is raised to match, since expiring late is safe.
         """
         end = self.due[held.lease]
         after = end if before is None else before
@@ -201,30 +201,35 @@ class LockTable:
         held.due_prev = last
         held.due_next = after
         last.due_next = after.due_prev = held
-        if last is end:
-            due_ns = held.stamp_ns + held.lease * SECOND_NS
-            if due_ns < self._due_floor_ns:
-                self._due_floor_ns = due_ns
+        due_ns = held.stamp_ns + held.lease * SECOND
+        if due_ns < self._due_floor_ns:
+            self._due_floor_ns = due_ns
+        if due_ns > self.expiry_high_water_ns:
+            self.expiry_high_water_ns = due_ns
 
-    def _leave_due(self, held: LockRecord) -> None:
+    def _unlink_due(self, held: LockRecord) -> None:
         before, after = held.due_prev, held.due_next
         before.due_next = after
         after.due_prev = before
         held.due_prev = held.due_next = DETACHED
 
     def next_due_ns(self) -> int | None:
-        """A moment before which no lease is over; None where nothing is held.
+        """Return a time before which no lease expires, or None if no key is held.
 
-        It may be early (releases do not move it): then `overdue` at that moment finds nothing and moves it
-        on. What is overdue stays due until its expiry is applied: who has proposed that paces its next look.
+        The time can be early, in which case `overdue` finds nothing and advances it. An expired lease stays due
+        until its expiry is applied, so the caller must pace its scans.
         """
-        return self._due_floor_ns if self.held else None
+        return self._due_floor_ns if self.held.count else None
+
+    def last_expiry_ns(self) -> int:
+        """Return the latest expiry among the keys held now, or 0 if no key is held."""
+        return max((end.due_prev.due_ns for end in self.due if end.due_prev is not end), default=0)
 
     def overdue(self, now_ns: int, limit: int, skip: Container[bytes] = _NO_KEYS) -> list[LockRecord]:
-        """At most `limit` records whose lease is over by this node's elapsed clock, oldest first in a lease.
+        """Return up to `limit` expired records, oldest first within each lease length.
 
-        Keys in `skip` (in flight already) are passed over and do not count, so that a slice always makes
-        progress; the work is bounded by `limit`, the skipped overdue keys and the 250 leases.
+        Keys in `skip` do not count towards the limit, so every slice makes progress. The work is bounded by
+        `limit`, the size of `skip` and the 250 lists.
         """
         found: list[LockRecord] = []
         if now_ns < self._due_floor_ns:
@@ -234,8 +239,8 @@ class LockTable:
             held = end.due_next
             if held is end:
                 continue
-            floor_ns = min(floor_ns, held.stamp_ns + lease * SECOND_NS)
-            stamped_until_ns = now_ns - lease * SECOND_NS
+            floor_ns = min(floor_ns, held.stamp_ns + lease * SECOND)
+            stamped_until_ns = now_ns - lease * SECOND
             while held is not end and held.stamp_ns <= stamped_until_ns and len(found) < limit:
                 if held.key not in skip:
                     found.append(held)
@@ -246,49 +251,51 @@ class LockTable:
     # --- snapshots and lists
 
     def begin_snapshot(self) -> SnapshotReader:
-        """Fixes the present state for reading in slices; any number of applies may follow meanwhile."""
-        return SnapshotReader(self)
+        """Capture the current state for reading in slices."""
+        cancelled, admin_ids = self.cancelled.to_bytes(), tuple(self.admin_ids)
+        header = SnapshotHeader(SNAPSHOT_FORMAT, self.next_token, self.held.count, cancelled, admin_ids)
+        return SnapshotReader(self.held, self, header)
 
     def oldest(self, count: int) -> list[LockRecord]:
-        """At most `count` ownerships, those granted longest ago first."""
-        return lists.oldest(self, count)
+        """Return the `count` oldest grants."""
+        return list(islice(self.held.values(), count))
 
     def least_left(self, count: int) -> list[LockRecord]:
-        """At most `count` ownerships in the order in which their leases are over."""
-        return lists.least_left(self, count)
+        """Return the `count` grants that expire first, including overdue ones."""
+        return listing.least_left(self.due, count)
 
-    def page(self, after_key: bytes, prefix: bytes, count: int) -> KeyPage:
-        """A search for the `count` smallest keys above `after_key` (b"" at first) with this prefix."""
-        return KeyPage(self, after_key, prefix, count)
+    def page(self, after_key: bytes, prefix: bytes, count: int, matches: listing.KeyFilter = None) -> KeyPage:
+        """Start a search for the `count` smallest keys above `after_key` that have `prefix` and pass `matches`."""
+        return KeyPage(self.held, self, after_key, prefix, count, matches)
 
-    # --- whole-table matters
+    # --- whole-table operations
 
     def checksum(self) -> int:
-        """64 bits over all replicated state, stamps not among it: equal on all nodes at equal index. O(n)."""
-        reckoning = TableChecksum(self)
-        while (found := reckoning.step(CHECKSUM_SLICE)) is None:
+        """Compute the `TableChecksum` in one call. This takes O(n) time."""
+        checksum = TableChecksum(self.begin_snapshot())
+        while (found := checksum.step(CHECKSUM_SLICE)) is None:
             pass
         return found
 
     def dismantle(self, limit: int) -> bool:
-        """Frees at most `limit` records of a table that was replaced; True once nothing is left.
+        """Free up to `limit` records of a discarded table, and return whether it is empty.
 
-        A table that is merely dropped is freed in one piece. No other method may be called once this has begun.
+        This avoids the pause of freeing a large table at once. No other method may be called afterwards.
         """
         keys = self.held
-        keys.walks.clear()
+        keys.cursors.clear()
         for _ in range(limit):
             held = keys.take_any()
             if held is None:
                 for end in (keys.tokens, *self.due):
                     end.older = end.newer = end.due_prev = end.due_next = DETACHED
                 return True
-            self._leave_due(held)
+            self._unlink_due(held)
         return False
 
     def __del__(self) -> None:
-        # Frees what stands in the orders, so whoever needs `held` has to keep the table. Neighbours refer to
-        # each other, and the garbage collector does not know them.
+        # Records form reference cycles that the garbage collector cannot see. Code that uses `held` must therefore
+        # keep the table alive.
         if not sys.is_finalizing():
             while not self.dismantle(len(self.held) + 1):
                 pass

@@ -36,6 +36,7 @@ class PeerKind(IntEnum):
     MEMBERSHIP = 4
     SNAPSHOT = 5
     LEAVE = 6
+    RECOVERY = 7
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

@@ -132,8 +132,9 @@ class Peers:
     accepted.
     """
 
-    def __init__(self, host: PeerHost, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
-        self._host = host
+    def __init__(self, host: PeerHost | None, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
+        if host is not None:
+            self._host = host
         self._shell = shell
         self._rng = rng
         self.secrets = tuple(secrets)
@@ -148,6 +149,10 @@ class Peers:
         self.heard_ns: dict[int, int] = {}
         """By incarnation, for those with a link either way: when something came from it last."""
         self.counters: dict[str, int] = {"links_refused": 0, "frames_lost": 0, "handshakes_failed": 0}
+
+    def attach(self, host: PeerHost) -> None:
+        """Set the receiver of link events. Call this before any other method."""
+        self._host = host
 
     # --- who is dialled
 
@@ -538,7 +543,7 @@ class Peers:
                 if now_ns - target.dialled_ns > HANDSHAKE_NS:
                     self._close(link, now_ns)
             elif now_ns - self.heard_ns.get(target.peer.facts.incarnation, target.dialled_ns) > SILENT_NS:
-                self._shell.log("info", "peer is silent: dialling again", place=target.place)
+                self._shell.log("debug", "peer is silent: dialling again", place=target.place)
                 self._close(link, now_ns)
         for link in list(self._inbound):
             state: LinkState = link.logic

@@ -1,0 +1,73 @@
+"""The registry of active keys. A key that is merely held or free costs the lock manager nothing."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from ticketing.locks.manager.keystate import KeyState
+from ticketing.locks.manager.session import ManagerSession
+
+
+class ActiveKeys:
+    """Creates, indexes and drops `KeyState` records. Other parts only read the public attributes."""
+
+    def __init__(self) -> None:
+        self.states: dict[bytes, KeyState] = {}
+        self.free_count = 0
+        """The number of states with `free` set."""
+        self.deferred_ends: dict[KeyState, None] = OrderedDict()
+        """Keys whose release, revocation or extension waits for budget, oldest first."""
+        self.deferred_grants: dict[KeyState, None] = OrderedDict()
+        """Free keys whose grant waits for budget or for the clock gate, oldest first."""
+        self._watchers: dict[ManagerSession, dict[KeyState, None]] = {}
+
+    def activate(self, key: bytes, *, free: bool = False) -> KeyState:
+        """Return the key's state, creating it if necessary."""
+        state = self.states.get(key)
+        if state is None:
+            state = self.states[key] = KeyState(key, free)
+            self.free_count += free
+        return state
+
+    def set_free(self, state: KeyState, free: bool) -> None:
+        """Record whether the key has no holder."""
+        self.free_count += free - state.free
+        state.free = free
+
+    def drop_if_idle(self, state: KeyState) -> bool:
+        """Forget a key that has nothing pending, and return whether it was dropped."""
+        if not state.idle:
+            return False
+        del self.states[state.key]
+        self.free_count -= state.free
+        if state.deferred_in is not None:
+            self.defer(state, None)
+        if state.watched is not None:
+            self.watch(state, None)
+        return True
+
+    def defer(self, state: KeyState, queue: dict[KeyState, None] | None) -> None:
+        """Move a key to `deferred_ends`, `deferred_grants` or neither. A key already there keeps its position."""
+        if state.deferred_in is not queue:
+            if state.deferred_in is not None:
+                del state.deferred_in[state]
+            if queue is not None:
+                queue[state] = None
+            state.deferred_in = queue
+
+    def watch(self, state: KeyState, session: ManagerSession | None) -> None:
+        """Have `pop_watchers(session)` return this key. A key watches at most one session."""
+        previous, state.watched = state.watched, session
+        if previous is not None and previous is not session:
+            del self._watchers[previous][state]
+            if not self._watchers[previous]:
+                del self._watchers[previous]
+        if session is not None:
+            self._watchers.setdefault(session, {})[state] = None
+
+    def pop_watchers(self, session: ManagerSession) -> dict[KeyState, None]:
+        """Return the keys that watch `session`, and end their watch."""
+        states = self._watchers.pop(session, {})
+        for state in states:
+            state.watched = None
+        return states

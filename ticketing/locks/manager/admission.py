@@ -1,0 +1,131 @@
+"""Admits a new acquire. This implements the acquire rows of docs/internals/specification.md#requests."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.keystate import FREEING, KeyState, Waiter
+from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.table import LockTable
+
+
+class ManagerLimits(NamedTuple):
+    """Capacity limits. An acquire that would exceed one receives `B`."""
+
+    waiters_per_session: int = 50_000
+    waiters_per_key: int = 100_000
+    waiters: int = 200_000
+    keys: int = 1_000_000
+
+
+class Admission:
+    """Refuses an acquire, queues it, or passes it straight to the scheduler."""
+
+    def __init__(
+        self,
+        table: LockTable,
+        keys: ActiveKeys,
+        waiters: WaitQueues,
+        proposals: ProposalBuffer,
+        replies: Replies,
+        resends: Resends | None,
+        scheduler: KeyScheduler,
+        limits: ManagerLimits,
+    ) -> None:
+        self.probes: list[ManagerSession] = []
+        self._held = table.held
+        self._cancelled = table.cancelled
+        self._keys = keys
+        self._waiters = waiters
+        self._proposals = proposals
+        self._replies = replies
+        self._resends = resends
+        self._scheduler = scheduler
+        self._limits = limits
+
+    def admit(self, waiter: Waiter, key: bytes, now_ns: int) -> None:
+        """Handle an acquire whose fields are in range."""
+        # A cancel in flight counts as applied, because `T` is a true reply in both cases.
+        if waiter.owner in self._cancelled or waiter.owner in self._proposals.cancelling:
+            self._replies.timeout(waiter, key, "cancelled_owner")
+            return
+        keys, scheduler = self._keys, self._scheduler
+        held = self._held.get(key)
+        contended = held is not None or key in keys.states
+        # Sharing the holder's key object saves memory when many keys have one waiter each.
+        state = keys.activate(key if held is None else held.key, free=held is None)
+        # Revoking a free key activates it even beyond the limit, so an existing state does not imply admission.
+        new_key = not (held or state.first or state.try_waiter or state.grantee)
+        if new_key and self._held.count + keys.free_count > self._limits.keys:
+            self._replies.busy(waiter, key, "busy_keys")
+        elif contended:
+            self._admit_contended(waiter, state, held, now_ns)
+            return
+        elif not scheduler.gate_open and not waiter.wait:
+            self._replies.busy(waiter, key, "busy_clock")
+        else:
+            # Hot path: with one request on a free key, `settle` would have no other choice.
+            behind_others = self._proposals.congested and keys.deferred_grants
+            if scheduler.gate_open and not behind_others and scheduler.propose_grant(state, waiter):
+                return
+            self._queue(waiter, state)
+            keys.defer(state, keys.deferred_grants)
+        keys.drop_if_idle(state)
+
+    def _admit_contended(self, waiter: Waiter, state: KeyState, held: LockRecord | None, now_ns: int) -> None:
+        grantee = state.grantee
+        if grantee is not None and grantee.owner == waiter.owner:
+            if grantee.session.ended and grantee.lease == waiter.lease:
+                self._scheduler.take_over(state, waiter)
+                return
+            self._probe(grantee.session, waiter)
+            self._keys.watch(state, grantee.session)
+        if self._resends is not None and held is not None and held.owner == waiter.owner:
+            holder = self._resends.session_of(held.token)
+            if holder.ended and not state.in_flight:
+                self._resends.begin(waiter, held, state)
+                self._scheduler.settle(state, now_ns)
+                return
+            self._probe(holder, waiter)
+        newest = self._waiters.newest_of_owner(waiter.owner)
+        if newest is not None and newest.state is state:
+            self._probe(newest.session, waiter)
+        if waiter.wait:
+            self._queue(waiter, state)
+        else:
+            self._try_acquire(waiter, state, held)
+        if not state.in_flight and not self._keys.drop_if_idle(state) and state.deferred_in is None:
+            self._scheduler.settle(state, now_ns)
+
+    def _try_acquire(self, waiter: Waiter, state: KeyState, held: LockRecord | None) -> None:
+        """Keep a try-acquire only if the key is free or being freed, and no live request is ahead of it."""
+        scheduler = self._scheduler
+        available = state.in_flight == FREEING if state.in_flight else held is None
+        if not available or scheduler.live_try_waiter(state) or scheduler.head(state, waiter.read_ns):
+            self._replies.timeout(waiter, state.key, "not_free")
+        elif not state.in_flight and not scheduler.gate_open:
+            self._replies.busy(waiter, state.key, "busy_clock")
+        else:
+            self._queue(waiter, state)
+
+    def _queue(self, waiter: Waiter, state: KeyState) -> None:
+        if state.waiting >= self._limits.waiters_per_key:
+            self._replies.busy(waiter, state.key, "busy_key")
+        elif self._waiters.count >= self._limits.waiters:
+            self._replies.busy(waiter, state.key, "busy_waiters")
+        elif self._waiters.count_of_session(waiter.session) >= self._limits.waiters_per_session:
+            self._replies.busy(waiter, state.key, "busy_session")
+        else:
+            self._waiters.add(state, waiter)
+
+    def _probe(self, older: ManagerSession, waiter: Waiter) -> None:
+        """Request a keep-alive for a session whose owner has reappeared on another one: it may be dead."""
+        if older is not waiter.session and not older.ended and self.probes[-1:] != [older]:
+            self.probes.append(older)

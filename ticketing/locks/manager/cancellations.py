@@ -1,0 +1,56 @@
+"""Completes cancels after their log entry has been applied."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ticketing.locks.manager.keystate import KeyState, Request
+from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.scheduler import KeyScheduler
+from ticketing.locks.manager.wait_queue import WaitQueues
+
+REMOVALS_PER_SLICE = 2_000
+
+
+class Cancellations:
+    """Removes the waiters of cancelled owners in slices. One owner can have any number of waiters."""
+
+    def __init__(self, waiters: WaitQueues, proposals: ProposalBuffer, scheduler: KeyScheduler) -> None:
+        self.unfinished: deque[list[Request]] = deque()
+        """The requests of each applied cancel command whose owners may still have waiters."""
+        self._waiters = waiters
+        self._proposals = proposals
+        self._scheduler = scheduler
+        self._dequeued: set[tuple[int, bytes]] = set()  # (owner, key), for the oldest unfinished command
+        self._removals_left = REMOVALS_PER_SLICE
+
+    def begin_slice(self) -> None:
+        """Renew the allowance for removing waiters."""
+        self._removals_left = REMOVALS_PER_SLICE
+
+    def applied(self) -> None:
+        """Start on the cancel command that the table has just applied."""
+        self.unfinished.append(self._proposals.pop_applied_cancels())
+
+    def advance(self, touched: dict[KeyState, None]) -> list[Request]:
+        """Reply `T` to cancelled waiters and add their keys to `touched`.
+
+        Returns:
+            The cancels of the oldest command once its owners have no waiters left, otherwise nothing.
+
+        """
+        if not self.unfinished:
+            return []
+        for request in self.unfinished[0]:
+            for waiter in self._waiters.of_owner(request.ident, self._removals_left):
+                self._removals_left -= 1
+                state = self._scheduler.time_out(waiter, "cancelled_waiting")
+                self._dequeued.add((request.ident, state.key))
+                touched[state] = None
+            if request.ident in self._waiters.by_owner:
+                return []
+        for request in self.unfinished[0]:
+            self._proposals.finish_cancel(request.ident)
+            request.dequeued = (request.ident, request.key) in self._dequeued
+        self._dequeued.clear()
+        return self.unfinished.popleft()

@@ -1,0 +1,73 @@
+"""Encodes replies into session buffers, and counts them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
+from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.manager.stats import LockStats
+from ticketing.protocol import frames
+from ticketing.protocol.decoder import ReplyDecoder
+
+WAITED_MS_MAX = 0xFFFF_FFFF
+
+
+class Replies:
+    """Writes to `session.out` and lists each such session once in `dirty`. A `reason` is a name from `COUNTERS`."""
+
+    def __init__(self, stats: LockStats, dirty: list[ManagerSession]) -> None:
+        self._stats = stats
+        self._dirty = dirty
+
+    def granted(self, waiter: Waiter, key: bytes, token: int, waited_ms: int, reason: str) -> None:
+        """Reply `A` or `G`, to match the request."""
+        if waiter.op == frames.ACQUIRE:
+            frame = frames.encode_granted(token, waiter.owner, key)
+        else:
+            frame = frames.encode_granted_waited(
+                token, waiter.owner, min(max(waited_ms, 0), WAITED_MS_MAX), key
+            )
+        self._send(waiter.session, frame, reason)
+
+    def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `T`."""
+        self._send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
+
+    def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `B`."""
+        self._send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
+
+    def not_leading(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `V`, or `B` to a legacy client, which does not know `V`."""
+        encode = frames.encode_busy if waiter.op == frames.ACQUIRE else frames.encode_not_leading
+        self._send(waiter.session, encode(waiter.owner, key), "not_leading")
+
+    def result(self, request: Request, *, succeeded: bool) -> None:
+        """Reply `R`, `X` or `N` to a release, cancel or extension."""
+        if not succeeded:
+            self._send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
+        elif request.kind == EXTEND:
+            self._send(request.session, frames.encode_extended(request.ident, request.key), "extended")
+        else:
+            reason = "cancelled" if request.kind == CANCEL else "released"
+            self._send(request.session, frames.encode_released(request.ident, request.key), reason)
+
+    def _send(self, session: ManagerSession, frame: bytes, reason: str) -> None:
+        self._stats.counters[reason] += 1
+        if not session.ended:
+            session.out.append(frame)
+            if not session.queued:
+                session.queued = True
+                self._dirty.append(session)
+
+
+def grants_in(out: Sequence[bytes]) -> list[tuple[int, bytes]]:
+    """Return (fencing token, key) for each grant among unsent reply frames.
+
+    Decoding the buffer when a session ends avoids a separate record per grant, which could go stale.
+    """
+    decoder = ReplyDecoder()
+    replies = decoder.feed(b"".join(out))
+    assert decoder.problem is None, decoder.detail
+    return [(token, key) for op, token, _, _, key in replies if op in (frames.GRANTED, frames.GRANTED_WAITED)]

@@ -1,0 +1,53 @@
+"""Disposes of open requests when leadership ends. See docs/internals/specification.md#sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.keystate import REVOKE, KeyState, Request
+from ticketing.locks.manager.replies import Replies
+from ticketing.locks.manager.wait_queue import WaitQueues
+
+LOST = -2
+"""The outcome of a revocation that was not applied before leadership ended. It can be retried with the same id."""
+
+
+class StepDown:
+    """Replies `V` to acquires that were never proposed, and lists the sessions with any other open request."""
+
+    def __init__(
+        self, keys: ActiveKeys, waiters: WaitQueues, replies: Replies, others: list[Request]
+    ) -> None:
+        self.stranded = dict.fromkeys(request.session for request in others)
+        self.more = True
+        # No state is created or dropped any more, so the iterator stays valid between slices.
+        self._states: Iterator[KeyState] = iter(keys.states.values())
+        self._waiters = waiters
+        self._replies = replies
+
+    def advance(self, limit: int) -> None:
+        """Handle at most `limit` items: first the active keys, then the waiters."""
+        for state in islice(self._states, limit):
+            limit -= 1
+            self._abandon(state)
+        for waiter in self._waiters.some(limit):
+            self._replies.not_leading(waiter, self._waiters.remove(waiter).key)
+        self.more = not limit or self._waiters.count > 0
+
+    def _abandon(self, state: KeyState) -> None:
+        state.deferred_in = None  # breaks a reference cycle
+        if state.grantee is not None:
+            if state.batch.taken_ns < 0:
+                self._replies.not_leading(state.grantee, state.key)
+            else:
+                self.stranded[state.grantee.session] = None
+        requests = list(state.backlog or ())
+        if state.request is not None:
+            requests += (state.request, *state.request.merged)
+        for request in requests:
+            if request.kind == REVOKE:
+                request.done(LOST)
+            else:
+                self.stranded[request.session] = None
