@@ -1,4 +1,4 @@
-"""A CA and certificates for loopback, made once a test run."""
+"""A test CA whose certificates pass strict X.509 verification."""
 
 from __future__ import annotations
 
@@ -14,9 +14,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ticketing.server.settings import TlsFiles
 
+CA_USAGE = x509.KeyUsage(
+    *[False] * 5, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False
+)
+
 
 class Authority:
-    """Issues certificates into a folder."""
+    """Issues certificates into a directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -26,6 +30,7 @@ class Authority:
         certificate = (
             self._builder(self._name, self._key.public_key(), datetime.timedelta(days=30))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(CA_USAGE, critical=True)
             .sign(self._key, hashes.SHA256())
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
@@ -42,6 +47,10 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(days=2))
             .not_valid_after(now + ends_in)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
+            )
         )
 
     def issue(

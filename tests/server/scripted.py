@@ -176,8 +176,10 @@ class Door:
         return self._output.getvalue()
 
 
-def settings_for(folder: Path, *, tls: TlsFiles | None = None, **fields: Any) -> ServerSettings:
-    place = NodeSpec("node-1", "127.0.0.1:0", "127.0.0.1:0", "127.0.0.1:0")
+def settings_for(
+    folder: Path, *, tls: TlsFiles | None = None, host: str = "127.0.0.1", **fields: Any
+) -> ServerSettings:
+    place = NodeSpec("node-1", f"{host}:0", f"{host}:0", f"{host}:0")
     other = NodeSpec("node-2", "127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1")
     return ServerSettings(
         node=NodeSettings(place="node-1", places=(place, other), client_tokens=("t",), peer_secrets=(b"s",)),

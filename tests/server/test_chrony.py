@@ -1,103 +1,86 @@
-"""What chrony's own tool says, and what is made of it."""
-
-from __future__ import annotations
-
-import asyncio
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any
+"""The chrony check, against a scripted `chronyc`."""
 
 import pytest
 
+from tests.server.scripted import open_door
 from ticketing.server import chrony
 
-Run = Callable[[Any], Any]
 
-LINE = (
-    "A9FEA97B,169.254.169.123,4,1700000000.123456789,-0.000002313,-0.000001000,0.000010,"
-    "-12.345,0.001,0.02,0.000400,0.000200,16.2,Normal\n"
-)
-
-
-def line(**fields: str) -> str:
-    parts = LINE.strip().split(",")
-    at = {"stratum": 2, "offset": 4, "delay": 10, "dispersion": 11, "leap": 13}
-    for name, value in fields.items():
-        parts[at[name]] = value
-    return ",".join(parts) + "\n"
+def tracking(
+    reference="C0000201", stratum=4, offset=-0.000002, delay=0.0004, dispersion=0.0002, leap="Normal"
+):
+    return f"{reference},192.0.2.1,{stratum},1700000000.1,{offset},0,0,-12.3,0,0,{delay},{dispersion},16.2,{leap}\n"
 
 
-def test_a_synchronised_clock_is_inside_with_its_bound_in_the_detail() -> None:
-    verdict = chrony.judge(LINE, 0.25)
-    assert verdict.synchronised
-    assert verdict.detail == "chrony: stratum 4, within 0.4 ms"
-
-
-@pytest.mark.parametrize(
-    "output",
-    [
-        "",
-        "506 Cannot talk to daemon\n",
-        LINE + LINE,
-        LINE.strip() + ",more\n",
-        line(stratum="x"),
-        line(offset="nan"),
-        line(stratum="0"),
-        line(stratum="16"),
-        line(leap="Not synchronised"),
-        line(leap=""),
-        line(offset="-0.3"),
-        line(dispersion="0.3"),
-        line(delay="0.6"),
-    ],
-)
-def test_everything_else_is_outside(output: str) -> None:
-    assert not chrony.judge(output, 0.25).synchronised
-
-
-def tool(folder: Path, text: str) -> str:
-    path = folder / "chronyc"
+def script(directory, text):
+    path = directory / "chronyc"
     path.write_text(f"#!/bin/sh\n{text}\n")
     path.chmod(0o755)
     return str(path)
 
 
-def test_the_tool_is_run_and_read(tmp_path: Path) -> None:
-    command = tool(tmp_path, f'[ "$*" = "-c tracking" ] && echo "{LINE.strip()}"')
-    assert chrony.ask(command, 0.25).synchronised
+def chronyc(directory, **reports):
+    for name, text in reports.items():
+        (directory / name).write_text(text)
+    return script(directory, f'[ "$1" = -c ] && cat "{directory}/$2"')
 
 
-@pytest.mark.parametrize(("text", "says"), [("exit 1", "status 1"), ("echo nonsense", "cannot be read")])
-def test_a_tool_that_fails_means_outside(tmp_path: Path, text: str, says: str) -> None:
-    verdict = chrony.ask(tool(tmp_path, text), 0.25)
-    assert not verdict.synchronised
-    assert says in verdict.detail
+def test_synchronised_clock_passes_and_reports_its_error_bound(tmp_path):
+    verdict = chrony.check(chronyc(tmp_path, tracking=tracking()), 0.25)
+    assert verdict.synchronised
+    assert "0.4 ms" in verdict.detail
 
 
-def test_a_tool_that_is_not_there_or_does_not_answer_means_outside(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert "cannot be run" in chrony.ask(str(tmp_path / "none"), 0.25).detail
-    monkeypatch.setattr(chrony, "ANSWER_S", 0.05)
-    assert "did not answer" in chrony.ask(tool(tmp_path, "exec sleep 5"), 0.25).detail
+@pytest.mark.parametrize(
+    "report",
+    [
+        "",
+        "506 Cannot talk to daemon\n",
+        tracking() * 2,
+        tracking(leap="Normal,more"),
+        tracking(reference="7F7F0101", stratum=10),
+        tracking(stratum="x"),
+        tracking(stratum=0),
+        tracking(stratum=16),
+        tracking(leap="Not synchronised"),
+        tracking(leap=""),
+        tracking(offset="nan"),
+        tracking(offset=-0.3),
+        tracking(dispersion=0.3),
+        tracking(delay=0.6),
+    ],
+)
+def test_any_other_report_fails(tmp_path, report):
+    assert not chrony.check(chronyc(tmp_path, tracking=report), 0.25).synchronised
 
 
-def test_before_its_first_word_the_clock_is_outside(on_loop: Run, tmp_path: Path) -> None:
-    said: list[tuple[bool, str]] = []
+@pytest.mark.parametrize(
+    ("sources", "authenticated"),
+    [
+        ("^,*,nts", True),
+        ("^,*,key\n^,+,nts\n^,-,plain", True),
+        ("^,*,nts\n^,+,plain", False),
+        ("^,?,nts\n^,*,plain", False),
+        ("^,?,nts", False),
+        ("#,*,PHC0", False),
+        ("garbage", False),
+    ],
+)
+def test_every_source_in_use_must_be_authenticated(tmp_path, sources, authenticated):
+    command = chronyc(tmp_path, tracking=tracking(), sources=sources, authdata="nts,NTS\nkey,SK\nplain,-")
+    assert chrony.check(command, 0.25, require_authenticated=True).synchronised is authenticated
+    assert chrony.check(command, 0.25).synchronised
 
-    async def scene() -> None:
-        told = asyncio.Event()
 
-        def says(synchronised: bool, detail: str) -> None:
-            said.append((synchronised, detail))
-            if synchronised:
-                told.set()
+def test_missing_failing_or_hanging_chronyc_fails(tmp_path, monkeypatch):
+    assert not chrony.check(str(tmp_path / "missing"), 0.25).synchronised
+    for ending in ("exit 1", "exec sleep 5"):
+        monkeypatch.setattr(chrony, "TIMEOUT_S", 0.2)
+        assert not chrony.check(script(tmp_path, f'echo "{tracking()}"; {ending}'), 0.25).synchronised
 
-        command = tool(tmp_path, f'echo "{LINE.strip()}"')
-        following = asyncio.ensure_future(chrony.follow(command, 0.25, says))
-        await told.wait()
-        following.cancel()
-        await asyncio.wait([following])
 
-    on_loop(scene())
-    assert [synchronised for synchronised, _ in said] == [False, True]
+@pytest.mark.parametrize("required", [False, True])
+async def test_node_distrusts_its_clock_until_chrony_passes(tmp_path, required):
+    command = chronyc(tmp_path, tracking=tracking())
+    async with open_door(tmp_path, chronyc=command, clock_require_authenticated=required) as door:
+        assert [(await door.node.next("clock"))[0] for _ in range(2)] == [False, not required]

@@ -1,78 +1,75 @@
-"""chrony itself: a `chronyd -x`, which leaves the machine's clock alone, asked by its own `chronyc`."""
-
-from __future__ import annotations
+"""The chrony check against real daemons on loopback. `chronyd -x` never adjusts the host's clock."""
 
 import os
 import shutil
 import subprocess
 import tempfile
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.cluster import free_client_port
+from tests.e2e.waiting import until
+from tests.operations.needs import missing
+from tests.server.test_chrony import script
 from ticketing.server import chrony
 
 pytestmark = pytest.mark.process
-STARTS_S = 30.0
 
 
-@pytest.fixture
-def folder() -> Iterator[Path]:
-    """Short enough for a socket's name; chronyd wants it to itself."""
+@asynccontextmanager
+async def chronyd(*lines):
+    """Run a daemon with this configuration, and yield a `chronyc` wrapper that talks to it."""
+    if os.geteuid() != 0 or shutil.which("chronyd") is None:
+        missing("this test needs root and chrony (Debian: apt-get install chrony)")
+    # Unlike tmp_path, this is short enough for a Unix socket.
     with tempfile.TemporaryDirectory(prefix="chrony-") as name:
-        yield Path(name)
+        socket = Path(name, "command")
+        own = ("port 0", "cmdport 0", f"bindcmdaddress {socket}", f"pidfile {name}/pid")
+        with subprocess.Popen(["chronyd", "-4", "-x", "-d", "-u", "root", *own, *lines]) as daemon:  # noqa: ASYNC220
+            try:
+                await until(socket.exists, "chronyd listens")
+                yield script(Path(name), f'exec chronyc -h {socket} "$@"')
+            finally:
+                daemon.kill()
 
 
-@contextmanager
-def chronyd(folder: Path, *lines: str) -> Iterator[str]:
-    """A daemon with these lines of configuration; its tool, as `[clock] chronyc` would name it."""
-    if os.geteuid() != 0:
-        pytest.skip("chronyd is started by root alone")
-    if shutil.which("chronyd") is None or shutil.which("chronyc") is None:
-        pytest.skip("chrony is not installed (Debian: apt-get install chrony)")
-    socket, configuration = folder / "command", folder / "chrony.conf"
-    own = ("port 0", "cmdport 0", f"bindcmdaddress {socket}", f"pidfile {folder / 'pid'}")
-    configuration.write_text("\n".join([*own, *lines, ""]))
-    tool = folder / "chronyc"
-    tool.write_text(f'#!/bin/sh\nexec chronyc -h {socket} "$@"\n')
-    tool.chmod(0o755)
-    with (folder / "log").open("wb") as log:
-        daemon = subprocess.Popen(
-            ["chronyd", "-x", "-d", "-u", "root", "-f", str(configuration)],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-        )
-    try:
-        deadline = time.monotonic() + STARTS_S
-        while not socket.exists():
-            assert daemon.poll() is None, (folder / "log").read_text()
-            assert time.monotonic() < deadline, "it does not listen"
-            time.sleep(0.02)
-        yield str(tool)
-    finally:
-        daemon.kill()
-        daemon.wait(10)
-
-
-def test_a_chrony_that_has_a_time_is_inside(folder: Path) -> None:
-    with chronyd(folder, "local stratum 8") as tool:
-        verdict = chrony.ask(tool, 0.25)
-    assert verdict == chrony.Verdict(True, "chrony: stratum 8, within 0.0 ms")
-
-
-def test_a_chrony_without_a_source_is_outside(folder: Path) -> None:
-    with chronyd(folder) as tool:
-        verdict = chrony.ask(tool, 0.25)
-    assert verdict == chrony.Verdict(False, "chrony: not synchronised")
-
-
-def test_a_chrony_that_has_ended_is_outside(folder: Path) -> None:
-    with chronyd(folder, "local stratum 8") as tool:
-        assert chrony.ask(tool, 0.25).synchronised
-    verdict = chrony.ask(tool, 0.25)
+@pytest.mark.parametrize("lines", [(), ("local stratum 10",)])
+async def test_chrony_without_an_external_source_fails(lines):
+    async with chronyd(*lines) as command:
+        verdict = chrony.check(command, 0.25)
     assert not verdict.synchronised
-    assert "ended with status 1" in verdict.detail
+    assert "not synchronised" in verdict.detail
+
+
+@pytest.mark.parametrize(
+    ("option", "shown"),
+    [("", "not authenticated"), ("key 1", "authenticated (key)"), ("nts", "authenticated (NTS)")],
+)
+async def test_authentication_of_a_real_source(tmp_path, authority, option, shown):
+    port = free_client_port(3)
+    keys = tmp_path / "keys"
+    keys.write_text(f"1 SHA256 HEX:{'5A' * 32}\n")
+    files = authority.issue("nts", "127.0.0.1")
+    server = (
+        *("local stratum 1", "bindaddress 127.0.0.1", "allow 127.0.0.1", f"port {port}", f"keyfile {keys}"),
+        *(f"ntsport {port + 1}", f"ntsservercert {files.certificate}", f"ntsserverkey {files.key}"),
+        "ntsprocesses 0",
+    )
+    client = (
+        f"server 127.0.0.1 port {port} ntsport {port + 1} minpoll -4 maxpoll -4 {option}",
+        *(f"keyfile {keys}", f"ntstrustedcerts {files.ca}", "nosystemcert", f"cmdport {port + 2}"),
+    )
+    # An unprivileged chronyc falls back to this UDP port, where chronyd refuses `authdata` by default.
+    unprivileged = script(tmp_path, f'exec chronyc -h 127.0.0.1 -p {port + 2} "$@"')
+    async with chronyd(*server), chronyd(*client) as command:
+        await until(lambda: chrony.check(command, 5).synchronised, "chronyd synchronises", 30)
+        verdict = chrony.check(command, 5, require_authenticated=True)
+        assert verdict.synchronised is bool(option)
+        assert shown in verdict.detail
+        assert chrony.check(unprivileged, 5).synchronised
+        refused = chrony.check(unprivileged, 5, require_authenticated=True)
+        assert not refused.synchronised
+        assert "501" in refused.detail
+    assert not chrony.check(unprivileged, 5).synchronised

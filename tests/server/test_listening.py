@@ -124,6 +124,21 @@ def test_all_listeners_are_bound_or_none(tmp_path: Path) -> None:
         close_all(bind_all("client", f"127.0.0.1:{client}"))
 
 
+@pytest.mark.parametrize("has_ipv6", [True, False])
+def test_ipv6_wildcard_accepts_every_available_family(monkeypatch, has_ipv6):
+    if has_ipv6:
+        try:
+            socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+        except OSError:
+            pytest.skip("this host has no IPv6 loopback")
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: has_ipv6)
+    (listener,) = bind_all("client", "[::]:0")
+    with listener:
+        assert listener.family == (socket.AF_INET6 if has_ipv6 else socket.AF_INET)
+        for host in ("127.0.0.1", "::1") if has_ipv6 else ("127.0.0.1",):
+            socket.create_connection((host, port_of(listener))).close()
+
+
 def take_all_descriptors(hoard: list[int]) -> None:
     with contextlib.suppress(OSError):
         while True:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime
 import itertools
 import ssl
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,8 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.config.test_certificate_check import HOST, write_tls_files
 from tests.server.certificates import Authority, make_authority
 from tests.server.scripted import open_door
+from ticketing.certificates import names_match_host
 from ticketing.server.net.tls import (
     CHUNK_BYTES,
     HANDSHAKE_BYTES_MAX,
@@ -24,8 +25,6 @@ from ticketing.server.net.tls import (
     TlsExcessError,
     TlsFilesError,
     TlsStream,
-    certifies,
-    check_own_certificate,
     describe_not_tls,
     first_record_complete,
 )
@@ -103,11 +102,11 @@ def test_the_acceptor_learns_whom_the_certificate_names(contexts: TlsContexts) -
     ],
 )
 def test_a_certificate_is_for_the_hosts_that_it_names(host: str, fits: bool) -> None:
-    assert certifies(("127.0.0.1", "node.example", "::1"), host) is fits
+    assert names_match_host(("127.0.0.1", "node.example", "::1"), host) is fits
 
 
 def test_nothing_is_certified_by_a_certificate_without_names() -> None:
-    assert not certifies((), "127.0.0.1")
+    assert not names_match_host((), "127.0.0.1")
 
 
 @pytest.mark.parametrize("missing", ["ca", "certificate", "key"])
@@ -151,19 +150,16 @@ def test_what_is_not_tls_is_described(start: bytes, told: str | None) -> None:
     assert describe_not_tls(start) == told
 
 
-def test_the_own_certificate_is_judged_as_peers_would(authority: Authority, tmp_path: Path) -> None:
-    files = authority.issue("tls-own", "127.0.0.1", ends_in=datetime.timedelta(days=3))
-    ends_ms = check_own_certificate(TlsContexts(files), "127.0.0.1")
-    assert abs(ends_ms / 1000 - time.time() - 3 * 24 * 3600) < 60
-    with pytest.raises(TlsFilesError, match="mismatch"):
-        check_own_certificate(TlsContexts(files), "elsewhere.example")
-    ended = authority.issue("tls-ended", "127.0.0.1", ends_in=datetime.timedelta(days=-1))
-    with pytest.raises(TlsFilesError, match="expired"):
-        check_own_certificate(TlsContexts(ended), "127.0.0.1")
-    stranger = make_authority(tmp_path / "ca").issue("tls-own", "127.0.0.1")
-    foreign = TlsFiles(ca=authority.ca, certificate=stranger.certificate, key=stranger.key)
-    with pytest.raises(TlsFilesError, match="does not pass"):
-        check_own_certificate(TlsContexts(foreign), "127.0.0.1")
+@pytest.mark.parametrize(
+    ("case", "accepted"), [("wildcard", False), ("no key usage", False), ("intermediate", True)]
+)
+async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accepted):
+    ca, certificate, key = write_tls_files(tmp_path, "plain")
+    async with open_door(tmp_path, host=HOST, tls=TlsFiles(ca=ca, certificate=certificate, key=key)) as door:
+        before = door.service.loaded()
+        write_tls_files(tmp_path, case)
+        assert (await door.service.reload() is None) is accepted
+        assert (door.service.loaded() != before) is accepted
 
 
 @pytest.mark.parametrize(("days", "told"), [(30, None), (3, "hours_left="), (-1, "expired")])
@@ -197,7 +193,7 @@ def issue_unfit(authority: Authority, folder: Path, fault: str) -> None:
                 (authority.folder / name).write_bytes((stranger.certificate.parent / name).read_bytes())
 
 
-@pytest.mark.parametrize("fault", ["expired", "mismatch", "does not pass"])
+@pytest.mark.parametrize("fault", ["expired", "mismatch", "issuer"])
 def test_a_certificate_that_passes_stays_when_its_successor_would_not(
     on_loop: Run, tmp_path: Path, authority: Authority, fault: str
 ) -> None:

@@ -1,8 +1,7 @@
-"""chrony as a further source on this machine's wall clock (spec 8), by its own tool's output.
+"""Asks chrony whether this host's wall clock can be trusted; see docs/operations/clocks.md.
 
-`chronyc -c tracking` prints one line of comma-separated values. What is not synchronised, cannot be read, or may be off
-by more than half of Δ counts as outside; so does chrony before its first word. chrony's own bound of the error is
-|offset| + dispersion + delay / 2; it grows while the sources are lost, though chrony still calls itself synchronised.
+The check fails closed: a missing or unreadable report counts as unsynchronised. chrony keeps calling itself
+synchronised after it loses its sources, so the check also limits its error bound, which grows in that case.
 """
 
 from __future__ import annotations
@@ -14,80 +13,102 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-EVERY_S = 4.0
-ANSWER_S = 2.0
-OUTPUT_CHARS_MAX = 4_096
-FIELDS = 14
-"""Reference id, its name, stratum, reference time, system offset, last offset, RMS offset, frequency, residual
-frequency, skew, root delay, root dispersion, update interval, leap status.
-"""
-_STRATUM, _OFFSET, _DELAY, _DISPERSION, _LEAP = 2, 4, 10, 11, 13
+POLL_S = 4.0
+TIMEOUT_S = 2.0
 STRATUM_MAX = 15
-_LEAPS = ("Normal", "Insert second", "Delete second")
+LOCAL_REFERENCE = "7F7F0101"
+"""The reference ID under chrony's `local` directive, which declares the host's own clock correct."""
 
-Says = Callable[[bool, str], None]
+_SYNCHRONISED = ("Normal", "Insert second", "Delete second")
+_IN_USE = ("*", "+")
+"""States in `chronyc sources`: the selected source, and those combined with it."""
+_AUTHENTICATION = {"NTS": "NTS", "SK": "key"}
 
 
 class Verdict(NamedTuple):
-    """What chrony says of this machine's clock."""
+    """Whether the clock passes the check, and a one-line explanation."""
 
     synchronised: bool
     detail: str
-    """One line for people."""
 
 
-def judge(output: str, error_max_s: float) -> Verdict:
-    """The verdict on one line of `chronyc -c tracking`; anything else is outside."""
-    fields = output.strip().split(",")
-    if len(fields) != FIELDS or "\n" in output.strip():
-        return Verdict(False, "chrony: its answer cannot be read")
+class _CheckError(Exception):
+    """chrony cannot be queried, or its report fails the check."""
+
+
+def check(command: str, error_max_s: float, *, require_authenticated: bool = False) -> Verdict:
+    """Run `chronyc` and evaluate its reports. Blocks for at most three timeouts."""
     try:
-        stratum = int(fields[_STRATUM])
-        offset_s, delay_s, dispersion_s = (float(fields[at]) for at in (_OFFSET, _DELAY, _DISPERSION))
+        accuracy = _accuracy(_report(command, "tracking"), error_max_s)
+    except _CheckError as error:
+        return Verdict(False, f"chrony: {error}")
+    authenticated, detail = _authentication(command)
+    if require_authenticated and not authenticated:
+        return Verdict(False, f"chrony: {accuracy}, {detail}, but clock.require_authenticated is set")
+    return Verdict(True, f"chrony: {accuracy}, {detail}")
+
+
+def _accuracy(tracking: list[list[str]], error_max_s: float) -> str:
+    try:
+        ((reference, _, stratum, _, offset, _, _, _, _, _, delay, dispersion, _, leap),) = tracking
+        synchronised = leap in _SYNCHRONISED and 0 < int(stratum) <= STRATUM_MAX
+        error_s = abs(float(offset)) + abs(float(dispersion)) + abs(float(delay)) / 2
     except ValueError:
-        return Verdict(False, "chrony: its answer cannot be read")
-    leap = fields[_LEAP]
-    if leap not in _LEAPS or not 0 < stratum <= STRATUM_MAX:
-        return Verdict(False, "chrony: not synchronised")
-    error_s = abs(offset_s) + abs(dispersion_s) + abs(delay_s) / 2
-    detail = f"chrony: stratum {stratum}, within {error_s * 1000:.1f} ms"
-    if not error_s <= error_max_s:  # a NaN is not within anything
-        return Verdict(False, f"{detail}, which is more than {error_max_s * 1000:.0f} ms")
-    return Verdict(True, detail)
+        raise _CheckError("cannot parse the tracking report") from None
+    if reference == LOCAL_REFERENCE:
+        raise _CheckError("not synchronised: it uses only the local clock")
+    if not synchronised:
+        raise _CheckError("not synchronised")
+    detail = f"stratum {stratum}, within {error_s * 1000:.1f} ms"
+    if not error_s <= error_max_s:  # Also rejects NaN.
+        raise _CheckError(f"{detail}, which is more than {error_max_s * 1000:.0f} ms")
+    return detail
 
 
-def ask(command: str, error_max_s: float) -> Verdict:
-    """Runs the tool, which blocks for at most some two seconds."""
+def _authentication(command: str) -> tuple[bool, str]:
+    """Return whether every source in use is authenticated. One combined source is enough to steer the clock."""
     try:
-        done = subprocess.run(  # noqa: S603 - the operator's own configuration names it
-            [command, "-c", "tracking"],
+        modes = {address: _AUTHENTICATION.get(mode, "") for address, mode, *_ in _report(command, "authdata")}
+        sources = [address for _, state, address, *_ in _report(command, "sources") if state in _IN_USE]
+    except _CheckError as error:
+        return False, f"authentication unknown ({error})"
+    except ValueError:
+        return False, "authentication unknown (cannot parse the report)"
+    used = {modes.get(address, "") for address in sources}
+    if not used or "" in used:
+        return False, "not authenticated"
+    return True, f"authenticated ({', '.join(sorted(used))})"
+
+
+def _report(command: str, name: str) -> list[list[str]]:
+    try:
+        result = subprocess.run(  # noqa: S603 - the operator configured this command
+            [command, "-c", name],
             stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            timeout=ANSWER_S,
+            capture_output=True,
+            timeout=TIMEOUT_S,
             check=False,
             env={**os.environ, "LC_ALL": "C"},
         )
     except subprocess.TimeoutExpired:
-        return Verdict(False, f"chrony: {command} did not answer within {ANSWER_S:g} s")
+        raise _CheckError(f"{command} did not respond within {TIMEOUT_S:g} s") from None
     except OSError as error:
-        return Verdict(False, f"chrony: {command} cannot be run: {error.strerror or error}")
-    if done.returncode != 0:
-        return Verdict(False, f"chrony: {command} ended with status {done.returncode}")
-    return judge(done.stdout[:OUTPUT_CHARS_MAX].decode("ascii", "replace"), error_max_s)
+        raise _CheckError(f"cannot run {command}: {error.strerror or error}") from None
+    lines = result.stdout.decode("ascii", "replace").strip().splitlines()
+    if result.returncode != 0:
+        reason = lines[0][:80] if lines else f"exit status {result.returncode}"
+        raise _CheckError(f"`{command} {name}` failed: {reason}")
+    return [line.split(",") for line in lines]
 
 
-async def follow(command: str, error_max_s: float, says: Says) -> None:
-    """Asks every few seconds, for ever, and says what came of it. The tool runs in a thread of its own, so that the
-    loop does not wait for its start; one at a time.
-    """
+async def poll(run_check: Callable[[], Verdict], report: Callable[[Verdict], None]) -> None:
+    """Report a verdict every few seconds until cancelled. The check runs in its own thread."""
     loop = asyncio.get_running_loop()
-    says(False, "chrony: has not answered yet")
+    report(Verdict(False, "chrony: no response yet"))
     thread = ThreadPoolExecutor(1, "chrony")
     try:
         while True:
-            verdict = await loop.run_in_executor(thread, ask, command, error_max_s)
-            says(verdict.synchronised, verdict.detail)
-            await asyncio.sleep(EVERY_S)
+            report(await loop.run_in_executor(thread, run_check))
+            await asyncio.sleep(POLL_S)
     finally:
         thread.shutdown(wait=False, cancel_futures=True)

@@ -10,6 +10,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
+from ticketing.certificates import names_match_host
 from ticketing.node.peers.links import PEER
 from ticketing.node.shell import Link
 from ticketing.protocol.fields import split_address
@@ -19,7 +20,7 @@ from ticketing.server.net.connection import Connection, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.listener import Acceptor
 from ticketing.server.net.resolver import Resolver
-from ticketing.server.net.tls import TlsContexts, TlsStream, certifies, reason_of
+from ticketing.server.net.tls import TlsContexts, TlsStream, reason_of
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
 
@@ -59,7 +60,7 @@ class PeerLink(Link):
             host = split_address(address)[0]
         except ValueError:
             return False  # No certificate covers a malformed address.
-        return certifies(self.hosts, host)
+        return names_match_host(self.hosts, host)
 
 
 class PeerConnection(Connection):

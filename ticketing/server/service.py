@@ -7,13 +7,14 @@ import os
 import socket
 import time
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
-from ticketing.server.chrony import follow
+from ticketing.server import chrony
 from ticketing.server.faults import Faults
 from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets, signatures
 from ticketing.server.log import Log
@@ -25,10 +26,11 @@ from ticketing.server.net.listener import (
     port_of,
     split_address,
 )
-from ticketing.server.net.tls import TlsContexts, TlsFilesError, check_own_certificate, check_successor
+from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings, Signatures
 from ticketing.server.shell import AsyncioShell, Outcome
+from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
     from ticketing.server.admin import AdminServer
@@ -104,14 +106,15 @@ class Service:
         self.place = listeners.bound_addresses(next(place for place in own.places if place.name == own.place))
         places = tuple(self.place if place.name == own.place else place for place in own.places)
         self.settings = msgspec.structs.replace(settings, node=msgspec.structs.replace(own, places=places))
-        self._host = split_address(self.place.peer or self.place.client)[0]
-        """The host that the node's certificate must cover."""
+        addresses = (self.place.peer, self.place.client, self.place.admin)
+        self._hosts = [split_address(address)[0] for address in addresses if address]
+        """The hosts that the node's certificate must cover, starting with the one that peers dial."""
         self.log = log
         self.reload_fault: str | None = None
         """Why the last reload failed. A successful reload clears it."""
         self.certificate_ends_ms: int | None = None
         self.certificate_fault: str | None = None
-        """Why peers would reject this node's certificate."""
+        """Why peers or clients would reject this node's certificate."""
         self.loop_busy = 0.0
         """The share of one core that the loop used in the last ten seconds. Near 1, heartbeats are late."""
         self.admin: AdminServer | None = None
@@ -147,8 +150,13 @@ class Service:
         self._spawn(self._watch_files())
         self._spawn(self._watch_certificate())
         if self.settings.chronyc:
-            error_max_s = self.settings.node.delta_ns / 2 / 1_000_000_000
-            self._spawn(follow(self.settings.chronyc, error_max_s, self._clock_source))
+            check = partial(
+                chrony.check,
+                self.settings.chronyc,
+                self.settings.node.delta_ns / 2 / SECOND,
+                require_authenticated=self.settings.clock_require_authenticated,
+            )
+            self._spawn(chrony.poll(check, self._clock_source))
 
     def ready_facts(self) -> dict[str, object]:
         """Return the bound addresses and the PID, for the parent process."""
@@ -181,8 +189,8 @@ class Service:
     def _publish_audit(self, event: str, facts: dict[str, object]) -> None:
         self.node.events.add("audit", event=event, facts=facts)
 
-    def _clock_source(self, synchronised: bool, detail: str) -> None:
-        self.node.clock_source(synchronised=synchronised, detail=detail)
+    def _clock_source(self, verdict: chrony.Verdict) -> None:
+        self.node.clock_source(synchronised=verdict.synchronised, detail=verdict.detail)
 
     # --- reloading credentials
 
@@ -198,7 +206,7 @@ class Service:
         """
         async with self._reloading:
             try:
-                fresh, seen, contexts, certificates = await self._read_credentials()
+                fresh, seen, contexts, certificates = await asyncio.to_thread(self._read_credentials)
             except Exception as error:  # No bad file may stop a running node.
                 known, self.reload_fault = self.reload_fault, str(error)
                 if not (retry and known == self.reload_fault):
@@ -226,21 +234,20 @@ class Service:
             await self._check_certificate()
             return None
 
-    async def _read_credentials(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
-        if self._load is not None:
-            fresh = await self._loop.run_in_executor(None, self._load)
-        else:
-            fresh = msgspec.structs.replace(self.settings, files={})  # Reload only the certificates.
+    def _read_credentials(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
+        """Read and validate the files, in a thread. Without a loader, only the certificates are read."""
+        fresh = self._load() if self._load else msgspec.structs.replace(self.settings, files={})
         if (fresh.tls is None) != (self.settings.tls is None):
             raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
-        seen = await self._loop.run_in_executor(None, self._source_signatures, fresh)
+        seen = self._source_signatures(fresh)
         contexts = None
-        if fresh.tls is not None:
-            contexts = await self._loop.run_in_executor(None, TlsContexts, fresh.tls)
-            assert self.shell.tls is not None
-            await self._loop.run_in_executor(None, check_successor, contexts, self.shell.tls, self._host)
-        certificates = await self._loop.run_in_executor(None, loaded_certificates, fresh.tls)
-        return fresh, seen, contexts, certificates
+        if fresh.tls is not None and self.shell.tls is not None:
+            contexts = TlsContexts(fresh.tls)
+            result = contexts.certificate.check(self._hosts)
+            # If the current certificate fails too, accept the new files: they may bring the right CA.
+            if result.is_worse_than(self.shell.tls.certificate.check(self._hosts)):
+                raise ValueError(result.error)
+        return fresh, seen, contexts, loaded_certificates(fresh.tls)
 
     async def _watch_files(self) -> None:
         while True:
@@ -265,20 +272,17 @@ class Service:
         contexts = self.shell.tls
         if contexts is None:
             return
-        try:
-            ends_ms = await self._loop.run_in_executor(None, check_own_certificate, contexts, self._host)
-        except TlsFilesError as error:
-            self.certificate_fault = str(error)
-            self.log(
-                "error",
-                "certificate unfit",
-                message="Peers will reject this node's certificate. Run `ticketing cert rotate`.",
-                reason=self.certificate_fault,
-            )
+        result = await asyncio.to_thread(contexts.certificate.check, self._hosts)
+        if contexts is not self.shell.tls:
+            return  # A reload replaced the certificate meanwhile, and checks the new one.
+        self.certificate_fault = result.error or None
+        if result.error:
+            message = "This node's certificate is invalid. Run `ticketing doctor`."
+            self.log("error", "certificate unfit", message=message, reason=result.error)
+        if result.expires_ms is None:
             return
-        self.certificate_fault = None
-        self.certificate_ends_ms = ends_ms
-        left_ms = ends_ms - self.shell.wall_ns() // 1_000_000
+        self.certificate_ends_ms = result.expires_ms
+        left_ms = result.expires_ms - self.shell.wall_ns() // MS
         if left_ms < CERTIFICATE_WARN_MS:
             self.log(
                 "warning",

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
 
-from ticketing.locks.manager.durations import BOUNDS_S
+from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.server.node_api import NodeApi
 from ticketing.units import SECOND
 
@@ -84,7 +84,8 @@ METRICS = {
     "client_connections_max": MetricSpec("Client connections that this node's descriptor limit allows"),
     "clients_turned_away": MetricSpec("Connections rejected or evicted before authentication", "counter"),
     "certificate_days_left": MetricSpec("Days until the node's certificate expires (TLS only)"),
-    "certificate_fault": MetricSpec("1 while peers would reject the node's certificate"),
+    "certificate_expiry_timestamp_seconds": MetricSpec("Unix time of that expiry (TLS only)"),
+    "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
     "reload_fault": MetricSpec("1 from a failed reload until a successful one"),
 }
 
@@ -195,6 +196,7 @@ def _process_values(process: Values, now_ms: int) -> Values:
         "loop_longest_turn_cpu_seconds": process["longest_turn_cpu_ms"] / 1000,
         "resident_bytes": _resident_bytes(),
         "certificate_days_left": expires_ms and (expires_ms - now_ms) / DAY_MS,
+        "certificate_expiry_timestamp_seconds": expires_ms and expires_ms / 1000,
         "certificate_fault": process["certificate_fault"] is not None,
         "reload_fault": process["reload_fault"] is not None,
     }

@@ -78,11 +78,14 @@ def is_loopback(host: str) -> bool:
 def bind_all(purpose: str, address: str) -> list[socket.socket]:
     """Listen on every IP address that `address` resolves to, or bind nothing and raise `ListenError`.
 
-    With port 0, all sockets get the same free port. `[::]` accepts IPv4 too. SO_REUSEADDR lets a restart ignore
-    connections in TIME_WAIT. SO_REUSEPORT stays off, so two processes cannot share a port.
+    With port 0, all sockets get the same free port. `[::]` accepts IPv4 too, and only IPv4 on a host without
+    IPv6. SO_REUSEADDR lets a restart ignore connections in TIME_WAIT. SO_REUSEPORT stays off, so two processes
+    cannot share a port.
     """
     try:
         host, port = split_address(address)
+        if host == "::" and not socket.has_dualstack_ipv6():
+            host = "0.0.0.0"  # noqa: S104 - the operator asked for every interface
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except ValueError as error:
         raise ListenError(f"{purpose} address {error}", configuration=True) from None
@@ -228,7 +231,7 @@ class Acceptor:
                 continue  # The connection failed before it was accepted; see accept(2).
             if self._room() <= 0:
                 sock.close()
-                self._turned_away("the connection limit is reached")
+                self._turned_away("no descriptors left for more connections")
                 full = True
                 continue
             self._accepted(sock, source_of(address[0]), join_address(address[0], address[1]))

@@ -11,6 +11,7 @@ import ipaddress
 import ssl
 from collections.abc import Sequence
 
+from ticketing.certificates import NodeCertificate, subject_names
 from ticketing.server.settings import TlsFiles
 
 _RECORD_BYTES_MAX = 16_384
@@ -46,9 +47,10 @@ class TlsExcessError(ssl.SSLError):
 class TlsContexts:
     """The contexts for one set of files. A reload creates new ones; open connections keep the old ones."""
 
-    __slots__ = ("client", "peer_inbound", "peer_outbound")
+    __slots__ = ("certificate", "client", "peer_inbound", "peer_outbound")
 
     def __init__(self, files: TlsFiles) -> None:
+        self.certificate = NodeCertificate(files.ca, files.certificate, files.key)
         self.client = _server_context(files)
         """For the client and admin ports, where only the node presents a certificate."""
         self.peer_inbound = _server_context(files)
@@ -249,16 +251,9 @@ class TlsStream:
             self._object.unwrap()
         return self._outgoing.read()
 
-    def certificate_ends_ms(self) -> int:
-        """When the other side's certificate ends, Unix milliseconds; after the handshake."""
-        certificate = self._object.getpeercert() or {}
-        return int(ssl.cert_time_to_seconds(str(certificate["notAfter"]))) * 1000
-
     def certified_hosts(self) -> tuple[str, ...]:
         """Return the DNS names and IP addresses in the peer's certificate, after the handshake."""
-        certificate = self._object.getpeercert() or {}
-        names: Sequence[tuple[str, str]] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
-        return tuple(value for kind, value in names if kind in ("DNS", "IP Address"))
+        return subject_names(self._object.getpeercert() or {})
 
 
 def certifies(hosts: Sequence[str], host: str) -> bool:
@@ -275,38 +270,6 @@ def certifies(hosts: Sequence[str], host: str) -> bool:
         except ValueError:
             continue
     return False
-
-
-def check_own_certificate(contexts: TlsContexts, host: str) -> int:
-    """Whether this node's certificate would pass at its peers: both ends of a link to itself, in memory.
-
-    Returns when the certificate ends, Unix milliseconds. `TlsFilesError` tells what its peers would say:
-    ended, signed by another CA, not for `host`, not for both ends.
-    """
-    dialler = TlsStream(contexts.peer_outbound, dialled_host=host)
-    acceptor = TlsStream(contexts.peer_inbound)
-    try:
-        done = dialler.advance(b"")
-        while not (acceptor.advance(dialler.outgoing()) and done):
-            done = dialler.advance(acceptor.outgoing())
-    except ssl.SSLError as error:
-        reason = reason_of(error)
-        raise TlsFilesError(f"the certificate does not pass at the other nodes: {reason}") from error
-    return dialler.certificate_ends_ms()
-
-
-def check_successor(fresh: TlsContexts, present: TlsContexts, host: str) -> None:
-    """Raises `TlsFilesError` where a certificate that peers would refuse is to follow one that passes. Where neither
-    does nothing is lost by the new one, and its authority may be what is right about it.
-    """
-    try:
-        check_own_certificate(fresh, host)
-    except TlsFilesError:
-        try:
-            check_own_certificate(present, host)
-        except TlsFilesError:
-            return
-        raise
 
 
 def first_record_complete(data: bytes | bytearray) -> bool:
