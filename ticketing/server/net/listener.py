@@ -14,6 +14,8 @@ import os
 import socket
 from collections.abc import Callable
 
+from ticketing.protocol import fields
+
 BACKLOG = 1024
 PAUSE_S = 0.1
 """How long accepting pauses when the process has no capacity for another connection."""
@@ -35,15 +37,8 @@ class ListenError(Exception):
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """Reads `host:port` or `[IPv6]:port` of a listener, port 0 included; `ValueError` otherwise."""
-    host, colon, port = text.rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        raise ValueError(f"{text!r}: an IPv6 address needs brackets, for example [::1]:5225")
-    if not colon or not host or not port.isascii() or not port.isdigit() or int(port[:6]) > 65_535:
-        raise ValueError(f"{text!r} is no host:port, for example 127.0.0.1:5225")
-    return host, int(port)
+    """Split a listen address, which may have port 0."""
+    return fields.split_address(text, allow_zero_port=True)
 
 
 def join_address(host: str, port: int) -> str:
@@ -88,7 +83,7 @@ def bind_all(purpose: str, address: str) -> list[socket.socket]:
             host = "0.0.0.0"  # noqa: S104 - the operator asked for every interface
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except ValueError as error:
-        raise ListenError(f"{purpose} address {error}", configuration=True) from None
+        raise ListenError(f"{purpose} address {address!r}: {error}", configuration=True) from None
     except socket.gaierror as error:
         permanent = error.errno in _NO_SUCH_NAME
         raise ListenError(f"{purpose} address {address}: {error.strerror}", configuration=permanent) from None
