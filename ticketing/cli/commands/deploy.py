@@ -1,0 +1,167 @@
+"""`ticketing deploy`: writes deployment files for a cluster directory."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from ticketing.cli.arguments import wants_json
+from ticketing.cli.errors import ExitCode, usage_error, warn
+from ticketing.cli.options import Output, example, new_app
+from ticketing.cli.output import write_json, write_line
+from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
+
+if TYPE_CHECKING:
+    from ticketing.deploy.cluster import ClusterDirectory
+
+app = new_app(
+    help="Write deployment files for a cluster.",
+    no_args_is_help=True,
+    epilog=example("ticketing deploy systemd"),
+)
+
+Directory = Annotated[
+    Path | None,
+    typer.Option("--dir", metavar="DIR", help=f"Cluster directory. Default: this one, or {CLUSTER_FOLDER}."),
+]
+Out = Annotated[
+    Path | None,
+    typer.Option(
+        "--out", metavar="DIR", help="Where to write. Default: under deploy/ in the cluster directory."
+    ),
+]
+Force = Annotated[bool, typer.Option("--force", help="Overwrite files that have other content.")]
+Image = Annotated[
+    str, typer.Option("--image", metavar="NAME", help="Image built from the project's Dockerfile.")
+]
+Program = Annotated[
+    str, typer.Option("--program", metavar="PATH", help="Path of the ticketing command on the hosts.")
+]
+Job = Annotated[str, typer.Option("--job", metavar="NAME", help="Prometheus job name; use one per cluster.")]
+
+
+@app.command(epilog=example("ticketing deploy systemd --program /opt/ticketing/bin/ticketing"))
+def systemd(
+    program: Program = "/usr/local/bin/ticketing",
+    directory: Directory = None,
+    out: Out = None,
+    force: Force = False,
+    output: Output = "text",
+) -> int:
+    """Write a systemd unit and its install script.
+
+    The script creates the service user, installs a node's directory, and enables and starts the unit.
+    """
+    from ticketing.deploy.systemd import systemd_files
+    from ticketing.inputs.addresses import is_loopback, parse_address
+
+    cluster, out = _read(directory, out, "systemd")
+    steps = []
+    for spec in cluster.specs:
+        host, source = parse_address(spec.admin).host, _quote(cluster.path / spec.name)
+        if is_loopback(host):
+            steps.append(f"sudo sh {_quote(out / 'install.sh')} {source}")
+        else:
+            target = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
+            steps.append(f"scp -r {source} {_quote(out)}/* {target}")
+            steps.append(f"ssh root@{host} 'sh install.sh {spec.name} && rm -r {spec.name}'")
+    return _write(systemd_files(cluster, program), out, steps, force, output)
+
+
+@app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
+def compose(
+    image: Image = "ticketing:local",
+    directory: Directory = None,
+    out: Out = None,
+    force: Force = False,
+    output: Output = "text",
+) -> int:
+    """Write a Docker Compose project.
+
+    Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
+    """
+    from ticketing.deploy.compose import compose_files
+
+    cluster, out = _read(directory, out, "compose")
+    files = compose_files(cluster, image)
+    _check_image(cluster, image)
+    if cluster.path.stat().st_uid == 0:
+        warn(
+            "the containers will run as root, who owns the cluster directory; chown it and repeat with --force"
+        )
+    command = f"docker compose -f {_quote(out / 'compose.yaml')}"
+    return _write(files, out, [f"{command} up -d", f"{command} run --rm cli status"], force, output)
+
+
+@app.command(epilog=example("ticketing deploy kubernetes --image registry.example/ticketing:1"))
+def kubernetes(
+    image: Image, directory: Directory = None, out: Out = None, force: Force = False, output: Output = "text"
+) -> int:
+    """Write Kubernetes manifests and a rollout script.
+
+    The nodes' hosts must be pod DNS names, such as node-1.ticketing.default.svc.cluster.local. They determine
+    the Service name and the namespace.
+    """
+    from ticketing.deploy.kubernetes import kubernetes_files
+
+    cluster, out = _read(directory, out, "kubernetes")
+    files = kubernetes_files(cluster, image)
+    _check_image(cluster, image)
+    return _write(
+        files, out, [f"kubectl apply -f {_quote(out)}", f"sh {_quote(out / 'rollout.sh')}"], force, output
+    )
+
+
+@app.command(epilog=example("ticketing deploy monitoring --job locks"))
+def monitoring(
+    job: Job = "ticketing",
+    directory: Directory = None,
+    out: Out = None,
+    force: Force = False,
+    output: Output = "text",
+) -> int:
+    """Write Prometheus and Grafana configuration.
+
+    The files are a scrape job with its credentials, alert rules and a dashboard.
+    """
+    from ticketing.deploy.monitoring import monitoring_files
+
+    cluster, out = _read(directory, out, "monitoring")
+    steps = [f"prometheus --config.file {_quote(out / 'prometheus.yml')}"]
+    return _write(monitoring_files(cluster, job), out, steps, force, output)
+
+
+def _read(directory: Path | None, out: Path | None, target: str) -> tuple[ClusterDirectory, Path]:
+    from ticketing.deploy.cluster import read_cluster
+
+    directory = (directory or Path("." if Path(CLIENT_FILE).is_file() else CLUSTER_FOLDER)).expanduser()
+    return read_cluster(directory), (out or directory / "deploy" / target).expanduser()
+
+
+def _check_image(cluster: ClusterDirectory, image: str) -> None:
+    if image.split() != [image]:
+        raise usage_error(f"--image: {image!r} is not an image name", hint="for example: ticketing:local")
+    if any(node.settings.chronyc for node in cluster.nodes.values()):
+        warn(
+            "clock.chronyc is set, but the standard image has no chronyc; unset it, or no lock will be granted"
+        )
+
+
+def _write(files: dict[str, str], out: Path, steps: list[str], force: bool, output: str) -> int:
+    from ticketing.deploy.files import write_files
+
+    as_json = wants_json(output)
+    paths = write_files(files, out, force=force)
+    if as_json:
+        write_json({"files": [str(path) for path in paths], "next": steps})
+    else:
+        for line in (*(f"Wrote {path}" for path in paths), "Next:", *(f"  {step}" for step in steps)):
+            write_line(line)
+    return ExitCode.DONE
+
+
+def _quote(path: Path) -> str:
+    return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))

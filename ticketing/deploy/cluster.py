@@ -1,0 +1,41 @@
+"""Reads the cluster directory that deployment files are generated from."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NamedTuple
+
+from ticketing.config.directory.find import node_files
+from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.problems import config_error
+from ticketing.node.settings import NodeSpec
+
+
+class ClusterDirectory(NamedTuple):
+    """A validated cluster directory."""
+
+    path: Path
+    specs: tuple[NodeSpec, ...]
+    nodes: dict[str, LoadedNode]
+    """Each node's configuration, by node name."""
+
+    @property
+    def stop_timeout_s(self) -> int:
+        """How long a supervisor should wait before killing a node: 60 s with the default `stop_wait_s`."""
+        return max(node.model.node.stop_wait_s for node in self.nodes.values()) + 35
+
+
+def read_cluster(path: Path) -> ClusterDirectory:
+    """Load every node's configuration. Raise `ConfigError` if one is missing, invalid or inconsistent."""
+    nodes = {name: load_node(file) for name, file in node_files(path).items()}
+    if not nodes:
+        raise config_error("is not a cluster directory; run `ticketing init`, or pass --dir", file=path)
+    first = next(iter(nodes.values()))
+    specs = first.settings.node.places
+    for spec in specs:
+        node = nodes.get(spec.name)
+        if node is None or node.settings.node.place != spec.name:
+            raise config_error(f"has no configuration for {spec.name}; restore its directory", file=path)
+        if node.settings.node.cluster != first.settings.node.cluster:
+            raise config_error(f"differs from {first.file}; make them equal", file=node.file, key="cluster")
+    return ClusterDirectory(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})

@@ -1,0 +1,60 @@
+"""A Docker Compose project that runs every node from its directory."""
+
+from __future__ import annotations
+
+import json
+import os
+
+from ticketing.config.load import LoadedNode
+from ticketing.deploy.cluster import ClusterDirectory
+from ticketing.deploy.files import Files, render
+from ticketing.inputs.addresses import is_loopback, is_name, parse_address
+from ticketing.inputs.problems import config_error
+
+
+def compose_files(cluster: ClusterDirectory, image: str) -> Files:
+    """Return `compose.yaml`. Containers run as the directory's owner, who alone can read the secrets."""
+    services = ""
+    taken: set[str] = set()
+    for spec in cluster.specs:
+        hosts = {parse_address(address).host for address in (spec.client, spec.peer, spec.admin) if address}
+        if hosts & taken or any(is_loopback(host) or not is_name(host) for host in hosts):
+            options = " ".join(f"--host {name}" for name in cluster.nodes)
+            raise config_error(
+                "Compose needs a separate host name for each node; create the cluster with"
+                f" `ticketing init --nodes {len(cluster.nodes)} {options}`",
+                file=cluster.path,
+            )
+        taken |= hosts
+        _require_relative_paths(cluster.nodes[spec.name])
+        directory = _quote(str(cluster.path / spec.name))
+        services += render(
+            "compose-node.yaml", name=spec.name, hosts=_quote(sorted(hosts)), directory=directory
+        )
+    owner = cluster.path.stat()
+    text = render(
+        "compose.yaml",
+        image=_quote(image),
+        user=f"{owner.st_uid}:{owner.st_gid}",
+        directory=_quote(str(cluster.path)),
+        nodes=services,
+        grace_s=cluster.stop_timeout_s,
+    )
+    return {"compose.yaml": text}
+
+
+def _require_relative_paths(node: LoadedNode) -> None:
+    secrets, tls = node.model.secrets, node.model.tls
+    paths = [node.model.node.state, secrets.client_tokens_file, secrets.peer_secrets_file]
+    paths += [secrets.admin_token_file, *((tls.ca, tls.certificate, tls.key) if tls else ())]
+    for path in paths:
+        if os.path.normpath(path).startswith(("/", "../")):
+            raise config_error(
+                f"a container cannot see {path}; use a relative path inside the node's directory",
+                file=node.file,
+            )
+
+
+def _quote(value: object) -> str:
+    """Return a YAML value that Compose will not interpolate."""
+    return json.dumps(value, ensure_ascii=False).replace("$", "$$")

@@ -1,0 +1,45 @@
+"""Renders templates and writes the results."""
+
+from __future__ import annotations
+
+import re
+from importlib import resources
+from pathlib import Path
+
+from ticketing.config.edit import replace_file
+from ticketing.inputs.problems import config_error
+
+Files = dict[str, str]
+"""File contents by file name."""
+
+SECRET_FILES = ("secrets.yaml", "admin-token")
+
+
+def render(template: str, **values: object) -> str:
+    """Return a template with each `<<name>>` replaced. Shell, systemd and Prometheus syntax passes through."""
+    text = (resources.files("ticketing.deploy") / "templates" / template).read_text(encoding="utf-8")
+    return re.sub(r"<<(\w+)>>", lambda match: str(values[match[1]]), text)
+
+
+def write_files(files: Files, directory: Path, *, force: bool) -> list[Path]:
+    """Write each file atomically and return the paths.
+
+    Credentials are copies from the cluster directory and are always refreshed. Any other file may have been
+    edited, so a difference raises `ConfigError` before anything is written, unless `force` is set.
+    """
+    contents = {directory / name: text.encode() for name, text in files.items()}
+    try:
+        for path, content in contents.items():
+            replaceable = force or path.name in (*SECRET_FILES, "ca.pem")
+            if not replaceable and path.exists() and path.read_bytes() != content:
+                raise config_error("exists with other content; pass --force or another --out", file=path)
+        directory.mkdir(parents=True, exist_ok=True)
+        for path, content in contents.items():
+            replace_file(path, content)
+            if path.name not in SECRET_FILES:
+                path.chmod(0o755 if path.suffix == ".sh" else 0o644)
+    except OSError as error:
+        raise config_error(
+            f"cannot write here: {error.strerror}; pass another --out", file=directory
+        ) from None
+    return list(contents)

@@ -1,0 +1,6 @@
+  <<name>>:
+    <<: *node
+    networks:
+      default: {aliases: <<hosts>>}
+    volumes:
+      - {type: bind, source: <<directory>>, target: /node}

@@ -1,0 +1,122 @@
+# Applying a change restarts no pod. Run rollout.sh afterwards.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "<<service>>"
+  namespace: "<<namespace>>"
+  labels: {app: ticketing}
+spec:
+  clusterIP: None
+  # Nodes must find each other before any of them is ready.
+  publishNotReadyAddresses: true
+  selector: {app: ticketing}
+  ports: <<service_ports>>
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: ticketing
+  namespace: "<<namespace>>"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: ticketing}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: node
+  namespace: "<<namespace>>"
+spec:
+  serviceName: "<<service>>"
+  # Fixed by the cluster's configuration. Do not scale.
+  replicas: <<replicas>>
+  # Pod names equal node names: node-1, node-2, ...
+  ordinals: {start: 1}
+  # Bootstrap needs all nodes at once.
+  podManagementPolicy: Parallel
+  # RollingUpdate ignores the disruption budget, and can stop a second pod while one is down.
+  updateStrategy: {type: OnDelete}
+  selector:
+    matchLabels: {app: ticketing}
+  template:
+    metadata:
+      labels: {app: ticketing}
+      annotations: {kubectl.kubernetes.io/default-container: ticketing}
+    spec:
+      # A stopping node waits up to node.stop_wait_s for the leader's approval.
+      terminationGracePeriodSeconds: <<grace_s>>
+      automountServiceAccountToken: false
+      # Service links would add TICKETING_* environment variables.
+      enableServiceLinks: false
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: ticketing}
+      securityContext:
+        runAsUser: 10001
+        runAsGroup: 10001
+        runAsNonRoot: true
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        # Installs the one-time bootstrap permit, unless this volume has already been part of a cluster.
+        - name: permit
+          image: &image <<image>>
+          command: [sh, -ec]
+          args:
+            - |
+              umask 077
+              mkdir -p /node/state
+              cd /node/state
+              permit=/etc/ticketing/$POD.permit.json
+              if [ -e "$permit" ] && [ ! -e record.json ] && [ ! -e floor.json ]; then
+                cat "$permit" > permit.json.new
+                mv -f permit.json.new permit.json
+              fi
+          env: &env
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          securityContext: &restricted
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts: &mounts
+            - {name: node, mountPath: /node}
+            # Read in place. A copy or a subPath mount would never see a rotated Secret.
+            - {name: config, mountPath: /etc/ticketing, readOnly: true}
+      containers:
+        - name: ticketing
+          image: *image
+          command: [ticketing, node, start, --config, "/etc/ticketing/$(POD).toml"]
+          # Lets `kubectl exec POD -- ticketing ...` find client.toml and admin.toml.
+          workingDir: /etc/ticketing
+          env: *env
+          securityContext: *restricted
+          volumeMounts: *mounts
+          ports: <<container_ports>>
+          # Liveness ignores quorum and tolerates a busy host, because a restart discards the node's state.
+          livenessProbe:
+            httpGet: {path: /livez, port: admin, scheme: <<scheme>>}
+            initialDelaySeconds: 10
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin, scheme: <<scheme>>}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          resources:
+            # No CPU limit: a throttled node misses heartbeats.
+            requests: {cpu: "1", memory: 512Mi}
+            limits: {memory: 2Gi}
+      volumes:
+        - name: config
+          secret: {secretName: "<<service>>-nodes", defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata: {name: node}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 64Mi}}

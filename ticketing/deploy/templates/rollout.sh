@@ -1,0 +1,69 @@
+#!/bin/sh
+# Replaces outdated pods one at a time, each only when `ticketing node can-stop` allows it.
+# Run it after `kubectl apply` or `kubectl rollout restart`. It is safe to interrupt and repeat, but run only
+# one copy at a time. Arguments go to kubectl (--context NAME). TIMEOUT is the seconds allowed per step.
+set -eu
+
+pods="<<pods>>"
+timeout=${TIMEOUT:-300}
+options=$*
+
+# shellcheck disable=SC2086
+kube() { kubectl --namespace <<namespace>> $options "$@"; }
+field() { kube get "$1" -o "jsonpath={$2}"; }
+is_current() { [ "$(field "pod/$1" .metadata.labels.controller-revision-hash)" = "$revision" ]; }
+is_ready() { is_current "$1" && [ "$(field "pod/$1" '.status.conditions[?(@.type=="Ready")].status')" = True ]; }
+is_observed() { [ "$(field statefulset/node .status.observedGeneration)" -ge "$generation" ]; }
+
+# Only a successful query proves that a pod has no running node.
+is_down() { started=$(field "pod/$1" '.status.containerStatuses[*].state.running') && [ -z "$started" ]; }
+
+# Prints the first outdated pod that can be deleted without losing the majority.
+next_pod() {
+    for pod in $outdated; do
+        if is_down "$pod"; then echo "$pod"; return; fi
+    done
+    for pod in $outdated; do
+        if kube exec "$pod" -- ticketing node can-stop --node "$pod" >&2; then echo "$pod"; return; fi
+    done
+    return 1
+}
+
+wait_for() {
+    what=$1
+    shift
+    deadline=$(($(date +%s) + timeout))
+    until "$@" 2>"$errors"; do
+        if [ "$(date +%s)" -ge "$deadline" ]; then
+            cat "$errors" >&2
+            echo "error: timed out waiting for $what. Fix the cause, then run this script again." >&2
+            exit 1
+        fi
+        sleep 2
+    done
+}
+
+is_healthy() { kube exec node-1 -- ticketing status --check >&2; }
+
+errors=$(mktemp)
+trap 'rm -f "$errors"' EXIT
+generation=$(field statefulset/node .metadata.generation)
+wait_for "the StatefulSet controller" is_observed
+revision=$(field statefulset/node .status.updateRevision)
+
+for _ in $pods; do
+    outdated=
+    for pod in $pods; do
+        is_current "$pod" || outdated="$outdated $pod"
+    done
+    [ -n "$outdated" ] || break
+    echo "Outdated:$outdated"
+    pod=$(wait_for "a pod that can stop safely" next_pod)
+    kube delete pod "$pod" --timeout "${timeout}s"
+    wait_for "$pod to become ready" is_ready "$pod"
+done
+for pod in $pods; do
+    wait_for "$pod to become ready" is_ready "$pod"
+done
+wait_for "a healthy cluster" is_healthy
+echo "All pods run revision $revision."
