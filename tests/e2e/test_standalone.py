@@ -43,6 +43,8 @@ async def test_a_restart_hands_out_larger_tokens_only(
         granted = await session.acquire(b"seat", 0, 250)
         assert granted.what == "G"
         tokens.append(granted.token)
-        node.kill()
+        await session.release(granted.token, b"seat")
+        node.terminate()
+        await node.ended()
     assert tokens == sorted(set(tokens))
     assert all(later - earlier >= 1 << 20 for earlier, later in pairwise(tokens))

@@ -17,6 +17,7 @@ from ticketing.node.node import Node
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
+from ticketing.node.state_files import LeaseBound
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
@@ -88,6 +89,8 @@ class Machine:
         self.place = next(place for place in settings.places if place.name == settings.place)
         self.rng = Random(number)
         self.disk: dict[str, bytes] = {}
+        self.lease_bound: tuple[LeaseBound, int, bytes | None] | None = None
+        """The stored bound, its write time, and the domain record that it belongs to."""
         self.wall_offset_ns = 0
         self.paused = False
         self.cut = False
@@ -121,6 +124,10 @@ class Machine:
                 earlier_first_token=int(floor["first_token"]) if floor else 0,
                 earlier_formed_token=int(floor["formed"]) if floor else 0,
             )
+        bound = None
+        if self.lease_bound is not None and self.lease_bound[2] == self.disk.get("record.json"):
+            bound = self.lease_bound[0].after(self.world.now_ns - self.lease_bound[1])
+        self.settings = msgspec.structs.replace(self.settings, lease_bound=bound)
         self.stopped = None
         self.paused = False
         self._flush = False
@@ -301,6 +308,13 @@ class Machine:
                 self.call(done)
 
         self.world.after(self.stores_after_ns, written)
+
+    def store_lease_bound(
+        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
+    ) -> None:
+        self.lease_bound = (bound, self.world.now_ns, self.disk.get("record.json"))
+        if done is not None:
+            done()
 
     def remove(self, name: str) -> None:
         self.disk.pop(name, None)

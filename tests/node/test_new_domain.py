@@ -117,7 +117,8 @@ def test_a_half_formed_process_takes_only_its_own_domain_for_formed() -> None:
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id
 
 
-def test_a_domain_formed_by_an_operator_serves_after_the_longest_lease_and_not_before() -> None:
+def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch) -> None:
+    monkeypatch.setattr("tests.node.fake_shell.Machine.store_lease_bound", lambda *_, **__: None)
     cluster = formed()
     for machine in cluster.machines:
         machine.kill()

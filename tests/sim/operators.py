@@ -267,6 +267,13 @@ class Operator:
         """A process has just begun."""
         process.shell.on_store = self._disturb
 
+    def skip_long_quarantine(self) -> None:
+        """Run `form --first` during a countdown that would make the run too long."""
+        leader = self._scenario.leader()
+        if leader is not None and leader.node.state.quarantine_left_ns(leader.clock.elapsed_ns()) > 30 * S:
+            self._scenario.history.apart = True
+            leader.call(lambda: leader.node.form(first=True, first_token=0))
+
     def form(self, *, first: bool) -> None:
         """Asks the lowest place for a new domain until there is one. To be called once the old one is over."""
         scenario = self._scenario

@@ -391,14 +391,15 @@ class Process:
             self.world.say(self.name, "power off" if power else "kill")
             if power:
                 self.network.power_off(self.machine)
+                self.shell.disk.boots += 1
             self._over()
 
-    def stop(self) -> None:
-        """SIGTERM."""
+    def stop(self, *, force: bool = False) -> None:
+        """Send SIGTERM; twice with `force`."""
         if self.alive and not self.signalled:
             self.signalled = True
             self.world.say(self.name, "stop")
-            self.call(self.node.begin_stop)
+            self.call(lambda: self.node.begin_stop(force=force))
 
     def ask_to_leave(self, *, again: bool) -> None:
         """`node stop`, or with `again` `node restart`: it stays where it gets no leave."""

@@ -22,6 +22,7 @@ from tests.sim.network import CLIENT_TIMEOUT_NS, KERNEL_BYTES, PEER_TIMEOUT_NS, 
 from tests.sim.operators import DISTURBED_MAX, Operator
 from tests.sim.process import Process, Temper
 from tests.sim.quorum import majority
+from tests.sim.restarts import RESTART_EVERY, restart_cluster
 from tests.sim.shell import SLOW_NS, Disk
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
@@ -98,7 +99,6 @@ class Scenario:
         self.history.underway_ns = self._underway_ns()
         self.history.snapshot_ns = swarm.snapshot_ns
         self.history.serving = Serving(self.history.stale_ns)
-        self.history.apart = swarm.standalone
         self.history.on_cancel_answered = lambda owner, key: self.invariants.cancel_answered(owner, key)
         self.calm = False
         places = [
@@ -266,6 +266,7 @@ class Scenario:
             earlier_first_token=max(int(floor["first_token"]), int(record["first_token"]) if record else 0),
             earlier_formed_token=int(floor.get("formed", floor["first_token"])),
             earlier_domain=record["domain"] if record else "",
+            lease_bound=machine.disk.lease_bound(machine.clock.elapsed_ns()),
             delta_ns=self.swarm.delta_ns,
             raft=self._settings,
             limits=self._limits(),
@@ -428,6 +429,9 @@ class Scenario:
         if self._anybody_stops():
             raise Violation("progress", "a process that was told to stop goes on")
         self.until(self._demands.leader_serves, LEADER_WITHIN_NS + self._majority_ns)
+        if swarm.standalone:
+            self.operator.skip_long_quarantine()
+            self.until(self._demands.leader_serves, QUARANTINED_NS)
         if swarm.spared and not self.majority_lives():
             raise Violation("the domain lives on", "nobody was killed whom a majority needed, and it is lost")
         if self.majority_lives() or self._form_anew():
@@ -440,6 +444,13 @@ class Scenario:
         self.invariants.final()
         self.invariants.never_proposed(self.history.requests)
         self.history.check(rates_hold=self.swarm.rates_hold)
+        if world.seed % RESTART_EVERY == 1 and self._can_restart():
+            restart_cluster(self)
+
+    def _can_restart(self) -> bool:
+        """Bootstrap needs healthy nodes with equal addresses. `form --first` and bad rates void the guarantee."""
+        healthy = not self.operator.moved and not any(map(self.unhealed.ails, self.machines))
+        return healthy and self.swarm.rates_hold and not self.history.apart
 
     def until(self, done: Callable[[], bool], within_ns: int) -> None:
         """Goes on until something is the case, or the time is over."""

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
 from ticketing.node.clock import messages as clock_messages
@@ -15,6 +17,7 @@ from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.snapshots.manager import SNAPSHOT
+from ticketing.node.state_files import LEASES, RECORD, LeaseBound
 from ticketing.raft.election import Role
 
 if TYPE_CHECKING:
@@ -48,6 +51,19 @@ class Disk:
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}
+        self.boots = 0
+
+    def lease_bound(self, now_ns: int) -> LeaseBound | None:
+        """Model `ticketing.server.state_dir.LeaseFile.read`."""
+        if LEASES not in self.files:
+            return None
+        layout = tuple[LeaseBound, bool, int, int, bytes | None]
+        bound, final, boots, written_ns, record = msgspec.msgpack.decode(self.files[LEASES], type=layout)
+        if record != self.files.get(RECORD):
+            return None
+        if boots == self.boots:
+            return bound.after(now_ns - written_ns)
+        return bound.on_another_clock() if final else None
 
     def lose(self, *, but: str = "") -> None:
         """Another disk, empty but for the file of that name; what was still being written went to the old one."""
@@ -106,6 +122,7 @@ class SimShell:
         """How long a snapshot from here takes; 0: it is there at once."""
         self.snapshot_fills = False
         """Its few bytes stand for many, which fill all buffers on the way. Else these take all of it at once."""
+        self._bounds_prepared = self._bound_written = 0
         self._disk_free_ns = 0
         """Files are written and removed one after another."""
         self._rng = Random(world.rng.getrandbits(64))
@@ -257,6 +274,25 @@ class SimShell:
             process.call(done)
 
         self._on_disk(written)
+
+    def store_lease_bound(
+        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
+    ) -> None:
+        self._bounds_prepared += 1
+        sequence, files, now_ns = self._bounds_prepared, self.disk.files, self.elapsed_ns()
+
+        def write() -> None:
+            if (self.process.alive or final) and sequence > self._bound_written:
+                self._bound_written = sequence
+                stored = (bound, final, self.disk.boots, now_ns, files.get(RECORD))
+                files[LEASES] = msgspec.msgpack.encode(stored)
+            if done is not None:
+                self.process.call(done)
+
+        if done is None or final:
+            write()
+        else:
+            self._on_disk(write)
 
     def remove(self, name: str) -> None:
         files = self.disk.files

@@ -8,6 +8,7 @@ from tests.raft.showing import show_message
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.node.bootstrap.messages import decode_forming
+from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership.messages import decode_leave, decode_membership
 from ticketing.node.peers.framing import PeerKind
@@ -24,6 +25,7 @@ DECODERS = {
     PeerKind.CLOCK: clock_messages.decode,
     PeerKind.MEMBERSHIP: decode_membership,
     PeerKind.SNAPSHOT: snapshots.decode,
+    PeerKind.RECOVERY: decode_report,
     PeerKind.LEAVE: decode_leave,
 }
 

@@ -218,6 +218,9 @@ class Iteration:
                 if state.table.revocations:
                     node.operations.revoked(state.table)
                 if lead is not None:
+                    if state.table.expiry_high_water_ns > node.journal.renew_above_ns:
+                        assert node.joined is not None
+                        node.journal.reserve(node.joined)
                     lead.applied(*applied, now_ns, mine=mine)
             else:
                 self._other_applied = True

@@ -12,8 +12,10 @@ from typing import Any
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.event_source import Watch
+from ticketing.node.admin.peer_log import PeerLog
 from ticketing.node.admin.queries import Reports
 from ticketing.node.admin.status import status
+from ticketing.node.bootstrap.recovery import LeaseJournal, Quarantine
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.events import EventLog
@@ -31,6 +33,7 @@ from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotTraffic
 from ticketing.node.state.checksums import Checksums
 from ticketing.node.state.initial import InitialState
+from ticketing.node.state.local import MemberState
 from ticketing.node.state.replicated import ReplicatedState, formed_state
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, Base, Member
@@ -57,6 +60,8 @@ class Node:
         self.raft: Raft | None = None
         self.state: ReplicatedState | None = None
         self.lead: Lead | None = None
+        self.journal = LeaseJournal(shell, settings.lease_bound)
+        self.quarantine = Quarantine(settings, self.peers, self.journal)
         self.membership = Membership(self)
         self.figures = LockFigures()
         self.events = EventLog(shell.wall_ns)
@@ -65,6 +70,7 @@ class Node:
         began_ns = shell.elapsed_ns()
         self.iteration = Iteration(self, began_ns)
         self.leading = Leading(self, began_ns)
+        self.peer_log = PeerLog((node.name for node in settings.places), shell)
         self.watch = Watch(began_ns)
         self._housekeeping_ns = began_ns
         self.domain_tag = b""
@@ -82,6 +88,11 @@ class Node:
         return self.raft.me if self.raft is not None else Member(0, self.incarnation)
 
     @property
+    def joined(self) -> MemberState | None:
+        """Raft and the replicated state, while this process is a member."""
+        return None if self.raft is None or self.state is None else MemberState(self.raft, self.state)
+
+    @property
     def slices_left(self) -> bool:
         """Whether a tick has a slice of something to go on with."""
         return bool(self.snapshots.busy or self.checksums.busy or self._replaced or self.leading.closing)
@@ -90,6 +101,8 @@ class Node:
         """What the state says of its members is not what it said."""
         self.traffic.members_changed()
         self.leading.members_changed()
+        assert self.joined is not None
+        self.journal.members_changed(self.joined)
 
     def answers_overtaken(self) -> None:
         """What waits to be written may be older than the state is by now (spec 4)."""
@@ -141,6 +154,8 @@ class Node:
             self.traffic.probe_clocks(now_ns)
         self.clients.tick(now_ns)
         self.membership.tick(now_ns)
+        if self.joined is not None:
+            self.quarantine.update(self.joined, now_ns)
         if self.raft is not None:
             self.leading.follow(now_ns)
             self.leading.move_from_odd_clock(self.raft, now_ns)
@@ -171,6 +186,8 @@ class Node:
         # What was shown in another domain says nothing: terms begin anew with each.
         self.shown = ShownRecord()
         self.clock.delta_ns = state.domain.delta_ns
+        self.quarantine.update(MemberState(self.raft, state), now_ns)
+        self.journal.joined(MemberState(self.raft, state))
         self._take_up(state)
         self.traffic.set_targets()
         for peer in self.peers.reachable():
@@ -187,6 +204,8 @@ class Node:
         self.checksums.drop()
         if self.state is not None:
             self._replaced.append(self.state.table)
+        if self.joined is not None:
+            self.journal.left(self.joined)
         self.raft = None
         self.state = None
         self.clients.moved_to = None

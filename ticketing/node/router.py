@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 _RAFT = PeerKind.RAFT
 
 DOMAIN_TAG_BYTES = 8
+EXITED_MAX = 64
 
 
 class PeerTraffic:
@@ -31,6 +33,7 @@ class PeerTraffic:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._exited: deque[int] = deque(maxlen=EXITED_MAX)
         self.foreign_messages = 0
         """Raft messages of other domains, dropped."""
         self._known_members: dict[int, Member] = {}
@@ -143,9 +146,23 @@ class PeerTraffic:
         raft = node.raft
         now_ns = node.shell.elapsed_ns()
         node.clock.forget(incarnation)
+        self._exited.append(incarnation)
         if raft is not None and raft.leader is not None and raft.leader.incarnation == incarnation:
             node.shell.log("info", "the leader's process is gone", member=str(raft.leader))
             raft.leader_gone(now_ns)
+
+    def lost_voters(self) -> list[str]:
+        """Return the names of the voters whose process is known to have exited."""
+        member = self._node.joined
+        if member is None:
+            return []
+        return [
+            record.place
+            for record in member.state.members.records
+            if record.member in member.raft.configuration.voters
+            and record.incarnation in self._exited
+            and not self._node.peers.linked(record.incarnation)
+        ]
 
     def turned_away(self, place: str, failure: LinkFailure) -> None:
         """A link was refused in its handshake."""

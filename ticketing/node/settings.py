@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing.node.state_files import LeaseBound
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.units import MS, SECOND
 
@@ -65,12 +66,15 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The same of those that are known to have formed: what was only recorded may never have come about."""
     earlier_domain: str = ""
     """The id of the newest domain recorded in `state/`: this process starts where an earlier one ended."""
+    lease_bound: LeaseBound | None = None
+    """The previous process's lease bound, if `state/` has one that can be trusted."""
     operator_command: OperatorCommand | None = None
     """By which this process asks for its place, found in `state/`."""
     first_token_floor: int = 0
     """The operator's own number for a new domain's first token."""
     rejoin: bool = True
     legacy_resend: bool = False
+    refuse_legacy_clients: bool = False
     delta_ns: int = 500 * MS
     """Δ: the greatest difference between two nodes' wall clocks that still lets locks be granted (spec 8)."""
     stop_wait_ns: int = 25 * SECOND

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ticketing.native import mypyc_attr
+from ticketing.node.state_files import LeaseBound
 
 if TYPE_CHECKING:
     from ticketing.node.session import ClientSession
@@ -103,6 +104,16 @@ class Shell(Protocol):
         """Replaces the file `name` in `state/` durably (write, fsync, rename, fsync of the folder), then calls `done`.
 
         A write that fails stops the process with a message: a record that cannot be kept must not be answered for.
+        """
+        ...
+
+    def store_lease_bound(
+        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
+    ) -> None:
+        """Replace the lease bound in `state/`. A later call always wins over an earlier one.
+
+        Without `done`, the bound reaches the operating system before this call returns. With it, the write runs
+        in the background, after earlier `store` calls. Only a `final` bound is synced and valid after a reboot.
         """
         ...
 

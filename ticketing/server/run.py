@@ -14,11 +14,14 @@ import os
 import resource
 import signal
 import sys
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 
 import msgspec
 
+from ticketing.admin.diagnosis import ClusterState, diagnose
+from ticketing.admin.models import NodeStatus, parse
 from ticketing.native import is_compiled
 from ticketing.server.faults import Faults
 from ticketing.server.log import Log
@@ -32,6 +35,8 @@ FAILURE = 1
 CONFIGURATION = 2
 
 DESCRIPTORS_WANTED = 65_536
+DIAGNOSE_EVERY_S = 0.5
+DIAGNOSIS_STABLE_POLLS = 3
 GC_THRESHOLDS = (5_000, 10, 1_000_000_000)
 """The middle generation stays below 50,000 objects, a few milliseconds; the last one is never reached: no
 automatic full collection."""
@@ -105,20 +110,47 @@ async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> in
     loop = asyncio.get_running_loop()
     service = make_service()
     loop.set_exception_handler(Faults(service.log))
+    diagnosing = loop.create_task(_log_diagnosis(service))
     try:
         _take_signals(loop, service)
         service.start()
         _settle_garbage()
         facts = service.ready_facts()
-        service.log("info", "ready", **facts, compiled=is_compiled())
+        service.log(
+            "info",
+            "ready",
+            message="Listening. Not serving locks yet.",
+            serving=False,
+            **facts,
+            compiled=is_compiled(),
+        )
         if ready_fd is not None:
             _tell_ready(ready_fd, facts)
         status, reason = await service.run()
     finally:
+        diagnosing.cancel()
         # A node that goes on ticking would keep uvloop from ever closing.
         await service.close()
     service.log("info" if status == 0 else "error", "stopped", status=status, reason=reason)
     return status
+
+
+async def _log_diagnosis(service: Service) -> None:
+    """Log the cluster's state whenever it changes. Skip brief problems, such as a normal election."""
+    nodes = service.settings.node.places
+    local = all(is_loopback(split_address(node.client)[0]) for node in nodes)
+    recent: deque[tuple[str, str]] = deque(maxlen=DIAGNOSIS_STABLE_POLLS)
+    logged = None
+    while True:
+        await asyncio.sleep(DIAGNOSE_EVERY_S)
+        diagnosis = diagnose([parse(NodeStatus, service.node.status())], local=local)
+        current = (diagnosis.state.value, diagnosis.command)
+        recent.append(current)
+        serving = diagnosis.state is ClusterState.SERVING
+        if current != logged and (serving or recent.count(current) == DIAGNOSIS_STABLE_POLLS):
+            logged = current
+            level = "info" if serving else "warning"
+            service.log(level, "cluster state", message=f"Cluster state: {diagnosis}", state=current[0])
 
 
 def _take_signals(loop: asyncio.AbstractEventLoop, service: Service) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ticketing.clock import elapsed_ns
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
+from ticketing.node.state_files import LEASES, LeaseBound
 from ticketing.server import state_dir as files
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.log import Log
@@ -58,6 +59,7 @@ class AsyncioShell:
         self.peers: PeerLinks
         self._node: NodeApi
         self._folder = folder
+        self._leases = files.LeaseFile(folder)
         self._log = log
         self._disk = ThreadPoolExecutor(1, "disk")
         """One thread, so that files change in the order in which that was asked for."""
@@ -180,6 +182,20 @@ class AsyncioShell:
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:  # noqa: D102
         future = self._disk.submit(files.store, self._folder, name, content)
         future.add_done_callback(lambda ended: self._from_disk(ended, name, done))
+
+    def store_lease_bound(
+        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
+    ) -> None:
+        """Write `leases.json`. Stop the node if a bound that is too short would remain there."""
+        write = self._leases.prepare(bound, self.elapsed_ns(), final=final)
+        if done is not None:
+            self._disk.submit(write).add_done_callback(lambda ended: self._from_disk(ended, LEASES, done))
+            return
+        try:
+            write()
+        except OSError as error:
+            self.stop(1, f"cannot write {self._folder / LEASES}: {error}; check the disk")
+            raise
 
     def remove(self, name: str) -> None:  # noqa: D102
         future = self._disk.submit(files.remove, self._folder, name)

@@ -16,15 +16,22 @@ import contextlib
 import errno
 import fcntl
 import os
+import tempfile
+import threading
 import time
+import zlib
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 
-from ticketing.locks.table.table import TOKEN_LIMIT
+from ticketing.clock import elapsed_ns
 from ticketing.node.settings import NodeSettings, OperatorCommand
-from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
+from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD, REPLACE, LeaseBound
+from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.server.boot import boot_identity
 
 _T = TypeVar("_T")
 
@@ -78,18 +85,11 @@ class StateFacts(NamedTuple):
     """That of the newest domain that is known to have formed; where a floor does not tell, the greatest of all."""
     earlier_domain: str = ""
     operator_command: OperatorCommand | None = None
+    lease_bound: LeaseBound | None = None
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """The settings with these facts in them."""
-        return msgspec.structs.replace(
-            settings,
-            permit=self.permit,
-            permit_made_ms=self.permit_made_ms,
-            earlier_first_token=self.earlier_first_token,
-            earlier_formed_token=self.earlier_formed_token,
-            earlier_domain=self.earlier_domain,
-            operator_command=self.operator_command,
-        )
+        return msgspec.structs.replace(settings, **self._asdict())
 
 
 class _Permit(msgspec.Struct):
@@ -127,6 +127,7 @@ def read_facts(folder: Path) -> StateFacts:
         greatest if formed is None else formed,
         record.domain if record is not None else "",
         _read_command(folder / REPLACE),
+        LeaseFile(folder).read(elapsed_ns()),
     )
 
 
@@ -155,29 +156,38 @@ def _read(path: Path, form: type[_T]) -> _T | None:
     try:
         # Not strict: a number may stand there as text, as 64-bit numbers do in all our JSON.
         return msgspec.json.decode(content, type=form, strict=False)
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise StateError(
             f"{path}: {error}; restore it, or give this node a new folder", configuration=True
         ) from None
 
 
-def store(folder: Path, name: str, content: bytes) -> None:
-    """Replaces a file durably: after this call it holds `content` whatever happens, before it the former
-    content.
+def write_atomically(
+    path: Path, content: bytes, *, mode: int = 0o600, owner: tuple[int, int] | None = None
+) -> None:
+    """Replace a file durably. After a crash it has either the old or the new content.
 
-    Blocks on the disk; `OSError` where it cannot be done.
+    `owner` is a (uid, gid) pair. Blocks on the disk, and raises `OSError` on failure.
     """
-    path, fresh = folder / name, folder / f"{name}.new"
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    temporary = Path(name)
     try:
-        view = memoryview(content)
-        while view:
-            view = view[os.write(descriptor, view) :]
-        os.fsync(descriptor)
+        with os.fdopen(descriptor, "wb") as file:
+            if owner is not None:
+                os.fchown(descriptor, *owner)
+            os.fchmod(descriptor, mode)
+            file.write(content)
+            file.flush()
+            os.fsync(descriptor)
+        temporary.replace(path)
     finally:
-        os.close(descriptor)
-    fresh.replace(path)
-    _sync_folder(folder)
+        temporary.unlink(missing_ok=True)
+    _sync_folder(path.parent)
+
+
+def store(folder: Path, name: str, content: bytes) -> None:
+    """Replace a state file durably."""
+    write_atomically(folder / name, content)
 
 
 def remove(folder: Path, name: str) -> None:
@@ -193,6 +203,82 @@ def _sync_folder(folder: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+class _StoredBound(msgspec.Struct):
+    bound: LeaseBound
+    final: bool
+    boot: str
+    elapsed_ns: int
+    record: str
+
+
+class _Leases(msgspec.Struct):
+    crc32: int
+    content: msgspec.Raw
+
+
+class LeaseFile:
+    """Reads and writes `leases.json`. See docs/internals/recovery.md#stale-evidence.
+
+    Writes are in place and not synced, because a grant may be waiting. A missing or damaged file is safe: it only
+    costs the full quarantine.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._path = folder / LEASES
+        self._boot = boot_identity()
+        self._writing = threading.Lock()
+        self._prepared = self._written = 0
+
+    def read(self, now_ns: int) -> LeaseBound | None:
+        """Return the stored bound as it stands now, or None if it may be stale."""
+        try:
+            file = _read(self._path, _Leases)
+            if file is None or zlib.crc32(file.content) != file.crc32:
+                return None
+            stored = msgspec.json.decode(file.content, type=_StoredBound)
+            status = self._path.stat()
+            if stored.record != self._record_identity() or status.st_mtime_ns != status.st_ctime_ns:
+                return None
+        except (OSError, StateError, msgspec.DecodeError):
+            return None
+        if self._boot and stored.boot == self._boot and stored.elapsed_ns <= now_ns:
+            return stored.bound.after(now_ns - stored.elapsed_ns)
+        return stored.bound.on_another_clock() if stored.final else None
+
+    def prepare(self, bound: LeaseBound, now_ns: int, *, final: bool) -> Callable[[], None]:
+        """Return a write that any thread may run. It does nothing if a newer write has run before it.
+
+        The write raises `OSError` only if it can neither replace nor delete the old bound.
+        """
+        self._prepared += 1
+        return partial(self._write, self._prepared, _StoredBound(bound, final, self._boot, now_ns, ""))
+
+    def _write(self, sequence: int, stored: _StoredBound) -> None:
+        with self._writing:
+            if sequence < self._written:
+                return
+            self._written = sequence
+            try:
+                stored.record = self._record_identity()
+                content = msgspec.json.encode(stored)
+                data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
+                with os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+                    # Pad instead of truncating, so that one system call replaces the whole content.
+                    file.write(data.ljust(os.fstat(file.fileno()).st_size))
+                    file.flush()
+                    if stored.final:
+                        os.fsync(file.fileno())
+                        _sync_folder(self._folder)
+            except OSError:
+                self._path.unlink(missing_ok=True)
+
+    def _record_identity(self) -> str:
+        record = self._folder / RECORD
+        status = record.stat()
+        return f"{status.st_ino}:{status.st_ctime_ns}:{zlib.crc32(record.read_bytes())}"
 
 
 class StateLock:

@@ -65,6 +65,7 @@ class Watch:
         self._look_ns = now_ns + LOOK_NS
         self._look_at_leader(node)
         self._look_at_clock(node)
+        node.peer_log.poll(node.peers.reachable())
         self._look_at_members(node, now_ns)
         if now_ns >= self._sum_ns:
             self._sum_ns = now_ns + SUM_NS

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ticketing.node.admin.status import leader_facts
+from ticketing.node.errors import CannotError as CannotError
 
 if TYPE_CHECKING:
     from ticketing.node.leader.state import Lead
@@ -12,16 +13,6 @@ if TYPE_CHECKING:
     from ticketing.node.node import Node
     from ticketing.node.state.replicated import ReplicatedState
     from ticketing.raft.core import Raft
-
-
-class CannotError(Exception):
-    """Not here, or not now. `code` is for programs and one of those of docs/reference/admin-api.md."""
-
-    def __init__(self, code: str, message: str, *, node: dict[str, Any] | None = None) -> None:
-        super().__init__(message)
-        self.code = code
-        self.node = node
-        """Whom to ask instead: `{"place", "client", "admin"}`."""
 
 
 def need_state(node: Node) -> ReplicatedState:

@@ -5,6 +5,7 @@ Numbers that take 64 bits (tokens, NodeIds, terms, indexes, incarnations) are st
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any
 
 from ticketing.locks.manager.durations import BOUNDS_S
@@ -65,8 +66,8 @@ def status(node: Node) -> dict[str, Any]:
         facts["raft"] = consensus(node, raft, now_ns)
         facts["leader"] = leader_facts(node)
         facts["locks"] = {"held": len(state.table.held), "next_token": str(state.table.next_token)}
-        left_ns = state.domain.quarantine_s * SECOND - (now_ns - state.quarantine_stamp_ns)
-        facts["serves_in_s"] = round(left_ns / SECOND, 1) if state.in_quarantine(now_ns) else 0
+        # Round up, so that 0 always means that the wait is over.
+        facts["serves_in_s"] = math.ceil(state.quarantine_left_ns(now_ns) / (100 * MS)) / 10
         if node.lead is not None:
             desk = node.lead.lock_manager
             facts["locks"] |= {

@@ -110,6 +110,13 @@ class Forming:
         return not process.permit or bool(domains)
 
     @property
+    def in_progress(self) -> bool:
+        """Whether an operator's `form` is pending here, or a bootstrap has just been recorded."""
+        if self.recorded is not None and not self.formed and self._process.leaderless_ns < LEADERLESS_NS:
+            return True
+        return self._proposer is not None and self._proposer.ask is not None
+
+    @property
     def next_deadline_ns(self) -> int:
         """When `tick` is due, on the elapsed clock."""
         return self._process.observed_ns + RESEND_NS

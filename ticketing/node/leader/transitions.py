@@ -66,11 +66,12 @@ class Leading:
             clients.desk_of_lead = lead.lock_manager
             node.figures.lend(lead.lock_manager)
             lead.lock_manager.dirty = clients.dirty  # type: ignore[assignment]
-            clients.announce(None)
+            if not node.settings.standalone:
+                clients.announce(None)
             clients.hold()
             node.membership.lead_began(now_ns)
             node.shell.log("info", "leading", term=raft.term)
-        quarantine = state.in_quarantine(now_ns)
+        quarantine = state.quarantine_left_ns(now_ns) > 0
         if lead is not None:
             serving = raft.confirmed and state.applied_term == raft.term and not quarantine
             serving = serving and not self.closing
@@ -98,6 +99,8 @@ class Leading:
         address = self._client_address(leader) if leader is not None else None
         clients.moved_to = address if leader != raft.me else None
         known = lead.serving if lead is not None else state.applied_term == raft.term and not quarantine
+        if node.settings.standalone:
+            known = not quarantine  # Clients have no other node to try, and this one defers their requests.
         clients.announce(address if known and not self.closing else None)
         self._synced_term = state.applied_term
 

@@ -191,6 +191,8 @@ class Membership:
             self._ended.clear()
         if output.store is not None:
             self._store(output.store, self._stored)
+            if output.store.quarantine_s:
+                node.quarantine.report(output.store.domain_id, node.shell.elapsed_ns())
         for incarnation, message in output.messages:
             node.peers.send(incarnation, PeerKind.FORMING, encode_forming(message))
         if output.alone:
@@ -433,6 +435,8 @@ class Membership:
                 self._carry_out_forming()
         elif kind == PeerKind.MEMBERSHIP:
             self._membership_message(peer, link, decode_membership(payload), now_ns)
+        elif kind == PeerKind.RECOVERY:
+            self._node.quarantine.receive(self._node.joined, peer, payload, now_ns)
         elif kind == PeerKind.LEAVE:
             self.departure.receive(peer, decode_leave(payload), now_ns)
 
@@ -534,6 +538,13 @@ class Membership:
         return {
             "state": self.departure.waiting_for or forming.state_text,
             "waiting_for": forming.waiting_for,
+            "nodes": [spec.name for spec in node.settings.places],
+            "previous_domain": node.settings.earlier_domain or None,
+            "lost_voters": node.traffic.lost_voters(),
+            "has_permit": bool(forming.permit) and all(peer.facts.permit for peer in node.peers.reachable()),
+            "forming": forming.in_progress,
+            "peers_in_domain": [peer.place for peer in node.peers.reachable() if peer.domain],
+            "form_wait_s": -(-node.journal.expected_wait_ns(node.joined, now_ns) // SECOND),
             "asked": [
                 {"place": view.place, "address": view.address, "linked": view.linked, "said": view.said}
                 for view in asked
@@ -554,6 +565,12 @@ class Membership:
 
     def operator_form(self, now_ns: int, *, first: bool, first_token: int) -> str | None:
         """Forms a domain at the operator's word; otherwise why not."""
+        member = self._node.joined
+        if first and member is not None and self.leader_alive() and member.state.quarantine_left_ns(now_ns):
+            if first_token > member.state.domain.first_token:
+                return "the domain is already formed, so its first fencing token is fixed; omit --first-token"
+            self._node.quarantine.shorten(member, 0, now_ns)
+            return None
         if self.forming is None:
             return "a standalone node forms its domain when it starts"
         refusal = self.forming.operator_form(first=first, first_token=first_token, now_ns=now_ns)

@@ -174,6 +174,7 @@ class Departure:
             status, reason = START_AGAIN, f"{reason}; to be started again"
         node.shell.log("error" if status in (FAILED, REMOVED) else "info", "stopping", reason=reason)
         node.clients.close_all("shutting_down")
+        node.journal.close(node.joined)
         node.shell.stop(status, reason)
 
     def receive(self, peer: LinkPeer, message: LeaveMessage, now_ns: int) -> None:

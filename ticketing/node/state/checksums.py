@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ticketing.locks.table.checksum import TableChecksum
-from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.errors import CannotError
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.units import MS, SECOND
 

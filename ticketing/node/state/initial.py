@@ -121,7 +121,7 @@ def standalone_first_state(
         first_token=max(risen, settings.first_token_floor),
         members=first_members(settings, {settings.place: incarnation}),
         delta_ns=settings.delta_ns,
-        quarantine_s=0,
+        quarantine_s=QUARANTINE_S if settings.earlier_domain else 0,
         permit="",
         cluster=settings.cluster,
         formed_wall_ms=wall_ms,

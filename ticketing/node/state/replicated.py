@@ -70,10 +70,14 @@ class ReplicatedState:
         self.quarantine_stamp_ns = quarantine_stamp_ns
         """This node's elapsed clock at the forming, stamped like a lease; not replicated (spec 7)."""
 
-    def in_quarantine(self, now_ns: int) -> bool:
-        """Whether the domain is too young to serve: leases of an earlier one could still run (spec 9, Forming)."""
+    def quarantine_left_ns(self, now_ns: int) -> int:
+        """Return how long the domain must still wait for the leases of earlier domains."""
         quarantine_s = self.domain.quarantine_s
-        return quarantine_s > 0 and now_ns - self.quarantine_stamp_ns < quarantine_s * SECOND
+        return max(0, self.quarantine_stamp_ns + quarantine_s * SECOND - now_ns) if quarantine_s else 0
+
+    def end_quarantine_at(self, end_ns: int) -> None:
+        """Backdate the start of the quarantine. Snapshots carry that timestamp, so new members inherit the end."""
+        self.quarantine_stamp_ns = end_ns - self.domain.quarantine_s * SECOND
 
     def apply(self, entry: Entry) -> tuple[list[LockCommand], list[int]] | None:
         """Applies one committed entry. For lock commands: they and their outcomes, in order.

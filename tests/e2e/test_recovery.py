@@ -1,0 +1,80 @@
+"""Restart all node processes and check how long the new domain waits."""
+
+import json
+import signal
+import time
+
+import pytest
+
+from tests.e2e.waiting import until, until_told
+
+
+async def stop_all(cluster, *, clean):
+    for node in cluster.nodes:
+        if clean:
+            node.signal(signal.SIGTERM)
+            node.signal(signal.SIGINT)
+            await node.ended()
+        else:
+            node.kill()
+
+
+async def start_and_form(cluster):
+    """Return the first node's status once the new domain has a leader."""
+    first = cluster.nodes[0]
+    cluster.start()
+    await until_told(first.status, "the admin API responds")
+    if len(cluster.nodes) > 1:
+        await first.ask_admin("POST", "/v1/form", {})
+
+    async def led():
+        status = await first.status()
+        return status if status and status["leader"] else None
+
+    return await until_told(led, "the new domain has a leader")
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_restart_waits_only_for_live_leases(make_cluster, open_session, size):
+    cluster = make_cluster(size)
+    cluster.start()
+    session = await open_session(await cluster.leader())
+    released = await session.acquire(b"seat", 5, 200)
+    assert (await session.release(released.token, b"seat")).what == "R"
+    await stop_all(cluster, clean=True)
+    await start_and_form(cluster)
+
+    session = await open_session(await cluster.leader())
+    expiry_s = time.monotonic() + 200
+    held = await session.acquire(b"seat", 5, 200)
+    assert held.token > released.token
+    for clean in (False, True):
+        await stop_all(cluster, clean=clean)
+        status = await start_and_form(cluster)
+        assert expiry_s - time.monotonic() <= status["serves_in_s"] < 206
+        session = await open_session(cluster.by_address(status["leader"]["client"]))
+        assert (await session.acquire(b"seat", 0, 5)).what == "V"
+
+    await cluster.nodes[0].ask_admin("POST", "/v1/form", {"first": True})
+    session = await open_session(await cluster.leader())
+    assert session.banner.domain == status["domain"]
+    assert (await session.acquire(b"seat", 5, 5)).token > held.token
+
+
+async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
+    cluster = make_cluster()
+    cluster.start()
+    survivor = await cluster.leader()
+
+    def logged(event, field):
+        lines = [json.loads(line) for line in survivor.log.read_text().splitlines() if line.endswith("}")]
+        return [line[field] for line in lines if line["event"] == event]
+
+    await until(lambda: "serving" in logged("cluster state", "state"), "the node logs that it serves")
+    for node in cluster.others(survivor):
+        node.kill()
+    await until(
+        lambda: "majority_lost" in logged("cluster state", "state"), "the node logs the lost majority"
+    )
+    assert "ticketing form" in logged("cluster state", "message")[-1]
+    assert sorted(logged("peer lost", "peer")) == [node.place for node in cluster.others(survivor)]

@@ -1,0 +1,260 @@
+"""A new domain waits for every lease that can be alive, and no longer. See docs/internals/recovery.md."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from tests.node.fake_shell import OWNER, formed
+from ticketing.node.bootstrap.recovery import QUARANTINE_NS, Report, required_wait_ns
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.state_files import Epoch, LeaseBound
+from ticketing.protocol import frames
+from ticketing.units import MS, SECOND
+
+every_size = pytest.mark.parametrize("size", [1, 3, 5])
+
+
+def acquire(cluster, lease_s, key=b"seat"):
+    client = cluster.connect(cluster.leader)
+    return client, cluster.ask(client, frames.encode_q(0, lease_s, OWNER, key), b"G")[1]
+
+
+def stop(machine):
+    machine.up.begin_stop(force=True)
+    machine.kill()
+
+
+def kill(machine):
+    machine.kill()
+
+
+def end_all(cluster, end):
+    for machine in cluster.machines:
+        end(machine)
+
+
+def waits_s(cluster):
+    return [machine.up.status()["serves_in_s"] for machine in cluster.machines]
+
+
+def form(cluster):
+    """Start the stopped nodes, form a new domain, and return the wait that all nodes agree on."""
+    earlier = {None, *(machine.up.status()["domain"] for machine in cluster.machines if machine.node)}
+    for machine in cluster.machines:
+        if machine.node is None:
+            machine.start()
+    proposer = cluster.machines[0]
+    proposer.call(lambda: proposer.up.form(first=False, first_token=0))
+    cluster.world.until(
+        lambda: proposer.up.state and proposer.up.status()["domain"] not in earlier, 40 * SECOND
+    )
+    cluster.world.run(50 * MS)
+    waits = waits_s(cluster)
+    assert max(waits) - min(waits) < 1
+    return min(waits)
+
+
+def rejoin(cluster, machine):
+    machine.kill()
+    machine.start()
+    cluster.world.run(6 * SECOND)
+    assert machine.up.raft.configuration.is_voter(machine.up.member)
+
+
+@every_size
+def test_clean_stop_without_locks_serves_at_once(size):
+    cluster = formed(size)
+    client, token = acquire(cluster, 200)
+    cluster.ask(client, frames.encode_release(token, b"seat"), b"R")
+    # The followers have not applied the release yet, so the leader's bound must supersede theirs.
+    assert all(follower.up.state.table.held for follower in cluster.followers)
+    end_all(cluster, stop)
+    assert form(cluster) == 0
+    cluster.settle()
+    assert acquire(cluster, 5)[1] > token
+
+
+@every_size
+@pytest.mark.parametrize(("end", "reserve_s"), [(stop, 0), (kill, 4)])
+def test_new_domain_serves_when_the_old_lease_expires(size, end, reserve_s):
+    cluster = formed(size)
+    expiry_ns = cluster.world.now_ns + 200 * SECOND
+    acquire(cluster, 200)
+    end_all(cluster, end)
+    cluster.world.run(197 * SECOND)
+    assert form(cluster) > 2
+    cluster.world.until(cluster.serving)
+    assert 0 <= cluster.world.now_ns - expiry_ns - reserve_s * SECOND < 200 * MS
+
+
+@every_size
+@pytest.mark.parametrize("end", [stop, kill])
+def test_downtime_longer_than_the_lease_needs_no_wait(size, end):
+    cluster = formed(size)
+    acquire(cluster, 200)
+    end_all(cluster, end)
+    cluster.world.run(205 * SECOND)
+    assert form(cluster) == 0
+
+
+@pytest.mark.parametrize("end", [stop, kill])
+def test_extension_counts(end):
+    cluster = formed()
+    client, token = acquire(cluster, 5)
+    cluster.ask(client, frames.encode_extend(token, 100, b"seat"), b"X")
+    end_all(cluster, end)
+    assert 99 < form(cluster) < 105
+
+
+def test_grant_does_not_rely_on_an_unfinished_background_write():
+    cluster = formed(1)
+    store = cluster.leader.store_lease_bound
+    cluster.leader.store_lease_bound = lambda bound, done: done or store(bound, None)
+    for lease_s in (10, 13, 16):
+        acquire(cluster, lease_s, b"%d" % lease_s)
+        assert cluster.leader.lease_bound[0].remaining_ns >= lease_s * SECOND
+
+
+def test_steady_load_waits_for_only_the_first_write():
+    cluster = formed(1)
+    store, blocking = cluster.leader.store_lease_bound, []
+    cluster.leader.store_lease_bound = lambda bound, done: (blocking.append(done is None), store(bound, done))
+    for number in range(100):
+        acquire(cluster, 30, b"%d" % number)
+        cluster.world.run(90 * MS)
+    assert blocking == [True, False, False, False, False]
+
+
+@pytest.mark.parametrize("end", [stop, kill])
+def test_restart_during_the_countdown_keeps_the_remainder(end):
+    cluster = formed()
+    acquire(cluster, 100)
+    for _ in range(3):
+        end_all(cluster, end)
+        assert 99 < form(cluster) < 105
+
+
+def test_clean_stop_of_an_outdated_follower_proves_nothing():
+    cluster = formed()
+    leader, (early, late) = cluster.leader, cluster.followers
+    stop(early)
+    cluster.world.run(5 * SECOND)
+    acquire(cluster, 100)
+    kill(leader)
+    stop(late)
+    assert 99 < form(cluster) < 105
+
+
+def test_survivor_reports_from_memory():
+    cluster = formed()
+    acquire(cluster, 100)
+    for follower in cluster.followers:
+        follower.kill()
+    cluster.world.run(32 * SECOND)
+    assert 67 < form(cluster) < 69
+
+
+@pytest.mark.parametrize(("end", "most_s"), [(stop, 95), (kill, 250)])
+def test_lease_from_a_replaced_leader_counts(end, most_s):
+    cluster = formed()
+    acquire(cluster, 100)
+    rejoin(cluster, cluster.leader)
+    end_all(cluster, end)
+    assert 93 < form(cluster) < most_s
+
+
+def test_unapplied_entries_after_a_membership_change_prevent_an_exact_bound():
+    cluster = formed()
+    rejoin(cluster, cluster.followers[0])
+    acquire(cluster, 1)
+    end_all(cluster, stop)
+    assert form(cluster) > 240
+
+
+def test_directory_of_a_replaced_node_is_not_trusted():
+    cluster = formed()
+    replaced = cluster.followers[0]
+    stop(replaced)
+    directory = dict(replaced.disk), replaced.lease_bound
+    rejoin(cluster, replaced)
+    end_all(cluster, stop)
+    replaced.disk, replaced.lease_bound = directory
+    assert form(cluster) > 249
+
+
+@every_size
+def test_missing_bound_costs_the_full_wait_and_form_first_ends_it(size):
+    cluster = formed(size)
+    end_all(cluster, stop)
+    last = cluster.machines[-1]
+    last.lease_bound = None
+    assert form(cluster) > 249
+    domain = last.up.status()["domain"]
+    assert last.up.form(first=False, first_token=0) is not None
+    assert last.up.form(first=True, first_token=1 << 60) is not None
+    assert min(waits_s(cluster)) > 249
+    assert last.up.form(first=True, first_token=0) is None
+    cluster.world.run(200 * MS)
+    assert max(waits_s(cluster)) == 0
+    assert cluster.leader.up.status()["domain"] == domain
+
+
+def test_node_that_missed_form_first_learns_of_it():
+    cluster = formed()
+    acquire(cluster, 100)
+    end_all(cluster, stop)
+    form(cluster)
+    cluster.machines[1].drops = lambda _name, kind, _payload: kind == PeerKind.RECOVERY
+    cluster.machines[0].up.form(first=True, first_token=0)
+    cluster.world.run(SECOND)
+    assert waits_s(cluster)[1] > 90
+    cluster.machines[1].drops = lambda *_: False
+    cluster.world.run(SECOND)
+    assert max(waits_s(cluster)) == 0
+
+
+def test_learner_and_foreign_report_do_not_end_the_quarantine():
+    cluster = formed()
+    acquire(cluster, 100)
+    end_all(cluster, stop)
+    form(cluster)
+    first, second, learner = cluster.machines
+    second.up.peers.send(
+        first.up.incarnation, PeerKind.RECOVERY, msgspec.msgpack.encode(Report("0" * 16, 0, None))
+    )
+    learner.kill()
+    learner.drops = lambda _name, kind, _payload: kind == PeerKind.SNAPSHOT
+    learner.start()
+    cluster.world.run(4 * SECOND)
+    assert learner.up.state.applied_index == 0
+    assert min(waits_s(cluster)[:2]) > 95
+
+
+@pytest.mark.parametrize(
+    "third",
+    [
+        LeaseBound(Epoch("other", (1, 2, 3), 3), 3, 0),
+        LeaseBound(Epoch("same", (1, 2, 3), 4), 3, 0),
+        LeaseBound(Epoch("same", (1, 2, 3), 3), 2, 0),
+    ],
+)
+def test_bounds_must_come_from_all_members_of_one_epoch(third):
+    bounds = [LeaseBound(Epoch("same", (1, 2, 3), 3), node_id, 7) for node_id in (1, 2, 3)]
+    assert required_wait_ns(bounds) == 7
+    assert required_wait_ns([*bounds[:2], third]) == QUARANTINE_NS
+
+
+@pytest.mark.parametrize("outage", ["kill", "quick restart", "pause"])
+def test_peer_loss_and_return_are_each_logged_once(outage):
+    cluster = formed()
+    cluster.world.run(SECOND)
+    *others, peer = cluster.machines
+    end, resume = (peer.pause, peer.resume) if outage == "pause" else (peer.kill, peer.start)
+    end()
+    cluster.world.run(0 if outage == "quick restart" else 12 * SECOND)
+    resume()
+    cluster.world.run(8 * SECOND)
+    for machine in others:
+        lines = [(event, fields["peer"]) for _, event, fields in machine.lines if "peer" in fields]
+        assert lines == [("peer lost", "c"), ("peer returned", "c")]

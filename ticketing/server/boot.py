@@ -1,0 +1,17 @@
+"""The boot identity, which says whether two processes read the same elapsed clock."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+
+def boot_identity(proc: Path = Path("/proc")) -> str:
+    """Return the kernel's boot id and this process's clock offsets, or "" if they are unknown."""
+    # A time namespace shifts the elapsed clock but keeps the boot id. See time_namespaces(7).
+    offsets = proc / "self/timens_offsets"
+    try:
+        boot_id = (proc / "sys/kernel/random/boot_id").read_text().strip()
+        shifts = offsets.read_text().split() if offsets.exists() else []
+    except OSError:
+        return ""
+    return " ".join([boot_id, *shifts]) if boot_id else ""
