@@ -1,23 +1,28 @@
-from __future__ import annotations
-
 import os
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 
 import pytest
 
-from tests.cli.fake_admin import FakeAdmin, facts, running
+from tests.cli.fake_admin import facts, running
+from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.main import main
 
 RunCli = Callable[..., tuple[int, str, str]]
 
 
 @pytest.fixture
-def fake_admin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAdmin]:
-    """Three healthy nodes, and a folder from which commands find them."""
-    for name in [name for name in os.environ if name.startswith("TICKETING_")]:
-        monkeypatch.delenv(name)
+def isolated(tmp_path, monkeypatch):
+    """An empty working directory, with the user's own configuration hidden."""
+    for name in list(os.environ):
+        if name.startswith(("TICKETING_", "XDG_CONFIG_HOME")) and not name.startswith("TICKETING_TESTS"):
+            monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def fake_admin(isolated, tmp_path, monkeypatch):
+    """The admin APIs of three healthy nodes, with their cluster directory as the working directory."""
     with running() as found:
         found.statuses(facts(1), facts(2), facts(3))
         found.on("GET", "/v1/checksum", {"index": "40", "checksum": "00112233445566ff", "held": 2})
@@ -26,12 +31,14 @@ def fake_admin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fake
 
 
 @pytest.fixture
-def run_cli(capsys: pytest.CaptureFixture[str]) -> RunCli:
-    """Runs a command in this process: exit code, standard output, standard error."""
+def run_cli(capsys):
+    """Run a command in this process and return its exit code, standard output and standard error."""
+    return lambda *words: (main(words), *capsys.readouterr())
 
-    def run(*words: str) -> tuple[int, str, str]:
-        code = main(words)
-        captured = capsys.readouterr()
-        return code, captured.out, captured.err
 
-    return run
+@pytest.fixture(scope="module")
+def standalone():
+    """A real standalone node that is serving."""
+    with DevCluster(1) as cluster:
+        cluster.wait_for(cluster.view, "the node", within_s=60)
+        yield cluster

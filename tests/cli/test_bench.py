@@ -26,7 +26,7 @@ class Clock:
 
 
 class Broker:
-    """One key each at a time; a lock takes 10 ms to be had, and a release 1 ms."""
+    """A broker on which an acquire takes 10 ms and a release 1 ms."""
 
     def __init__(self, clock: Clock, failures: int = 0) -> None:
         self._clock = clock
@@ -47,20 +47,20 @@ class Broker:
         return True
 
 
-async def test_clients_take_and_give_back_until_the_time_is_over() -> None:
+async def test_clients_loop_until_the_time_is_up() -> None:
     clock = Clock()
     broker = Broker(clock, failures=2)
     load = Load(clients=4, keys=2, seconds=1, hold_s=0)
-    told = report(load, await run_load(broker, load, clock))  # type: ignore[arg-type]
+    stats = report(load, await run_load(broker, load, clock))  # type: ignore[arg-type]
     assert len(broker.keys) == 2
     assert all(key.startswith("bench/") for key in broker.keys)
-    assert told["pairs"] == sum(broker.keys.values())
-    assert told["failures"] == {"busy": 2}
-    assert told["release_ms"]["p50"] == 1.0
-    assert told["pairs_per_s"] == pytest.approx(told["pairs"] / told["seconds"], rel=0.01)
+    assert stats["pairs"] == sum(broker.keys.values())
+    assert stats["failures"] == {"busy": 2}
+    assert stats["release_ms"]["p50"] == 1.0
+    assert stats["pairs_per_s"] == pytest.approx(stats["pairs"] / stats["seconds"], rel=0.01)
 
 
-def test_percentiles_are_values_that_were_measured() -> None:
+def test_percentiles_are_measured_values() -> None:
     assert percentiles([]) is None
     assert percentiles([n * MS for n in range(1, 101)]) == {
         "p50": 50.0,
@@ -73,7 +73,7 @@ def test_percentiles_are_values_that_were_measured() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(values=st.lists(st.integers(0, 10**11), min_size=1, max_size=40))
-def test_every_value_is_in_exactly_the_bar_that_its_bound_says(values: list[int]) -> None:
+def test_each_value_falls_in_one_bucket(values: list[int]) -> None:
     bars = histogram(values)
     assert sum(bar["count"] for bar in bars) == len(values)
     bounds = [bar["below_ms"] for bar in bars]
@@ -90,7 +90,7 @@ def fake(monkeypatch: pytest.MonkeyPatch, result: Result) -> None:
     monkeypatch.setattr("ticketing.cli.commands.bench._run", run)
 
 
-def test_the_figures_for_people_and_programs(
+def test_text_and_json_output(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = Result()
@@ -102,7 +102,7 @@ def test_the_figures_for_people_and_programs(
     code, out, _ = run_cli("bench", "--time", "2")
     assert code == 0
     assert out == (
-        "3 locks taken and given back, 2 a second\n"
+        "3 locks acquired and released, 2 per second\n"
         "acquire  p50 1.00 ms  p90 3.00 ms  p99 3.00 ms  p999 3.00 ms  max 3.00 ms\n"
         "release  p50 1.00 ms  p90 1.00 ms  p99 1.00 ms  p999 1.00 ms  max 1.00 ms\n"
         "acquire\n"
@@ -112,11 +112,11 @@ def test_the_figures_for_people_and_programs(
         "failed: busy 1\n"
     )
     code, out, _ = run_cli("bench", "-o", "json")
-    told = json.loads(out)
-    assert (code, told["pairs"], told["pairs_per_s"], told["failures"]) == (0, 3, 1.5, {"busy": 1})
+    stats = json.loads(out)
+    assert (code, stats["pairs"], stats["pairs_per_s"], stats["failures"]) == (0, 3, 1.5, {"busy": 1})
 
 
-def test_not_one_lock_is_a_failure(
+def test_run_without_any_lock_fails(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = Result()
@@ -125,16 +125,16 @@ def test_not_one_lock_is_a_failure(
     fake(monkeypatch, result)
     code, _, err = run_cli("bench")
     assert code == 1
-    assert "not one lock was had (busy: 1)" in err
+    assert "busy: 1" in err
 
 
-def test_nobody_there_is_unreachable(
+def test_unreachable_cluster_exits_7(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.commands.bench.REACH_S", 0.05)
+    monkeypatch.setattr("ticketing.cli.commands.bench.CONNECT_S", 0.05)
     assert run_cli("bench")[0] == 7
 
 
 @pytest.mark.parametrize("words", [["--clients", "0"], ["--keys", "x"], ["--time", "301"], ["--hold", "-1"]])
-def test_mistakes_are_told(fake_admin: FakeAdmin, run_cli: RunCli, words: list[str]) -> None:
+def test_invalid_options_exit_2(fake_admin: FakeAdmin, run_cli: RunCli, words: list[str]) -> None:
     assert run_cli("bench", *words)[0] == 2

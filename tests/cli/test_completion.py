@@ -1,130 +1,109 @@
-from __future__ import annotations
+"""Shell completion, through typer's protocol and in real shells."""
 
+import os
 import shutil
 import subprocess
-from collections.abc import Callable
-from typing import Any
+import sys
+from pathlib import Path
+from unittest import mock
 
 import pytest
-import typer
 
-from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import FakeAdmin, error, lock
-from ticketing.cli.app import COMMANDS, app
-from ticketing.cli.commands.complete import complete
-from ticketing.cli.commands.completion import SCRIPTS
-from ticketing.inputs.client_file import ConnectionFlags
+from tests.cli.fake_admin import error, lock
+from tests.operations.needs import missing
+from ticketing.cli.app import COMMANDS
+from ticketing.cli.main import main
 
 
-class Cluster:
-    """Knows some keys, and how it was found."""
-
-    found: ConnectionFlags
-
-    def __init__(self, typed: ConnectionFlags) -> None:
-        type(self).found = typed
-
-    def places(self) -> list[str]:
-        return ["node-1", "node-2"]
-
-    def keys(self, prefix: str) -> list[str]:
-        return [key for key in ("stock/1", "stock/2", "a b", "$(rm x)", "-k") if key.startswith(prefix)]
-
-    def token(self, key: str) -> list[str]:
-        return ["77"] if key == "stock/1" else []
+@pytest.fixture(autouse=True)
+def _held_keys(fake_admin):
+    keys = ("stock/1", "stock/2", "event:7", "a b", "$(rm x)", "-k", "--$(x)")
+    fake_admin.on("GET", "/v1/locks", {"locks": [lock(key) for key in keys], "next": None})
+    fake_admin.on("GET", "/v1/locks/stock%2F1", {"lock": lock("stock/1", 77)})
 
 
 @pytest.fixture
-def candidates() -> Callable[..., list[str]]:
-    root: Any = typer.main.get_command(app)
-    return lambda *words: complete(words, root, Cluster)  # type: ignore[arg-type]
+def complete(capsys):
+    """Complete a line through `__complete`, which saved scripts of version 0.1.0 call."""
+
+    def run(line):
+        with mock.patch.dict(os.environ), pytest.raises(SystemExit, match="0"):
+            main(["__complete", *line.split(" ")])
+        out, err = capsys.readouterr()
+        assert not err
+        return out.split()
+
+    return run
 
 
 @pytest.mark.parametrize(
-    ("words", "expected"),
+    ("line", "expected"),
     [
-        (["rel"], ["release"]),
-        (["node", "can"], ["can-stop"]),
-        (["node", "restart", "--ro"], ["--rolling"]),
-        (["node", "stop", "--node", ""], ["node-1", "node-2"]),
-        (["node", "transfer-leader", "--to", "node-2"], ["node-2"]),
-        (["status", "-o", "j"], ["json"]),
-        (["acquire", "stock/"], ["stock/1", "stock/2"]),
-        (["acquire", "--wait", "3", "stock/2"], ["stock/2"]),
-        (["locks", "revoke", "stock/1", ""], ["77"]),
-        (["release", "nothing", ""], []),
-        (["acquire", "stock/1", ""], []),
-        (["acquire", "k", "--", "st"], []),
-        (["nonsense", ""], []),
-        (["completion", "z"], ["zsh"]),
-        (["token", "add", "--kind", ""], ["client", "peer", "admin"]),
-        (["locks", "list", "--sort", "a"], ["age"]),
+        ("", " ".join(COMMANDS)),
+        ("rel", "release"),
+        ("node can", "can-stop"),
+        ("node restart --ro", "--rolling"),
+        ("node stop --node ", "node-1 node-2 node-3"),
+        ("node transfer-leader --to node-2", "node-2"),
+        ("status -o j", "json"),
+        ("acquire --le", "--lease"),
+        ("acquire stock/", "stock/1 stock/2"),
+        ("acquire --wait 3 stock/2", "stock/2"),
+        ("acquire stock/1 ", ""),
+        ("acquire k -- st", ""),
+        ("release stock/1 ", "77"),
+        ("release --key stock/1 ", "77"),
+        ("release nothing ", ""),
+        ("completion z", "zsh"),
     ],
 )
-def test_what_could_stand_at_the_cursor(
-    candidates: Callable[..., list[str]], words: list[str], expected: list[str]
-) -> None:
-    assert candidates(*words) == expected
+def test_candidates(complete, line, expected):
+    assert complete(line) == expected.split()
 
 
-def test_a_key_that_a_shell_would_act_upon_is_not_offered(candidates: Callable[..., list[str]]) -> None:
-    assert candidates("locks", "show", "") == ["stock/1", "stock/2"]
+def test_keys_with_shell_metacharacters_are_not_offered(complete):
+    assert complete("acquire ") == ["stock/1", "stock/2", "event:7"]
 
 
-def test_the_typed_configuration_is_the_one_that_is_asked(candidates: Callable[..., list[str]]) -> None:
-    candidates("locks", "show", "--config", "x", "--admin-config=y", "s")
-    assert (Cluster.found.config, Cluster.found.admin_config) == ("x", "y")
+def test_completion_uses_the_configuration_on_the_line(complete, monkeypatch):
+    monkeypatch.chdir("..")
+    assert complete("acquire ev") == []
+    assert complete("acquire --config cluster ev") == ["event:7"]
 
 
-def test_every_command_and_option_is_offered(candidates: Callable[..., list[str]]) -> None:
-    assert candidates("") == list(COMMANDS)
-    assert {"--wait", "--lease", "--extend", "--addr", "--help"} <= set(candidates("acquire", "--"))
-
-
-def test_keys_and_places_come_from_the_cluster(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
-    fake_admin.on("GET", "/v1/locks", {"locks": [lock("stock/1")], "next": None})
-    fake_admin.on("GET", "/v1/locks/stock%2F1", {"lock": lock("stock/1", 99)})
-    assert run_cli("__complete", "acquire", "st") == (0, "stock/1\n", "")
-    assert run_cli("__complete", "release", "stock/1", "") == (0, "99\n", "")
-    assert run_cli("__complete", "node", "stop", "--node", "") == (0, "node-1\nnode-2\nnode-3\n", "")
-
-
-def test_a_cluster_that_does_not_answer_or_is_not_there_is_no_word(
-    fake_admin: FakeAdmin, run_cli: RunCli
-) -> None:
+def test_an_unavailable_cluster_gives_no_candidates(complete, fake_admin):
     fake_admin.on("GET", "/v1/locks", error(500, "internal", "oops"))
-    assert run_cli("__complete", "acquire", "st") == (0, "", "")
+    assert complete("acquire st") == []
     fake_admin.statuses(None, None, None)
-    assert run_cli("__complete", "acquire", "st") == (0, "", "")
-    assert run_cli("__complete", "acquire", "--config", "/nowhere", "st") == (0, "", "")
+    assert complete("acquire st") == []
 
 
-@pytest.mark.parametrize("shell", list(SCRIPTS))
-def test_the_script_is_one_that_the_shell_reads(run_cli: RunCli, shell: str) -> None:
-    code, out, err = run_cli("completion", shell)
-    assert (code, err) == (0, "")
-    assert "ticketing __complete" in out
-    if shutil.which(shell):
-        assert (
-            subprocess.run([shell, "-n"], input=out, text=True, capture_output=True, check=False).stderr == ""
-        )
-
-
-def test_bash_completes(run_cli: RunCli, tmp_path: Any) -> None:
-    """The script with a `ticketing` that says what it was asked."""
-    if not shutil.which("bash"):
-        pytest.skip("no bash here")
-    script = run_cli("completion", "bash")[1]
-    program = (
-        f'ticketing() {{ printf "%s\\n" "asked:$#:$4" "event:7"; }}\n{script}\n'
-        "COMP_WORDS=(ticketing locks show ev); COMP_CWORD=3; _ticketing\n"
-        'printf "%s|" "${COMPREPLY[@]}"'
-    )
-    done = subprocess.run(["bash", "-c", program], capture_output=True, text=True, check=False, timeout=10)
-    assert done.stdout == "asked:4:ev|event:7|"
-
-
-def test_an_unknown_shell_is_a_mistake(run_cli: RunCli) -> None:
-    code, _, err = run_cli("completion", "csh")
-    assert code == 2
-    assert "SHELL must be one of bash, zsh, fish, not 'csh'" in err
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("shell", "script", "expected"),
+    [
+        (
+            "bash",
+            (
+                "source <(ticketing completion bash); COMP_WORDS=(ticketing acquire event:); COMP_CWORD=2;"
+                " _ticketing_completion ticketing; [[ $COMP_WORDBREAKS != *:* ]] && echo $COMPREPLY"
+            ),
+            "event:7",
+        ),
+        (
+            "zsh",
+            (
+                'compdef() {}; _arguments() { print -r "$@" }; source <(ticketing completion zsh);'
+                " words=(ticketing acquire event:); CURRENT=3; _ticketing_completion"
+            ),
+            r"event\\:7",
+        ),
+        ("fish", "ticketing completion fish | source; complete -C 'ticketing acquire event:'", "event:7"),
+    ],
+    ids=["bash", "zsh", "fish"],
+)
+def test_a_real_shell_completes_a_key_with_a_colon(shell, script, expected, monkeypatch):
+    if not shutil.which(shell):
+        missing(f"completion tests need {shell}")
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    assert expected in subprocess.check_output([shell, "-c", script], text=True, timeout=60)

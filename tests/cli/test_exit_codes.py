@@ -7,11 +7,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from tests.cli.fake_admin import error, lock
-from tests.cli.hosts import Hosts
+from tests.cli.nodes.test_stop_and_restart import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
-from tests.cli.test_nodes import Rolling, lead_moves
-from ticketing.admin import client as admin_client
-from ticketing.cli.diagnostics.port_probe import Knock
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.bench_load import Result
 from ticketing.client import TicketError
@@ -37,19 +34,6 @@ scenario.needs_admin_api("node restart", "--rolling")
 TOKEN = "1883295816089600"
 
 
-def _cluster(s, **options: bool) -> Hosts:
-    """A cluster's folder as `init` writes it, whose nodes run here."""
-    hosts = Hosts(s.admin, s.folder / "ticketing-cluster", shared=True, **options)
-    s.patch.chdir(s.folder)
-    s.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
-    s.patch.setattr("ticketing.cli.diagnostics.reload.call", _without_tls)
-    return hosts
-
-
-def _without_tls(access: admin_client.AdminAccess, *words: Any, **options: Any) -> dict[str, Any]:
-    return admin_client.call(access._replace(tls="off"), *words, **options)
-
-
 @scenario("node start", 1)
 def _(s):
     def refuses(*_: object, **__: object) -> NoReturn:
@@ -71,7 +55,7 @@ def _(s):
 
 
 class _NoElection:
-    """A throw-away cluster that never elects a leader."""
+    """A temporary cluster that never elects a leader."""
 
     def __init__(self, *_: object, **__: object) -> None:
         self.folder = Path()
@@ -94,7 +78,7 @@ def _(s):
 
 
 class _PortTaken(_NoElection):
-    """One whose first node ends at once."""
+    """A temporary cluster whose first node exits at once."""
 
     def wait_for(self, *_: object, **__: object) -> NoReturn:
         raise CommandFailed(
@@ -122,10 +106,10 @@ class _Elected(_NoElection):
 @scenario("demo", 1)
 def _(s):
     async def fails(_cluster: object) -> None:
-        raise CommandFailed("Ben waits while Anna holds the key: that is not so")
+        raise CommandFailed("Ben waits while Anna holds the key")
 
     s.patch.setattr("ticketing.cli.commands.demo.DevCluster", _Elected)
-    s.patch.setattr("ticketing.cli.commands.demo._play", fails)
+    s.patch.setattr("ticketing.cli.commands.demo._run_steps", fails)
     return []
 
 
@@ -152,7 +136,7 @@ class _Ticket:
 
 
 class _Broker:
-    """A cluster that answers as it is told."""
+    """A broker that returns or raises a fixed result."""
 
     def __init__(self, answer: object = None, *, ready: bool = True) -> None:
         self._answer = answer
@@ -179,13 +163,15 @@ class _Broker:
     async def aclose(self) -> None: ...
 
 
-def _answers(s, where: str, answer: object = None, *, ready: bool = True) -> None:
-    s.patch.setattr(f"ticketing.cli.{where}.open_broker", lambda *_, **__: _Broker(answer, ready=ready))
+def _fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
+    s.patch.setattr(
+        "ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: _Broker(answer, ready=ready)
+    )
 
 
 @scenario("acquire", 0)
 def _(s):
-    _answers(s, "locking.acquire", _Ticket())
+    _fake_broker(s, _Ticket())
     return ["k"]
 
 
@@ -201,7 +187,7 @@ def _acquire_kinds() -> None:
     for code, kind in _KINDS.items():
 
         def arrange(s, kind: str = kind):
-            _answers(s, "locking.acquire", TicketError(kind, "so it is"))
+            _fake_broker(s, TicketError(kind, "details"))
             s.admin.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0})
             return ["k"]
 
@@ -213,19 +199,19 @@ _acquire_kinds()
 
 @scenario("acquire", 7)
 def _(s):
-    _answers(s, "locking.acquire", ready=False)
+    _fake_broker(s, ready=False)
     return ["k"]
 
 
 @scenario("release", 0)
 def _(s):
-    _answers(s, "locking.release", True)
+    _fake_broker(s, True)
     return ["k", TOKEN]
 
 
 @scenario("release", 1)
 def _(s):
-    _answers(s, "locking.release", TicketError("closed", "so it is"))
+    _fake_broker(s, TicketError("closed", "details"))
     return ["k", TOKEN]
 
 
@@ -236,19 +222,19 @@ def _(s):
 
 @scenario("release", 7)
 def _(s):
-    _answers(s, "locking.release", ready=False)
+    _fake_broker(s, ready=False)
     return ["k", TOKEN]
 
 
 @scenario("release", 8)
 def _(s):
-    _answers(s, "locking.release", TicketError("auth", "the token is refused"))
+    _fake_broker(s, TicketError("auth", "the token is refused"))
     return ["k", TOKEN]
 
 
 @scenario("release", 10)
 def _(s):
-    _answers(s, "locking.release", False)
+    _fake_broker(s, False)
     return ["k", TOKEN]
 
 
@@ -260,15 +246,15 @@ def _(s):
     return ["--admin-config", str(s.folder / "nowhere.toml"), "--config", str(s.folder / "nowhere.toml")]
 
 
-def _may(s, *, can_stop: bool):
+def _can_stop(s, *, can_stop: bool):
     s.admin.on("GET", "/v1/can-stop", {"can_stop": can_stop, "reason": "why", "redundancy_after": 0})
     return ["--node", "2"]
 
 
-scenario("node can-stop", 0)(lambda s: _may(s, can_stop=True))
+scenario("node can-stop", 0)(lambda s: _can_stop(s, can_stop=True))
 
 
-scenario("node can-stop", 9)(lambda s: _may(s, can_stop=False))
+scenario("node can-stop", 9)(lambda s: _can_stop(s, can_stop=False))
 
 
 @scenario("node stop", 0)
@@ -286,7 +272,7 @@ def _(s):
 
 @scenario("node transfer-leader", 0)
 def _(s):
-    s.admin.on("POST", "/v1/transfer", lead_moves(s.admin, 3))
+    s.admin.on("POST", "/v1/transfer", transfers_to(s.admin, 3))
     return ["--to", "3"]
 
 
@@ -298,13 +284,13 @@ def _(s):
 
 @scenario("node restart", 0)
 def _(s):
-    Rolling(s.admin, s.patch)
+    RestartingNodes(s.admin, s.patch)
     return ["--rolling", "--supervised"]
 
 
 @scenario("node restart", 1)
 def _(s):
-    s.admin.on("POST", "/v1/leave", error(409, "no_leave", "another leave is under way"))
+    s.admin.on("POST", "/v1/leave", error(409, "no_leave", "another node is stopping"))
     s.admin.on("GET", "/v1/can-stop", {"can_stop": True, "reason": None})
     return ["--node", "2", "--wait", "1"]
 
@@ -340,13 +326,13 @@ def _(s):
 
 @scenario("bench", 7)
 def _(s):
-    _answers(s, "commands.bench", ready=False)
+    _fake_broker(s, ready=False)
     return []
 
 
 @scenario("bench", 8)
 def _(s):
-    _answers(s, "commands.bench", TicketError("auth", "the token is refused"))
+    _fake_broker(s, TicketError("auth", "the token is refused"))
     return []
 
 

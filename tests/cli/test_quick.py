@@ -1,102 +1,57 @@
-"""`acquire` and `release` read without the framework mean the same as read with it."""
+"""argparse and typer read a lock command in the same way."""
 
-from __future__ import annotations
-
-from typing import Any
+from unittest import mock
 
 import pytest
+import typer
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.cli.app import run
-from ticketing.cli.quick import run_quickly
-
-OPTIONS = [
-    "--key",
-    "--wait",
-    "--lease",
-    "--budget",
-    "--grace",
-    "--on-lease-end",
-    "--fail-code",
-    "--config",
-    "--addr",
-    "--token-file",
-    "--tls",
-    "-o",
-    "--output",
-]
-pieces = st.one_of(
-    st.sampled_from([[word] for word in ("k", "7", "-k", "", "a=b", "--extend", "--debug", "-x", "--", "-")]),
-    st.tuples(st.sampled_from(OPTIONS), st.sampled_from(["1", "json", "x=y", "-1", ""])).map(list),
-    st.tuples(st.sampled_from(OPTIONS), st.sampled_from(["1", "json", "", "-1"])).map(
-        lambda t: [f"{t[0]}={t[1]}"]
-    ),
-)
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.option_table import LOCK_COMMANDS
+from ticketing.cli.options import lock_command
+from ticketing.cli.quick import run_without_typer
 
 
-@pytest.fixture
-def calls(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    found: list[Any] = []
-
-    def note(words: Any, invocation: Any) -> int:
-        found.append((words, invocation))
-        return 0
-
-    for target in (
-        "ticketing.cli.commands.acquire.run",
-        "ticketing.cli.locking.acquire.acquire",
-        "ticketing.cli.commands.release.run",
-        "ticketing.cli.locking.release.release",
-    ):
-        monkeypatch.setattr(target, note)
-    return found
+def parse_with_argparse(words):
+    with mock.patch(f"ticketing.cli.locking.{words[0]}.execute", return_value=0) as execute:
+        run_without_typer(Invocation.split(words))
+    return execute.call_args
 
 
-@pytest.mark.parametrize("command", ["acquire", "release"])
-@settings(max_examples=120, deadline=None)
-@given(words=st.lists(pieces, max_size=5).map(lambda lists: [word for words in lists for word in words]))
-def test_what_is_read_quickly_is_what_the_framework_reads(command: str, words: list[str]) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        found: list[Any] = []
+def parse_with_typer(words):
+    invocation, execute = Invocation.split(words), mock.Mock()
+    command = typer.main.get_command(lock_command(words[0], "KEY", None, execute))
+    command.main(invocation.words[1:], standalone_mode=False, obj=invocation)
+    return execute.call_args
 
-        def note(words: Any, invocation: Any) -> int:
-            found.append((words, invocation))
-            return 0
 
-        patch.setattr("ticketing.cli.commands.acquire.run", note)
-        patch.setattr("ticketing.cli.locking.acquire.acquire", note)
-        patch.setattr("ticketing.cli.commands.release.run", note)
-        patch.setattr("ticketing.cli.locking.release.release", note)
-        if run_quickly([command, *words]) is None:
-            return
-        assert run([command, *words]) == 0
-        assert found[0] == found[1]
+@pytest.mark.parametrize("name", LOCK_COMMANDS)
+@settings(max_examples=120, deadline=None, derandomize=True)
+@given(data=st.data())
+def test_typer_agrees_with_whatever_argparse_accepts(name, data):
+    flags = st.sampled_from([flag for option in LOCK_COMMANDS[name] for flag in option.flags.split()])
+    pairs = st.tuples(flags, st.sampled_from(["1", "json", "x=y", "-1", "", "--"]))
+    single = st.sampled_from(["k", "7", "-k", "", "a=b", "--extend", "--debug", "--json", "--wai", "--", "-"])
+    joined = pairs.filter(lambda pair: pair[0].startswith("--")).map("=".join)
+    pieces = data.draw(st.lists(pairs | st.tuples(single | joined), max_size=4))
+    words = [name, *(word for piece in pieces for word in piece)]
+    parsed = parse_with_argparse(words)
+    assert parsed is None or parsed == parse_with_typer(words)
 
 
 @pytest.mark.parametrize(
-    "words",
+    "line",
     [
-        ["acquire", "k", "--wait", "3", "--lease=9", "--addr", "a:1", "--addr", "b:1", "-o", "json"],
-        ["acquire", "k", "--extend", "--", "cmd", "--wait", "--", "-x"],
-        ["release", "k", "7", "--config", "x"],
+        "acquire k --wait 3 --lease=9 --addr a:1 --addr b:1 -o json",
+        "acquire --key=-k --extend -- cmd --wait -- -x",
+        "release k --config x 7",
     ],
 )
-def test_the_plain_forms_are_read_quickly(words: list[str], calls: list[Any]) -> None:
-    assert run_quickly(words) == 0
-    assert len(calls) == 1
+def test_ordinary_command_lines_do_not_need_typer(line):
+    assert parse_with_argparse(line.split()) == parse_with_typer(line.split())
 
 
-@pytest.mark.parametrize(
-    "words",
-    [
-        ["acquire", "--help"],
-        ["acquire", "k", "extra"],
-        ["acquire", "k", "--wait"],
-        ["release", "-x"],
-        ["status"],
-    ],
-)
-def test_help_and_mistakes_are_left_to_the_framework(words: list[str], calls: list[Any]) -> None:
-    assert run_quickly(words) is None
-    assert calls == []
+@pytest.mark.parametrize("line", ["acquire --help", "acquire k --wait", "release -x"])
+def test_help_and_syntax_errors_are_left_to_typer(line):
+    assert parse_with_argparse(line.split()) is None

@@ -1,77 +1,94 @@
-"""What was typed, checked and turned into values; without the framework that reads the command line."""
+"""Check command-line values and convert them. This module does not import typer."""
 
 from __future__ import annotations
 
-import math
+import contextlib
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.cli.errors import usage_error, warn
-from ticketing.cli.output import FORMATS
+from ticketing.cli.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
-from ticketing.protocol.fields import TOKEN_MAX, key_problem
+from ticketing.inputs.values import parse_duration
+from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+
+_KEY_SHOWN_MAX = 160
 
 
 class Invocation(NamedTuple):
-    """What was typed beside the options of a sub-command."""
+    """A command line, split into the part that is parsed and the parts that are not."""
 
+    words: list[str]
     command: list[str] | None
-    """Everything after the first `--`, untouched; None where there is no `--`."""
-    debug: bool = False
+    """The command to run under a lock: everything after the first `--`. None if there is no `--`."""
+    debug: bool
+
+    @classmethod
+    def split(cls, arguments: Sequence[str]) -> Invocation:
+        """Take out the command after `--`, and `--debug`, which may stand anywhere before it."""
+        words, command = list(arguments), None
+        if "--" in words and next(word for word in words if word != "--debug") == "acquire":
+            cut = words.index("--")
+            words, command = words[:cut], words[cut + 1 :]
+        return cls([word for word in words if word != "--debug"], command, "--debug" in words)
 
 
-def client_access(typed: ConnectionFlags) -> Access:
-    """The cluster that is meant, with its warnings told."""
-    access = find_access(typed, os.environ, Path.cwd())
+def client_access(flags: ConnectionFlags) -> Access:
+    """Find the cluster's client addresses and credentials, and print any warnings about them."""
+    access = find_access(flags, os.environ, Path.cwd())
     for problem in access.warnings:
         warn(str(problem))
     return access
 
 
 def wants_json(output: str) -> bool:
-    """Whether `-o json` was given; anything but the known formats is refused."""
-    if output not in FORMATS:
-        raise usage_error(f"--output must be one of {', '.join(FORMATS)}, not {output!r}")
+    """Check the value of `--output` and return whether it is `json`."""
+    if output not in ("text", "json"):
+        raise usage_error(f"--output must be text or json, not {output!r}")
     return output == "json"
 
 
 def whole_number(text: str, option: str, low: int, high: int) -> int:
-    """A whole number within its range; the message names both."""
-    try:
-        value = int(text)
-    except ValueError:
-        value = low - 1
-    if not low <= value <= high or not text.strip().lstrip("+-").isascii():
-        raise usage_error(f"{option} must be a whole number from {low} to {high}, not {text!r}")
-    return value
+    """Parse an integer from `low` to `high`."""
+    with contextlib.suppress(ValueError):
+        if text.strip().isascii() and low <= int(text) <= high:
+            return int(text)
+    raise usage_error(f"{option} must be a whole number from {low} to {high}, not {text!r}")
+
+
+def seconds(text: str, option: str, low: float, high: float, *, above_zero: bool = False) -> float:
+    """Parse a duration from `low` to `high` seconds. A value out of range is refused, never clipped.
+
+    `above_zero` also accepts positive values below `low`, for durations that are later rounded up.
+    """
+    with contextlib.suppress(ValueError):
+        value = parse_duration(text)
+        if (value > 0 if above_zero else value >= low) and value <= high:
+            return value
+    raise usage_error(
+        f"{option} must be from {low} to {high} seconds, not {text!r}",
+        hint="write a duration as seconds or with a unit: 30, 500ms, 30s, 2m, 1h",
+    )
 
 
 def parse_key(argument: str | None, option: str | None) -> str:
-    """The key, from either place; refused before anything is sent if it can be no key."""
+    """Return the key, given as an argument or with `--key`. An invalid key is refused before anything is sent."""
     if argument is not None and option is not None:
         raise usage_error("the key is given twice, as an argument and with --key")
     key = argument if argument is not None else option
     if key is None:
-        raise usage_error("the key is missing", hint="a key that starts with a hyphen is given with --key")
+        raise usage_error("the key is missing", hint="if the key starts with a hyphen, write --key=KEY")
     if problem := key_problem(key.encode("utf-8", "surrogateescape")):
-        raise usage_error(problem)
+        shown = printable(key[:_KEY_SHOWN_MAX]) + "..." * (len(key) > _KEY_SHOWN_MAX)
+        raise usage_error(f"invalid key '{shown}': {problem}")
     return key
 
 
-def seconds(text: str, option: str, low: int, high: int, *, above_zero: bool = False) -> float:
-    """Seconds, fractions allowed: on the wire they are rounded up to whole ones. Never clipped."""
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
-    if math.isfinite(value) and value >= 0 and math.ceil(value) <= high and not (above_zero and value == 0):
-        return value
-    raise usage_error(f"{option} must be from {low} to {high} seconds, not {text!r}")
-
-
 def fencing_token(text: str) -> int:
-    """A token as `acquire` printed it."""
-    if not (text.isascii() and text.isdigit()) or not 0 < int(text[:20]) < TOKEN_MAX:
-        raise usage_error(f"TOKEN must be a whole number as acquire printed it, not {text!r}")
-    return int(text)
+    """Parse a fencing token as `acquire` prints it."""
+    with contextlib.suppress(ValueError):
+        if text.isascii() and text.strip().isdigit() and 0 < int(text) < TOKEN_LIMIT:
+            return int(text)
+    raise usage_error(f"TOKEN must be a whole number, as `ticketing acquire` printed it, not {text!r}")

@@ -11,11 +11,13 @@ from urllib.parse import quote
 
 import typer
 
-from ticketing.admin.client import AdminAccess, ask_all
+from ticketing.admin.client import AdminAccess, call_all
 from ticketing.admin.leader import key_path
+from ticketing.admin.models import LockDetail, LockPage, parse
 from ticketing.inputs.client_file import ConnectionFlags, find_admin
 from ticketing.inputs.problems import ConfigError
 
+COMPLETE_VARIABLE = "_TICKETING_COMPLETE"
 TIMEOUT_S = 0.6
 KEYS_MAX = 100
 
@@ -34,19 +36,28 @@ def complete_node(ctx: typer.Context) -> list[str]:
 
 
 def complete_key(ctx: typer.Context, incomplete: str) -> list[str]:
-    """Offer held keys."""
+    """Offer held keys, unless the line already has one."""
+    if _given(ctx):
+        return []
     page = _get(ctx, f"/v1/locks?prefix={quote(incomplete, safe='')}&limit={KEYS_MAX}")
-    return _safe(str(lock.get("key")) for lock in page.get("locks") or [])
+    return _safe(lock.key for lock in parse(LockPage, page).locks)
 
 
 def complete_key_and_token(ctx: typer.Context, incomplete: str) -> list[str]:
     """Complete a `KEY TOKEN` argument list: first held keys, then the holder's fencing token."""
-    name = next(p.name or "" for p in ctx.command.params if p.param_type_name == "argument")
-    given = [word for word in (ctx.params.get("key"), *(ctx.params.get(name) or ())) if word]
+    given = _given(ctx)
     if not given:
         return complete_key(ctx, incomplete)
-    lock = _get(ctx, key_path(given[0])).get("lock") if len(given) == 1 else None
-    return _safe([str(lock.get("token"))] if lock else [])
+    lock = parse(LockDetail, _get(ctx, key_path(given[0]))).lock if len(given) == 1 else None
+    return _safe([lock.token or ""] if lock else [])
+
+
+def _given(ctx: typer.Context) -> list[str]:
+    """Return the value of `--key` and the arguments that are already on the line."""
+    names = [p.name or "" for p in ctx.command.params if "--key" in p.opts]
+    names += [p.name or "" for p in ctx.command.params if p.param_type_name == "argument"]
+    values = [ctx.params.get(name) or () for name in names]
+    return [word for value in values for word in ([value] if isinstance(value, str) else value)]
 
 
 def _access(ctx: typer.Context) -> AdminAccess:
@@ -59,7 +70,7 @@ def _access(ctx: typer.Context) -> AdminAccess:
 
 
 def _get(ctx: typer.Context, path: str) -> dict[str, Any]:
-    return next((a.facts for a in ask_all(_access(ctx), path, timeout_s=TIMEOUT_S) if a.facts), {})
+    return next((reply.body for reply in call_all(_access(ctx), path, timeout_s=TIMEOUT_S) if reply.body), {})
 
 
 def _safe(words: Iterable[str]) -> list[str]:

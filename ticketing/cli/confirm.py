@@ -1,4 +1,4 @@
-"""Asking a person before something that cannot be taken back."""
+"""Ask for confirmation before an irreversible action."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from ticketing.cli.errors import CommandFailed, say, usage_error
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Returns where the answer is yes, else ends the command. Never waits where no person can answer."""
+    """Return if the user confirms, and fail the command otherwise. Without a terminal it fails instead of waiting."""
     if yes:
         return
     say(question)
     if sys.stdin is None or not sys.stdin.isatty():
         raise usage_error(
-            "this has to be confirmed, and standard input is no terminal",
-            hint="nothing was done; --yes confirms it",
+            "cannot ask for confirmation because standard input is not a terminal",
+            hint="add --yes to confirm",
         )
-    say("Type yes to go on:")
+    say("Type yes to continue:")
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise CommandFailed("not confirmed, nothing was done")
+        raise CommandFailed("not confirmed; the action was cancelled")

@@ -1,4 +1,4 @@
-"""What goes wrong, told once: the exit codes, and the only place that writes to standard error."""
+"""Exit codes, and messages on standard error."""
 
 from __future__ import annotations
 
@@ -7,44 +7,45 @@ import os
 import sys
 from enum import IntEnum
 
+from ticketing.admin.errors import AdminError
 from ticketing.inputs.problems import ConfigError
 
 
 class ExitCode(IntEnum):
-    """The exit status of every command. `acquire KEY -- CMD` passes CMD's own code through beside these."""
+    """Exit codes; see docs/reference/exit-codes.md. A command run under a lock passes its own code through."""
 
     DONE = 0
     FAILURE = 1
     USAGE = 2
-    """Usage or configuration."""
+    """Invalid arguments or configuration."""
     NOT_ACQUIRED = 3
-    """The wait ran out, or `--wait 0` met a held key."""
+    """The wait timed out, or the key was held and `--wait` was 0."""
     BUSY = 4
-    """Refused by capacity, range or clock gate: not acquired."""
+    """The cluster refused the request because of a limit or the clock check."""
     INDETERMINATE = 5
     INSUFFICIENT_LEASE = 6
     UNREACHABLE = 7
-    """No node can be reached, or no leader serves."""
+    """No node responds, or no leader is serving."""
     REFUSED = 8
-    """Authentication."""
+    """Authentication failed."""
     UNHEALTHY = 9
-    """Checked, and found unhealthy."""
+    """A health check failed."""
     NOTHING_HELD = 10
     LEASE_RAN_OUT = 11
-    """The lease ran out while the command ran."""
+    """The lease expired or the lock was lost while the command ran."""
     REMOVED = 12
     """The node was removed from the cluster."""
     START_AGAIN = 13
-    """The node was stopped for another process to be started in its place."""
+    """The node stopped for a restart and its supervisor should start it again."""
     NOT_EXECUTABLE = 126
     NOT_FOUND = 127
     INTERRUPTED = 130
     READER_GONE = 141
-    """Whoever read our output has closed the pipe (128 + SIGPIPE), as other tools have it."""
+    """The reader closed the output pipe (128 + SIGPIPE)."""
 
 
-class CommandFailed(Exception):  # noqa: N818 - it is how a command ends, with a code of its own
-    """Ends a command: what is wrong and where, the exit code, and what to do next."""
+class CommandFailed(Exception):  # noqa: N818
+    """Ends a command with a message, an exit code and a hint about what to do next."""
 
     def __init__(self, message: str, code: int = ExitCode.FAILURE, *, hint: str = "") -> None:
         super().__init__(message)
@@ -53,57 +54,57 @@ class CommandFailed(Exception):  # noqa: N818 - it is how a command ends, with a
 
 
 def usage_error(message: str, *, hint: str = "") -> CommandFailed:
-    """A command that was called in a wrong way."""
+    """Return the failure for invalid arguments."""
     return CommandFailed(message, ExitCode.USAGE, hint=hint)
 
 
 def say(text: str) -> None:
-    """One line for a person, beside the result. A standard error that nobody reads is no reason to stop."""
+    """Print a message on standard error. A failure to print it does not stop the command."""
     with contextlib.suppress(OSError, ValueError):
         print(text, file=sys.stderr, flush=True)
 
 
 def warn(text: str) -> None:
-    """Something that works and is unwise."""
+    """Print a warning on standard error."""
     say(f"warning: {text}")
 
 
-def report_error(error: BaseException, *, debug: bool = False) -> int:
-    """Tells of an error in one line each for what is wrong and what to do; returns the exit code.
+def admin_failure(error: AdminError) -> CommandFailed:
+    """Choose the exit code for a failed admin request."""
+    code = ExitCode.FAILURE
+    if error.refused:
+        code = ExitCode.REFUSED
+    elif error.code in ("unreachable", "not_an_admin_plane", "no_leader", "not_leader"):
+        code = ExitCode.UNREACHABLE
+    elif error.code == "indeterminate":
+        code = ExitCode.INDETERMINATE
+    return CommandFailed(str(error), code, hint=error.hint)
 
-    Never a traceback without `debug`, and never the values of variables: they may be secrets.
-    """
-    if debug:
-        import traceback
 
-        with contextlib.suppress(OSError, ValueError):
-            traceback.print_exception(error, file=sys.stderr)
+def as_failure(error: BaseException) -> CommandFailed:
+    """Convert any exception. The text of an unexpected one is left out, because it may contain a secret."""
     if isinstance(error, CommandFailed):
-        _error(str(error), error.hint)
-        return error.code
+        return error
+    if isinstance(error, AdminError):
+        return admin_failure(error)
     if isinstance(error, ConfigError):
-        for problem in error.problems:
-            say(f"error: {problem}")
-        if error.hint:
-            say(f"hint: {error.hint}")
-        return ExitCode.USAGE
+        return usage_error("\n".join(map(str, error.problems)), hint=error.hint)
+    message = f"unexpected {type(error).__name__}"
     if isinstance(error, OSError) and error.strerror:
-        where = f"{error.filename}: " if error.filename else ""
-        _error(f"{where}{error.strerror.lower()}", "" if debug else _MORE)
-        return ExitCode.FAILURE
-    _error(f"unexpected {type(error).__name__}", "" if debug else _MORE)
-    return ExitCode.FAILURE
+        message = (f"{error.filename}: " if error.filename else "") + error.strerror.lower()
+    return CommandFailed(message, hint="--debug shows a traceback")
 
 
-_MORE = "run it again with --debug to see where"
-
-
-def _error(message: str, hint: str) -> None:
-    say(f"error: {message}")
-    if hint:
-        say(f"hint: {hint}")
+def report_error(error: BaseException) -> int:
+    """Print what failed and what to do next, and return the exit code."""
+    failure = as_failure(error)
+    for problem in error.problems if isinstance(error, ConfigError) else [failure]:
+        say(f"error: {problem}")
+    if failure.hint:
+        say(f"hint: {failure.hint}")
+    return failure.code
 
 
 def use_color(stream_is_terminal: bool) -> bool:
-    """Whether colour may be used: on a terminal that can, unless `NO_COLOR` is set."""
+    """Return whether to use colour: on a capable terminal, unless `NO_COLOR` is set."""
     return stream_is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"

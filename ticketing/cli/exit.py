@@ -1,24 +1,23 @@
-"""How a command ends: its result or what was raised, turned into an exit code. Without the framework."""
+"""Turn a command's result or exception into an exit code."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from ticketing.cli.errors import ExitCode, report_error
-from ticketing.cli.output import OutputClosed, silence
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.errors import ExitCode, report_error, say
+from ticketing.cli.output import OutputClosed
 
 
-def ended(command: Callable[[], object], *, debug: bool) -> int:
-    """Runs a command. What the user or the network got wrong is told in a line, never in a traceback."""
+def run_command(command: Callable[[Invocation], int | None], invocation: Invocation) -> int | None:
+    """Run a command and report what it raises. Only `--debug` shows a traceback."""
     try:
-        result = command()
-    except OutputClosed:
+        return command(invocation)
+    except (OutputClosed, BrokenPipeError):
         return ExitCode.READER_GONE
-    except BrokenPipeError:
-        silence()
-        return ExitCode.READER_GONE
-    except KeyboardInterrupt:
-        return ExitCode.INTERRUPTED
     except Exception as error:
-        return report_error(error, debug=debug)
-    return result if isinstance(result, int) else ExitCode.DONE
+        if invocation.debug:
+            import traceback
+
+            say(traceback.format_exc().rstrip())
+        return report_error(error)

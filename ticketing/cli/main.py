@@ -1,7 +1,8 @@
-"""The console script. Loads nothing before it can answer a Ctrl-C properly."""
+"""The console script. It imports the rest of the package only after it can handle Ctrl-C."""
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Sequence
@@ -24,21 +25,28 @@ _DEPENDENCIES = (
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs one command; returns its exit code."""
+    """Run one command and return its exit code."""
     words = sys.argv[1:] if arguments is None else arguments
     _fill_closed_streams()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        # A key that the locale cannot encode must not crash the command.
+        sys.stdout.reconfigure(errors="backslashreplace")
     if arguments is None and [word for word in words if word != "--debug"][:2] == ["node", "start"]:
-        _hold_back_reloads()
+        _block_sighup()
     try:
-        if words and words[0] in ("acquire", "release"):
-            from ticketing.cli.quick import run_quickly
+        from ticketing.cli.arguments import Invocation
+        from ticketing.cli.exit import run_command
+        from ticketing.cli.quick import run_without_typer
 
-            code = run_quickly(words)
-            if code is not None:
-                return code if arguments is not None else _leave(code)
-        from ticketing.cli.app import run
+        invocation = Invocation.split(words)
+        code = run_command(run_without_typer, invocation)
+        if code is None:
+            from ticketing.cli.app import run_with_typer
 
-        return run(words)
+            return run_command(run_with_typer, invocation) or 0
+        if arguments is None:
+            # All output is flushed and all connections are closed. Interpreter shutdown would double the run time.
+            os._exit(code)
     except KeyboardInterrupt:
         return INTERRUPTED
     except ModuleNotFoundError as error:
@@ -50,13 +58,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
             "Install again without --no-deps: run `pip install .` in the checkout.\n"
         )
         return NOT_INSTALLED
+    return code
 
 
 def _fill_closed_streams() -> None:
-    """A descriptor that leads nowhere for each standard stream that the caller has closed.
+    """Open /dev/null on each standard stream that the caller closed, before a socket can take its number.
 
-    First of all, or a socket gets its number. A result that cannot be written is then an error as on a full disk, and
-    what is said for people never gets into it. Commands that we run find the stream closed, as the caller meant it.
+    Standard output is opened read-only, so writing a result fails as it would on a full disk. The descriptors are not
+    inherited: a child process finds the streams closed, as the caller intended.
     """
     for number, (name, mode) in enumerate((("stdin", "r"), ("stdout", "w"), ("stderr", "w"))):
         try:
@@ -64,22 +73,12 @@ def _fill_closed_streams() -> None:
         except OSError:
             os.open(os.devnull, os.O_RDWR if name == "stderr" else os.O_RDONLY)
         if getattr(sys, name) is None:
-            stream = open(number, mode, errors="backslashreplace", closefd=False)  # noqa: SIM115 - it stays
+            stream = open(number, mode, errors="backslashreplace", closefd=False)  # noqa: SIM115 - kept open
             setattr(sys, name, stream)
 
 
-def _hold_back_reloads() -> None:
-    """SIGHUP waits until the node can listen to it: before that it would end the process, and as if it was told to."""
+def _block_sighup() -> None:
+    """Block SIGHUP until the node has installed its reload handler. Until then it would terminate the process."""
     import signal
 
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
-
-
-def _leave(code: int) -> int:
-    """Ends the process. All is given back by now, and taking the interpreter down would double the command's time."""
-    for stream in (sys.stdout, sys.stderr):
-        try:
-            stream.flush()
-        except (OSError, ValueError):
-            return code
-    os._exit(code)

@@ -1,53 +1,47 @@
-"""Results, and the only place that writes to standard output."""
+"""Write results. No other module writes to standard output."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Any
 
 from ticketing.cli.errors import CommandFailed
 from ticketing.protocol.fields import escaped
 
-FORMATS = ("text", "json")
 _FIRST_MARK = "\u0300"
-"""Before the first mark that combines every letter takes one cell. To know of the others takes longer to load than
-most commands take.
-"""
+"""Every character below the first combining mark is one cell wide, so most tables avoid the slow import of rich."""
 
 
-class OutputClosed(Exception):  # noqa: N818 - not an error of ours
-    """Whoever read our output has closed the pipe: the command ends quietly."""
+class OutputClosed(Exception):  # noqa: N818
+    """The reader closed the pipe. The command ends without a message."""
 
 
 def write_line(text: str = "") -> None:
-    """One line of a result, written at once; `OutputClosed` or `CommandFailed` where it cannot be."""
+    """Write and flush one line. Raise `OutputClosed` or `CommandFailed` if that fails."""
     try:
         sys.stdout.write(text + "\n")
         sys.stdout.flush()
     except OSError as error:
-        silence()
+        _discard_output()
         if error.errno == errno.EPIPE:
             raise OutputClosed from None
-        raise unwritten(error) from None
-
-
-def unwritten(error: OSError) -> CommandFailed:
-    """Standard output cannot be written."""
-    return CommandFailed(f"cannot write the result: {(error.strerror or str(error)).lower()}")
+        raise CommandFailed(f"cannot write the result: {(error.strerror or str(error)).lower()}") from None
 
 
 def write_json(value: Any) -> None:
-    """One JSON object on one line, ASCII alone, so that any locale and any reader can take it."""
+    """Write one JSON object on one line, in ASCII so that it works in every locale."""
     import json
 
     write_line(json.dumps(value, ensure_ascii=True))
 
 
 def write_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """Columns aligned by spaces. Never wrapped: lines are read by other programs too."""
+    """Write aligned columns. Lines are never wrapped, because programs read them too."""
     table = [list(header), *(list(row) for row in rows)]
     widths = [max(_width(row[n]) for row in table) for n in range(len(header))]
     for row in table:
@@ -56,7 +50,7 @@ def write_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
 
 
 def _width(text: str) -> int:
-    """In cells of a terminal: a Chinese letter takes two, a mark that combines none."""
+    """Return the width in terminal cells."""
     if max(text, default="") < _FIRST_MARK:
         return len(text)
     from rich.cells import cell_len
@@ -65,16 +59,11 @@ def _width(text: str) -> int:
 
 
 def printable(text: str) -> str:
-    """A key or name of a user's for a person's eyes: what could move the cursor is escaped."""
+    """Escape control characters in a key or name that somebody else chose."""
     return escaped(text.encode("utf-8", "surrogateescape"))
 
 
-def silence() -> None:
-    """Standard output becomes a hole, so that the interpreter's flush at exit has nothing to complain of."""
-    hole = os.open(os.devnull, os.O_WRONLY)
-    try:
-        os.dup2(hole, sys.stdout.fileno())
-    except (OSError, ValueError):
-        pass
-    finally:
-        os.close(hole)
+def _discard_output() -> None:
+    """Redirect standard output to /dev/null, so that the interpreter's final flush does not fail again."""
+    with Path(os.devnull).open("wb") as null, contextlib.suppress(OSError, ValueError):
+        os.dup2(null.fileno(), sys.stdout.fileno())

@@ -1,100 +1,36 @@
-"""`acquire` and `release` without the framework, which takes longer to load than a lock takes to be had.
+"""Run the lock commands without typer, which takes longer to import than a lock takes to acquire.
 
-Reads the plain forms of their options alone. Whatever is asked for in another way, and every mistake, is the
-framework's: it then reads the same words again, so that there is one help and one set of messages.
+This also makes them work in a client-only install. Help and syntax errors are left to typer, so that there is one
+set of messages.
 """
 
 from __future__ import annotations
 
-import io
-import os
-import sys
-from collections.abc import Sequence
+import argparse
+import importlib
 
-_ACCESS = {"--config": "config", "--token-file": "token_file", "--tls": "tls"}
-_REPEATED = {"--addr": "addr"}
-_OUTPUT = {"--output": "output", "-o": "output"}
-
-_ACQUIRE = {
-    "--key": "key_option",
-    "--wait": "wait",
-    "--lease": "lease",
-    "--budget": "budget",
-    "--grace": "grace",
-    "--on-lease-end": "on_lease_end",
-    "--fail-code": "fail_code",
-    **_ACCESS,
-    **_OUTPUT,
-}
-_ACQUIRE_FLAGS = {"--extend": "extend"}
-_RELEASE = {"--key": "key", **_ACCESS, **_OUTPUT}
+from ticketing.cli.arguments import Invocation
+from ticketing.cli.option_table import LOCK_COMMANDS
 
 
-def run_quickly(words: Sequence[str]) -> int | None:
-    """The exit code, or None: the framework is to run it."""
-    if words[0] not in ("acquire", "release") or "_TICKETING_COMPLETE" in os.environ:
+def run_without_typer(invocation: Invocation) -> int | None:
+    """Return the exit code, or None if typer must handle this command line."""
+    name, *words = invocation.words or [""]
+    if name not in LOCK_COMMANDS or "--" in words:
         return None
-    command = None
-    own = list(words[1:])
-    if words[0] == "acquire" and "--" in own:
-        cut = own.index("--")
-        own, command = own[:cut], own[cut + 1 :]
-    debug = "--debug" in own
-    own = [word for word in own if word != "--debug"]
-    known, flags = (_ACQUIRE, _ACQUIRE_FLAGS) if words[0] == "acquire" else (_RELEASE, {})
-    read = parse(own, known, flags)
-    if read is None:
-        return None
-    options, rest = read
-    if words[0] == "acquire" and len(rest) > 1:
-        return None
-
-    from ticketing.cli.arguments import Invocation
-    from ticketing.cli.exit import ended
-
-    stdout = sys.stdout
-    if isinstance(stdout, io.TextIOWrapper):
-        # A locale that cannot show a key must not end the command that found it.
-        stdout.reconfigure(errors="backslashreplace")
-    invocation = Invocation(command, debug)
-
-    def run() -> int:
-        if words[0] == "acquire":
-            from ticketing.cli.locking.acquire import AcquireWords, acquire
-
-            key = rest[0] if rest else None
-            return acquire(AcquireWords(key=key, **options), invocation)  # type: ignore[arg-type]
-        from ticketing.cli.locking.release import ReleaseWords, release
-
-        return release(ReleaseWords(words=tuple(rest), **options), invocation)  # type: ignore[arg-type]
-
-    return ended(run, debug=debug)
-
-
-def parse(
-    words: Sequence[str], known: dict[str, str], flags: dict[str, str]
-) -> tuple[dict[str, str | bool | tuple[str, ...]], list[str]] | None:
-    """Options by the names of the parameters, and the arguments; None where it is not plain."""
-    options: dict[str, str | bool | tuple[str, ...]] = {}
-    repeated: dict[str, list[str]] = {}
-    rest = []
-    left = iter(words)
-    for word in left:
-        if not word.startswith("-"):
-            rest.append(word)
-            continue
-        name, equals, value = word.partition("=")
-        if name in flags and not equals:
-            options[flags[name]] = True
-            continue
-        if not (name in known or name in _REPEATED) or (equals and not name.startswith("--")):
-            return None
-        if not equals:
-            value = next(left, "-")
-            if value.startswith("-"):
-                return None
-        if name in _REPEATED:
-            repeated.setdefault(_REPEATED[name], []).append(value)
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
+    for option in LOCK_COMMANDS[name]:
+        if option.metavar is None:
+            parser.add_argument(*option.flags.split(), action="store_true")
         else:
-            options[known[name]] = value
-    return {**options, **{name: tuple(values) for name, values in repeated.items()}}, rest
+            action = "append" if option.repeated else "store"
+            parser.add_argument(*option.flags.split(), action=action, default=option.default)
+    try:
+        options, arguments = parser.parse_known_args(words)
+    except argparse.ArgumentError:
+        return None
+    # Before Python 3.13, argparse turns `--key=--` into an empty list.
+    if any(word.startswith("-") for word in arguments) or any(word.endswith("=--") for word in words):
+        return None
+    options.arguments = arguments
+    return int(importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation))

@@ -1,4 +1,4 @@
-"""`ticketing bench`: load on a cluster, and what it answered how fast."""
+"""`ticketing bench`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import typer
 from ticketing.cli.arguments import client_access, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.bench_load import Load, Result, report, run_load
-from ticketing.cli.locking.obtain import REACH_S, open_broker, reach
-from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, invocation_of, new_app
+from ticketing.cli.locking.connection import CONNECT_S, open_broker, wait_for_leader
+from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import Access, ConnectionFlags, read_client_file
 from ticketing.protocol.fields import LEASE_MAX
@@ -26,27 +26,24 @@ app = new_app()
 @app.command(epilog=example("ticketing bench --dev --clients 100 --keys 10 --time 5"))
 def bench(
     context: typer.Context,
-    dev: Annotated[
-        bool, typer.Option("--dev", help="On a throw-away cluster of three nodes on this machine.")
-    ] = False,
-    clients: Annotated[
-        str, typer.Option(metavar="N", help="So many at a time take a lock and give it back, over and over.")
-    ] = "50",
+    dev: Annotated[bool, typer.Option("--dev", help="Use a temporary three-node cluster.")] = False,
+    clients: Annotated[str, typer.Option(metavar="N", help="The number of concurrent clients.")] = "50",
     keys: Annotated[
         str | None,
-        typer.Option(metavar="N", help="Fewer than clients: they queue. [default: one a client]"),
+        typer.Option(metavar="N", help="The number of keys. Default: one per client."),
     ] = None,
-    time_s: Annotated[str, typer.Option("--time", metavar="SECONDS", help="How long; 1 to 300.")] = "5",
-    hold: Annotated[str, typer.Option(metavar="SECONDS", help="How long each holds its lock.")] = "0",
+    time_s: Annotated[str, typer.Option("--time", metavar="DURATION", help="Run time, 1 to 300 s.")] = "5",
+    hold: Annotated[str, typer.Option(metavar="DURATION", help="How long each lock is held.")] = "0",
     config: Config = None,
     addr: Addr = None,
     token_file: TokenFile = None,
     tls: Tls = None,
     output: Output = "text",
 ) -> int:
-    """Rates, latencies and a histogram, from one process with one session a node.
+    """Measure lock throughput and latency.
 
-    Its keys begin with `bench/` and a random word: nobody else's are touched, and the load is real.
+    Clients in one process acquire and release locks in a loop. The keys start with `bench/` and a random id, so other
+    locks are not touched, but the load on the cluster is real. Exits with 1 if no lock was acquired.
     """
     as_json = wants_json(output)
     count = whole_number(clients, "--clients", 1, CLIENTS_MAX)
@@ -56,49 +53,46 @@ def bench(
         seconds=seconds(time_s, "--time", 1, 300, above_zero=True),
         hold_s=seconds(hold, "--hold", 0, LEASE_MAX),
     )
-    debug = invocation_of(context).debug
+    debug = context.obj.debug
     if dev:
         from ticketing.cli.local.cluster import DevCluster
 
         with DevCluster(3) as cluster:
-            say("starting three nodes")
-            cluster.wait_for(cluster.view, "the election of a leader")
+            say("Starting three nodes.")
+            cluster.wait_for(cluster.view, "a leader")
             result = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
     else:
-        typed = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
-        result = asyncio.run(_run(client_access(typed), load, debug=debug))
-    facts = report(load, result)
+        flags = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
+        result = asyncio.run(_run(client_access(flags), load, debug=debug))
+    stats = report(load, result)
     if as_json:
-        write_json(facts)
+        write_json(stats)
     else:
-        _show(facts)
+        _show(stats)
     if not result.acquire_ns:
         reasons = ", ".join(f"{kind}: {number}" for kind, number in result.failures.items())
-        raise CommandFailed(f"not one lock was had ({reasons or 'no answer in time'})")
+        raise CommandFailed(f"no lock was acquired ({reasons or 'no response in time'})")
     return ExitCode.DONE
 
 
 async def _run(access: Access, load: Load, *, debug: bool) -> Result:
-    broker = open_broker(access, debug=debug, name="ticketing-bench")
-    try:
-        await reach(broker, access, REACH_S)
-        say(f"{load.clients} clients, {load.keys} keys, {load.seconds:g} s")
+    async with open_broker(access, debug=debug, name="ticketing-bench") as broker:
+        await wait_for_leader(broker, access, CONNECT_S)
+        say(f"Running {load.clients} clients on {load.keys} keys for {load.seconds:g} s.")
         return await run_load(broker, load, time.perf_counter_ns)
-    finally:
-        await broker.aclose()
 
 
-def _show(facts: dict[str, Any]) -> None:
-    write_line(f"{facts['pairs']} locks taken and given back, {facts['pairs_per_s']:.0f} a second")
+def _show(stats: dict[str, Any]) -> None:
+    write_line(f"{stats['pairs']} locks acquired and released, {stats['pairs_per_s']:.0f} per second")
     for name in ("acquire", "release"):
-        row = facts[f"{name}_ms"]
+        row = stats[f"{name}_ms"]
         if row is not None:
             write_line(f"{name}  " + "  ".join(f"{key} {value:.2f} ms" for key, value in row.items()))
-    most = max((row["count"] for row in facts["histogram"]), default=0)
+    most = max((row["count"] for row in stats["histogram"]), default=0)
     if most:
         write_line("acquire")
-        for row in facts["histogram"]:
+        for row in stats["histogram"]:
             bar = "#" * max(1 if row["count"] else 0, round(row["count"] * _BAR / most))
             write_line(f"  below {row['below_ms']:>8g} ms  {row['count']:>8}  {bar}".rstrip())
-    for kind, number in facts["failures"].items():
+    for kind, number in stats["failures"].items():
         write_line(f"failed: {kind} {number}")

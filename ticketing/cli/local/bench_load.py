@@ -1,4 +1,4 @@
-"""The load of `ticketing bench`, and its figures."""
+"""The workload and statistics of `ticketing bench`."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import math
 import secrets
 from array import array
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -14,12 +15,12 @@ from ticketing.units import MS
 
 LEASE_S = 60
 WAIT_S = 30
-_LEAST_NS = 125_000
-"""The first bound of the histogram; each next one is the double."""
+_FIRST_BUCKET_NS = 125_000
+"""The upper bound of the first histogram bucket. Each further bound doubles."""
 
 
 class Load(NamedTuple):
-    """What to do."""
+    """The parameters of a run."""
 
     clients: int
     keys: int
@@ -28,28 +29,28 @@ class Load(NamedTuple):
 
 
 class Result:
-    """What came of it, in nanoseconds."""
+    """The measurements of a run."""
 
     def __init__(self) -> None:
         self.acquire_ns = array("q")
         self.release_ns = array("q")
-        self.failures: dict[str, int] = {}
+        self.failures: Counter[str] = Counter()
         self.took_ns = 0
 
     def failed(self, kind: str) -> None:
-        """One call failed."""
-        self.failures[kind] = self.failures.get(kind, 0) + 1
+        """Count a failed call."""
+        self.failures[kind] += 1
 
 
 async def run_load(broker: TicketBroker, load: Load, clock_ns: Callable[[], int]) -> Result:
-    """Runs it to its end: then every client has given its lock back."""
+    """Run the workload. Every lock has been released when this returns."""
     result = Result()
-    word = secrets.token_hex(4)
+    run_id = secrets.token_hex(4)
     started_ns = clock_ns()
     end_ns = started_ns + int(load.seconds * 1e9)
     await asyncio.gather(
         *(
-            _client(broker, f"bench/{word}/{number % load.keys}", load, result, clock_ns, end_ns)
+            _client(broker, f"bench/{run_id}/{number % load.keys}", load, result, clock_ns, end_ns)
             for number in range(load.clients)
         )
     )
@@ -67,7 +68,7 @@ async def _client(
         except TicketError as error:
             if error.kind != "timeout" or clock_ns() < end_ns:
                 result.failed(str(error.kind))
-            await asyncio.sleep(0.01)  # whatever is wrong, it is not asked in a tight circle
+            await asyncio.sleep(0.01)  # Do not retry in a busy loop.
             continue
         held_ns = clock_ns()
         result.acquire_ns.append(held_ns - before_ns)
@@ -76,19 +77,15 @@ async def _client(
                 await asyncio.sleep(load.hold_s)
         finally:
             released_ns = clock_ns()
-            await _release(ticket.release, result)
+            try:
+                await ticket.release()
+            except TicketError as error:
+                result.failed(f"release {error.kind}")
         result.release_ns.append(clock_ns() - released_ns)
 
 
-async def _release(release: Callable[[], Any], result: Result) -> None:
-    try:
-        await release()
-    except TicketError as error:
-        result.failed(f"release {error.kind}")
-
-
 def report(load: Load, result: Result) -> dict[str, Any]:
-    """As `bench -o json` tells it."""
+    """Return the output of `bench -o json`."""
     took_s = result.took_ns / 1e9
     pairs = len(result.release_ns)
     return {
@@ -106,7 +103,7 @@ def report(load: Load, result: Result) -> dict[str, Any]:
 
 
 def percentiles(values: Sequence[int]) -> dict[str, float] | None:
-    """Nearest-rank percentiles in ms; None without a value."""
+    """Return nearest-rank percentiles in milliseconds, or None without values."""
     if not values:
         return None
     ordered = sorted(values)
@@ -118,14 +115,11 @@ def percentiles(values: Sequence[int]) -> dict[str, float] | None:
 
 
 def histogram(values: Sequence[int]) -> list[dict[str, float]]:
-    """How many lie below each bound and not below the one before; bounds double, from the first that is needed."""
+    """Count the values per bucket, from the first bucket in use to the last."""
     if not values:
         return []
-    counts: dict[int, int] = {}
-    for value in values:
-        step = max(0, (value // _LEAST_NS).bit_length())
-        counts[step] = counts.get(step, 0) + 1
+    counts = Counter((value // _FIRST_BUCKET_NS).bit_length() for value in values)
     return [
-        {"below_ms": (_LEAST_NS << step) / MS, "count": counts.get(step, 0)}
+        {"below_ms": (_FIRST_BUCKET_NS << step) / MS, "count": counts[step]}
         for step in range(min(counts), max(counts) + 1)
     ]

@@ -1,4 +1,4 @@
-"""A little load for a throw-away cluster, so that there is something to see: buyers of seats, and slow jobs."""
+"""Sample load for `dev --top`: buyers who compete for seats, and a few slow jobs."""
 
 from __future__ import annotations
 
@@ -7,53 +7,42 @@ import contextlib
 import logging
 import threading
 from random import Random
-from types import TracebackType
 
 from ticketing.client import TicketBroker, TicketError
 from ticketing.inputs.client_file import Access
 
 SHOPS = 3
 BUYERS = 12
-"""Of each shop; most of them want the same few seats."""
+"""Buyers per shop."""
 SEATS = 8
 JOBS = 4
 STOP_S = 3.0
 
 
 class Load:
-    """Programs that acquire, work and release, in a thread of their own until the context is left."""
+    """A context manager that runs the load in a background thread."""
 
     def __init__(self, access: Access, *, seed: int = 1) -> None:
         self._access = access
-        self._random = Random(seed)  # noqa: S311 - of a demonstration
+        self._random = Random(seed)  # noqa: S311
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="load", daemon=True)
         self._logger = logging.getLogger("ticketing.load")
         self._logger.addHandler(logging.NullHandler())
         self._logger.propagate = False
-        self._main: asyncio.Task[None] | None = None
+        self._main = self._loop.create_task(self._work())
 
     def __enter__(self) -> Load:
         self._thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._loop.call_soon_threadsafe(self._stop)
+    def __exit__(self, *_: object) -> None:
+        self._loop.call_soon_threadsafe(self._main.cancel)
         self._thread.join(STOP_S)
 
     def _run(self) -> None:
-        try:
-            self._main = self._loop.create_task(self._work())
-            with contextlib.suppress(asyncio.CancelledError):
-                self._loop.run_until_complete(self._main)
-        finally:
-            self._loop.close()
-
-    def _stop(self) -> None:
-        if self._main is not None:
-            self._main.cancel()
+        with contextlib.closing(self._loop), contextlib.suppress(asyncio.CancelledError):
+            self._loop.run_until_complete(self._main)
 
     async def _work(self) -> None:
         brokers = [self._broker(f"shop-{n}") for n in range(1, SHOPS + 1)]
@@ -64,7 +53,7 @@ class Load:
                     for _ in range(BUYERS):
                         group.create_task(self._buy(broker))
                 for n in range(1, JOBS + 1):
-                    group.create_task(self._hold_long(jobs, f"job/report-{n}"))
+                    group.create_task(self._run_job(jobs, f"job/report-{n}"))
         finally:
             for broker in (*brokers, jobs):
                 await broker.aclose()
@@ -76,25 +65,27 @@ class Load:
         )
 
     async def _buy(self, broker: TicketBroker) -> None:
-        """Wants a seat, the first ones most of all; some give up before it is their turn."""
-        draw = self._random
+        """Lock seats, preferring the first ones. Some waits are short enough to time out."""
+        random = self._random
         while True:
-            seat = int(SEATS * draw.random() ** 2)
-            wait_s = draw.choice((1, 2, 5, 20))
-            await self._once(broker, f"event/7/seat/A-{seat + 1}", wait_s, 10, draw.uniform(0.05, 0.6))
-            await asyncio.sleep(draw.uniform(0.0, 0.5))
+            seat = int(SEATS * random.random() ** 2)
+            wait_s = random.choice((1, 2, 5, 20))
+            await self._lock_and_work(
+                broker, f"event/7/seat/A-{seat + 1}", wait_s, 10, random.uniform(0.05, 0.6)
+            )
+            await asyncio.sleep(random.uniform(0.0, 0.5))
 
-    async def _hold_long(self, broker: TicketBroker, key: str) -> None:
-        """A job whose lock is held for most of its lease."""
+    async def _run_job(self, broker: TicketBroker, key: str) -> None:
+        """Hold a lock for most of its lease, repeatedly."""
         while True:
-            await self._once(broker, key, 5, 30, self._random.uniform(10, 28))
+            await self._lock_and_work(broker, key, 5, 30, self._random.uniform(10, 28))
 
-    async def _once(
+    async def _lock_and_work(
         self, broker: TicketBroker, key: str, wait_s: float, lease_s: float, work_s: float
     ) -> None:
         try:
             async with await broker.acquire(key, wait_s, lease_s, 0):
                 await asyncio.sleep(work_s)
         except TicketError:
-            # An election, or the wait was over: the next one is asked for a moment later.
+            # The wait timed out or the leader changed.
             await asyncio.sleep(0.1)

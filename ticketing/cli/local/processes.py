@@ -1,136 +1,146 @@
-"""Node processes of this machine that a command starts and leaves running."""
+"""Find, start and stop node processes on this machine."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import select
+import signal
+import subprocess
 import sys
-import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
-from ticketing.cli.errors import CommandFailed, warn
-from ticketing.config.directory.ownership import give_to_owner, is_strangers, strangers_warning
+from ticketing.cli.errors import CommandFailed
+from ticketing.cli.polling import attempts
+from ticketing.cli.process_control import die_with_parent
+from ticketing.config.directory.ownership import give_to_owner
 from ticketing.config.directory.replacement import default_folder
 from ticketing.config.load import load_node
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import running_pid
 
 LOG = "node.log"
-"""Standard error of a node that was started here, in the node's folder."""
+"""The log of a background node, in the node's directory."""
 
 START_S = 20.0
-_LINES = 5
+STOP_S = 1.5
+"""Nodes that have not exited this long after the first signal are killed."""
+
+_TAIL_BYTES = 16_384
+
+# Popen warns if it is garbage collected while its process runs.
+_detached: list[subprocess.Popen[bytes]] = []
 
 
-def node_pid(folder: Path) -> int | None:
-    """The pid of the process that runs on a node's folder, 0 where it cannot be read, None where none runs."""
-    file = folder / NODE_FILE
-    if not file.is_file():
-        return None
-    with contextlib.suppress(Exception):
-        return running_pid(load_node(file).settings.state_dir)
-    return running_pid(folder / STATE_FOLDER)
+class NodeProcess:
+    """A node as a child process. It has its own session, so a terminal's Ctrl-C reaches only the parent."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, name: str, file: Path) -> None:
+        self.name = name
+        self.file = file.absolute()
+        self.log = self.file.parent / LOG
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return self.process.pid
+
+    def start(
+        self, *options: str, detach: bool = False, output: int | None = None, pass_fds: Sequence[int] = ()
+    ) -> None:
+        """Start the node. Unless it is detached, it dies with this process. `output` defaults to its log file."""
+        with contextlib.ExitStack() as cleanup:
+            if output is None:
+                output = _open_log(self.log.parent)
+                cleanup.callback(os.close, output)
+            self.process = subprocess.Popen(  # noqa: S603
+                [sys.executable, "-m", "ticketing", "node", "start", "--config", str(self.file), *options],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                pass_fds=pass_fds,
+                start_new_session=True,
+                preexec_fn=None if detach else die_with_parent(),  # noqa: PLW1509
+            )
+        if detach:
+            _detached.append(self.process)
+
+    def running(self) -> bool:
+        """Return whether the process is alive."""
+        return self.process.poll() is None
+
+    def send(self, number: int) -> None:
+        """Send a signal if the process is alive."""
+        self.process.send_signal(number)
+
+    def failure(self) -> CommandFailed:
+        """Describe an unexpected exit, with the end of the log."""
+        return CommandFailed(f"{self.name} exited with code {self.process.wait()}:\n{last_lines(self.log)}")
 
 
-def running_directory(cluster: Path, place: str) -> Path | None:
-    """The folder of a cluster in which a process of this place runs on this machine; None where none does."""
-    for folder in (cluster / place, default_folder(cluster, place)):
-        if node_pid(folder) is not None:
-            return folder
-    return None
+def stop_nodes(nodes: Sequence[NodeProcess]) -> None:
+    """Stop nodes cleanly, without waiting for the leader's approval."""
+    for node in nodes:
+        # A second stop signal skips the approval. The two differ, because equal pending signals merge.
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCONT):
+            node.send(number)
+    for _ in attempts(STOP_S, 0.02):
+        if not any(node.running() for node in nodes):
+            return
+    for node in nodes:
+        node.send(signal.SIGKILL)
+        node.process.wait()
 
 
 def start_detached(folder: Path) -> int:
-    """Starts the node of a folder, which then outlives this command; its pid once it listens.
-
-    It leads a session of its own, without a terminal; what it says goes to `node.log`. `CommandFailed` with the last
-    of that where it ends instead.
-    """
-    if strange := strangers_warning(folder):
-        warn(strange)
+    """Start a directory's node in the background, and return its pid once it listens."""
+    node = NodeProcess(f"the node in {folder}", folder / NODE_FILE)
     read, write = os.pipe()
-    try:
-        log = _open_log(folder)
-        try:
-            pid = _spawn(folder / NODE_FILE, log, write)
-        finally:
-            os.close(log)
-    except OSError as error:
-        os.close(read)
-        raise CommandFailed(f"cannot start {folder / NODE_FILE}: {(error.strerror or '').lower()}") from None
-    finally:
-        os.close(write)
-    try:
-        ready = _until_ready(read)
-    finally:
-        os.close(read)
-    if ready is None:
-        raise CommandFailed(
-            f"the node of {folder} does not listen yet after {START_S:g} s; its process {pid} goes on",
-            hint=f"its log is {folder / LOG}",
-        )
-    if not ready:
-        with contextlib.suppress(ChildProcessError):
-            os.waitpid(pid, os.WNOHANG)
-        raise CommandFailed(
-            f"the node of {folder} did not start:\n{last_lines(folder / LOG)}",
-            hint=f"its log is {folder / LOG}",
-        )
-    return pid
+    with os.fdopen(read, "rb", buffering=0) as ready:
+        with os.fdopen(write, "wb"):
+            node.start("--ready-fd", str(write), detach=True, pass_fds=[write])
+        if not select.select([ready], [], [], START_S)[0]:
+            message = (
+                f"{node.name} is running as process {node.pid}, but is not listening after {START_S:g} s"
+            )
+            raise CommandFailed(message, hint=f"see {node.log}")
+        if not ready.read(1):
+            raise node.failure()
+    return node.pid
+
+
+def node_pid(folder: Path) -> int | None:
+    """Return the pid of the node that runs from a directory: None if there is none, 0 if the pid is unreadable."""
+    with contextlib.suppress(ConfigError, OSError):
+        return running_pid(load_node(folder / NODE_FILE).settings.state_dir)
+    return running_pid(folder / STATE_FOLDER)
+
+
+def running_directory(cluster: Path, name: str) -> Path | None:
+    """Return the directory from which the named node or its replacement runs on this machine, if any."""
+    folders = (cluster / name, default_folder(cluster, name))
+    return next((folder for folder in folders if node_pid(folder) is not None), None)
+
+
+def last_lines(log: Path, count: int = 5) -> str:
+    """Return the end of a log, for an error message."""
+    with contextlib.suppress(OSError), log.open("rb") as file:
+        file.seek(max(log.stat().st_size - _TAIL_BYTES, 0))
+        return "\n".join(file.read(_TAIL_BYTES).decode(errors="replace").splitlines()[-count:])
+    return ""
 
 
 def _open_log(folder: Path) -> int:
-    flags = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC
+    flags = os.O_WRONLY | os.O_APPEND
     try:
         log = os.open(folder / LOG, flags | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
-        # A link in a folder of his would have root write to whatever its user likes.
-        return os.open(folder / LOG, flags | (os.O_NOFOLLOW if is_strangers(folder) else os.O_CREAT), 0o600)
+        # A symbolic link in another user's directory could make root write to any file.
+        foreign = os.geteuid() == 0 and folder.stat().st_uid != 0
+        return os.open(folder / LOG, flags | (os.O_NOFOLLOW if foreign else os.O_CREAT), 0o600)
     give_to_owner(log, folder)
     return log
-
-
-def _spawn(file: Path, log: int, ready: int) -> int:
-    words = [
-        sys.executable,
-        "-m",
-        "ticketing",
-        "node",
-        "start",
-        "--config",
-        str(file.absolute()),
-        "--ready-fd",
-        "3",
-    ]
-    silence = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        actions: list[Any] = [
-            (os.POSIX_SPAWN_DUP2, silence, 0),
-            (os.POSIX_SPAWN_DUP2, log, 1),
-            (os.POSIX_SPAWN_DUP2, log, 2),
-            (os.POSIX_SPAWN_DUP2, ready, 3),
-        ]
-        return os.posix_spawn(
-            sys.executable, words, dict(os.environ), file_actions=actions, setsid=True, setsigmask=()
-        )
-    finally:
-        os.close(silence)
-
-
-def _until_ready(descriptor: int) -> bool | None:
-    """Whether the node has said that it listens; False at once where it ends, None where it takes too long."""
-    deadline_s = time.monotonic() + START_S
-    while (left_s := deadline_s - time.monotonic()) > 0:
-        if select.select([descriptor], [], [], left_s)[0]:
-            return bool(os.read(descriptor, 65_536))
-    return None
-
-
-def last_lines(log: Path, count: int = _LINES) -> str:
-    """The end of a log, for an error message."""
-    try:
-        return "\n".join(log.read_text(errors="replace").splitlines()[-count:])
-    except OSError:
-        return ""

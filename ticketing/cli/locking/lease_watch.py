@@ -1,103 +1,94 @@
-"""When a command under a lock is extended, asked to end, and ended: decisions alone, no clock and no process.
+"""Decide when to extend a job's lease and when to signal the job. This module reads no clock and starts no process.
 
-The signals are placed from the back: SIGKILL has to land before the conservative end, since from then on the key
-may be another's. SIGTERM comes one grace before it.
+Invariant: SIGKILL is sent before the conservative end of the lease, because another client may hold the key after
+that. SIGTERM is sent one grace period earlier.
 """
 
 from __future__ import annotations
 
-from enum import Enum
+from collections.abc import Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 MARGIN_S = 0.2
-"""SIGKILL is sent this long before the conservative end: for a busy machine to get round to it."""
+"""SIGKILL is sent this early, or a twentieth of a short lease, so that a busy machine has time to deliver it."""
 
-MARGIN_SHARE = 0.05
-"""On short leases the margin is this share of them at most."""
+CHECK_S = 0.25
+"""The longest sleep. The event loop's clock stops during a suspend, and the lease does not."""
 
-LOOK_S = 0.25
-"""The lease is looked at this often: a suspend or a step of the loop's own clock must not delay the signals."""
+EXTEND_RETRY_S = 1.0
+"""The pause after a failed extension, or a tenth of a short lease."""
 
-EXTEND_AGAIN_S = 1.0
-"""After an extension that failed; on short leases a tenth of them."""
-
-
-KILL_AGAIN_S = 0.02
-"""As long as anything is left."""
+KILL_RETRY_S = 0.02
 
 
-class Act(Enum):
-    """What is due now."""
+class Job(NamedTuple):
+    """A command to run under a lock."""
 
-    NOTHING = 0
-    EXTEND = 1
-    TERM = 2
-    KILL = 3
-    WARN = 4
-    """The lease is over and the command is left alone, as asked."""
+    command: Sequence[str]
+    lease_s: int
+    grace_s: float
+    budget_s: float = 0
+    extend: bool = False
+    warn_only: bool = False
+    """Let the command run on when the lease expires."""
 
 
-class Step(NamedTuple):
-    """What is due now, and how long nothing else will be, unless the lock is lost."""
+class Action(Enum):
+    """What the supervisor must do now."""
 
-    act: Act
-    wait_s: float
+    NOTHING = auto()
+    EXTEND = auto()
+    TERM = auto()
+    KILL = auto()
+    WARN = auto()
 
 
 class LeaseWatch:
-    """One command's time under its lock. `ran_out` says that it did not end before the lease was taken back."""
+    """The schedule of one job. `expired` becomes true if the job outlasts its lock."""
 
-    def __init__(self, *, lease_s: float, grace_s: float, extend: bool, leave_alone: bool) -> None:
-        self._lease_s = lease_s
-        self._grace_s = grace_s
-        self._extend = extend
-        self._leave_alone = leave_alone
-        self._margin_s = min(MARGIN_S, lease_s * MARGIN_SHARE)
-        self._extend_from_s = 0.0
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        self._margin_s = min(MARGIN_S, job.lease_s / 20)
+        self._next_extension_s = 0.0
         self._kill_s: float | None = None
-        self.ran_out = False
+        self.expired = False
 
     @property
-    def ending(self) -> bool:
-        """Whether SIGTERM is out."""
+    def terminating(self) -> bool:
+        """Whether SIGTERM has been sent."""
         return self._kill_s is not None
 
-    def step(self, now_s: float, remaining_s: float, *, lost: bool) -> Step:
-        """What is due at `now_s` (any steady clock) with `remaining_s` left to the conservative end.
+    def step(self, now_s: float, remaining_s: float, *, lost: bool) -> tuple[Action, float]:
+        """Return the action that is due, and the seconds until the next call.
 
-        `lost`: the lock is known to be gone before its time; then the key may be another's already.
+        Args:
+            now_s: The time on any monotonic clock.
+            remaining_s: The time until the conservative end of the lease.
+            lost: Whether the lock is known to be lost already.
+
         """
+        job, usable_s = self._job, remaining_s - self._margin_s
         if self._kill_s is not None:
-            return self._until_kill(now_s, remaining_s)
-        if self._leave_alone:
-            if (lost or remaining_s <= 0) and not self.ran_out:
-                self.ran_out = True
-                return Step(Act.WARN, LOOK_S)
-        elif lost or remaining_s <= self._grace_s + self._margin_s:
-            return self._terminate(now_s, remaining_s)
-        if (
-            self._extend
-            and not lost
-            and now_s >= self._extend_from_s
-            and remaining_s <= self._lease_s * 2 / 3
-        ):
-            self._extend_from_s = now_s + min(EXTEND_AGAIN_S, self._lease_s / 10)
-            return Step(Act.EXTEND, LOOK_S)
-        to_term_s = remaining_s - self._grace_s - self._margin_s
-        return Step(Act.NOTHING, min(LOOK_S, max(to_term_s, 0.001)))
+            left_s = self._kill_s - now_s if job.warn_only else min(self._kill_s - now_s, usable_s)
+            return (Action.KILL, KILL_RETRY_S) if left_s <= 0 else (Action.NOTHING, min(CHECK_S, left_s))
+        until_expiry_s = remaining_s if job.warn_only else usable_s - job.grace_s
+        if self.expired:
+            return Action.NOTHING, CHECK_S
+        if lost or until_expiry_s <= 0:
+            self.expired = True
+            if job.warn_only:
+                return Action.WARN, CHECK_S
+            self.start_grace(now_s)
+            return Action.TERM, 0
+        # Extend after a third of the lease, or sooner if a long grace period would bring SIGTERM first.
+        extend_below_s = max(job.lease_s * 2 / 3, (job.lease_s + job.grace_s) / 2)
+        sleep_s = min(CHECK_S, max(until_expiry_s / 2, 0.001))
+        if job.extend and now_s >= self._next_extension_s and remaining_s <= extend_below_s:
+            self._next_extension_s = now_s + min(EXTEND_RETRY_S, job.lease_s / 10)
+            return Action.EXTEND, sleep_s
+        return Action.NOTHING, sleep_s
 
-    def end_now(self, now_s: float) -> None:
-        """What is left of the command after a stop signal gets the same grace."""
-        if self._kill_s is None:
-            self._kill_s = now_s + self._grace_s
-
-    def _terminate(self, now_s: float, remaining_s: float) -> Step:
-        self.ran_out = True
-        self._kill_s = now_s + min(self._grace_s, max(remaining_s - self._margin_s, 0.0))
-        return Step(Act.TERM, max(self._kill_s - now_s, 0.0))
-
-    def _until_kill(self, now_s: float, remaining_s: float) -> Step:
-        assert self._kill_s is not None, "only after SIGTERM"
-        if now_s >= self._kill_s or (self.ran_out and remaining_s <= self._margin_s):
-            return Step(Act.KILL, KILL_AGAIN_S)
-        return Step(Act.NOTHING, min(LOOK_S, self._kill_s - now_s))
+    def start_grace(self, now_s: float) -> None:
+        """Record that SIGTERM was sent, so that SIGKILL follows."""
+        self._kill_s = now_s + self._job.grace_s

@@ -1,7 +1,7 @@
-"""Signals as events of the loop, with where they came from: a terminal sends Ctrl-C to the child as well.
+"""Deliver signals on the event loop, and say whether the terminal sent them.
 
-On Linux they are read from a signalfd, which tells a signal of the kernel's (a terminal's) from one that a process
-sent. Elsewhere an ordinary handler is used, and Ctrl-C counts as the terminal's.
+A terminal sends Ctrl-C to the child too, so that signal must not be forwarded. On Linux a signalfd shows whether the
+kernel or a process sent a signal. Elsewhere SIGINT and SIGQUIT are assumed to come from the terminal.
 """
 
 from __future__ import annotations
@@ -16,64 +16,54 @@ from collections.abc import Callable, Iterable
 
 _INFO_BYTES = 128
 _SI_KERNEL = 0x80
-_SFD_NONBLOCK = os.O_NONBLOCK
-_SFD_CLOEXEC = getattr(os, "O_CLOEXEC", 0)
 _SIGSET_BYTES = 128
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 OnSignal = Callable[[int, bool], None]
-"""Called with the number, and whether the terminal sent it."""
+"""Receives the signal number and whether the terminal sent it."""
 
 
 class SignalRelay:
-    """Takes signals over from the moment it is made until `close`. Signals ignored until then stay ignored (nohup)."""
+    """A context manager that passes signals to `on_signal`. Ignored signals stay ignored, as `nohup` needs."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        numbers: Iterable[int],
-        on_signal: OnSignal,
-        *,
-        senders: bool = True,
-    ) -> None:
-        """Has to be made before the program starts threads: these take over its signal mask.
+    def __init__(self, numbers: Iterable[int], on_signal: OnSignal, *, identify_sender: bool = True) -> None:
+        """Create it before any thread, because threads inherit the signal mask.
 
-        `senders`: who sent a signal matters. Where it does not, an ordinary handler is the quicker way.
+        Without `identify_sender` it uses ordinary handlers, which are quicker to set up.
         """
-        self._loop = loop
+        self.on_signal = on_signal
+        self._loop = asyncio.get_running_loop()
         self._numbers = [n for n in numbers if signal.getsignal(n) is not signal.SIG_IGN]
-        self._on_signal = on_signal
         self._descriptor = -1
-        self.former_mask: set[int] | None = None
-        """What a child's mask has to be set to; None: nothing was changed."""
-        if senders and sys.platform.startswith("linux"):
-            self.former_mask = set(signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers))
+        self.original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        if identify_sender and sys.platform.startswith("linux"):
+            signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
             self._descriptor = _signalfd(self._numbers)
-            loop.add_reader(self._descriptor, self._read)
+            self._loop.add_reader(self._descriptor, self._read)
         else:
             for number in self._numbers:
-                loop.add_signal_handler(number, on_signal, number, number in (signal.SIGINT, signal.SIGQUIT))
+                self._loop.add_signal_handler(number, self._handle, number)
 
-    def close(self) -> None:
-        """Gives the signals back; a second time is harmless. What is still pending then takes its usual effect."""
+    def __enter__(self) -> SignalRelay:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number in self._numbers:
+            self._loop.remove_signal_handler(number)
         if self._descriptor >= 0:
             self._loop.remove_reader(self._descriptor)
             os.close(self._descriptor)
-            self._descriptor = -1
-            signal.pthread_sigmask(signal.SIG_SETMASK, self.former_mask or ())
-        elif self.former_mask is None:
-            for number in self._numbers:
-                self._loop.remove_signal_handler(number)
-            self._numbers = []
+        signal.pthread_sigmask(signal.SIG_SETMASK, self.original_mask)
+
+    def _handle(self, number: int) -> None:
+        self.on_signal(number, number in (signal.SIGINT, signal.SIGQUIT))
 
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             while content := os.read(self._descriptor, _INFO_BYTES):
                 number, _errno, code = struct.unpack_from("Iii", content)
-                self._on_signal(number, code == _SI_KERNEL)
-                if self._descriptor < 0:
-                    return
+                self.on_signal(number, code == _SI_KERNEL)
 
 
 def _signalfd(numbers: Iterable[int]) -> int:
@@ -84,7 +74,7 @@ def _signalfd(numbers: Iterable[int]) -> int:
     libc.sigemptyset(mask)
     for number in numbers:
         libc.sigaddset(mask, int(number))
-    descriptor: int = libc.signalfd(-1, mask, _SFD_NONBLOCK | _SFD_CLOEXEC)
+    descriptor: int = libc.signalfd(-1, mask, os.O_NONBLOCK | os.O_CLOEXEC)
     if descriptor < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))

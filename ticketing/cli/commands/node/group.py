@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from ticketing.cli.lazy_group import lazy_group
 from ticketing.cli.options import example, new_app
+from ticketing.cli.typer_classes import lazy_group
 
 _COMMANDS = ("start", "list", "stop", "can-stop", "transfer-leader", "restart", "replace")
 
-app = new_app(
-    cls=lazy_group({name: f"node.{name.replace('-', '_')}" for name in _COMMANDS}), no_args_is_help=True
-)
+app = new_app(cls=lazy_group({name: f"node.{name.replace('-', '_')}" for name in _COMMANDS}))
 
 
 @app.callback(epilog=example("ticketing node list"))

@@ -6,7 +6,12 @@ from typing import Annotated
 
 import typer
 
+from ticketing.admin.client import AdminAccess, fetch_statuses, require_any
+from ticketing.admin.health import ClusterHealth, cluster_health
+from ticketing.admin.leader import LeaderClient
 from ticketing.cli.arguments import wants_json
+from ticketing.cli.completers import complete_node
+from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.options import (
     AdminConfig,
     Config,
@@ -14,29 +19,62 @@ from ticketing.cli.options import (
     Reason,
     admin_access,
     example,
+    find_node,
     new_app,
 )
+from ticketing.cli.output import write_json, write_line
+from ticketing.cli.polling import attempts
 from ticketing.inputs.client_file import ConnectionFlags
+
+TRANSFER_S = 10.0
 
 app = new_app()
 
 
-@app.command("transfer-leader", epilog=example("ticketing node transfer-leader --to 3"))
+@app.command(epilog=example("ticketing node transfer-leader --to 3"))
 def transfer_leader(
     to: Annotated[
-        str | None, typer.Option("--to", metavar="N", help="The place to lead; none: whoever is fit.")
+        str | None,
+        typer.Option(
+            metavar="N", help="The new leader. Default: any healthy node.", autocompletion=complete_node
+        ),
     ] = None,
     reason: Reason = "",
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
-) -> int:
-    """Give the lead to another node and wait until it serves there."""
-    from ticketing.cli.commands.node import stop as node_stop
+) -> None:
+    """Make another node the leader.
 
-    return node_stop.transfer_leader(
-        admin_access(ConnectionFlags(config=config, admin_config=admin_config)),
-        to,
-        reason=reason,
-        as_json=wants_json(output),
+    Returns when the new leader is serving.
+    """
+    as_json = wants_json(output)
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    target = None if to is None else find_node(access, to)[0]
+    before = require_leader(access).leader
+    after = before if target == before else transfer(access, before, target, reason)
+    if as_json:
+        write_json({"leader": after, "before": before})
+    else:
+        write_line(f"{after} is {'already' if after == before else 'now'} the leader")
+
+
+def require_leader(access: AdminAccess) -> ClusterHealth:
+    """Return the cluster's health, or fail with the diagnosis if no leader is serving."""
+    health = cluster_health(require_any(fetch_statuses(access)))
+    if not health.served:
+        message = f"cannot reach a serving leader ({health.diagnosis.summary})"
+        raise CommandFailed(message, ExitCode.UNREACHABLE, hint=health.diagnosis.advice)
+    return health
+
+
+def transfer(access: AdminAccess, before: str | None, target: str | None, reason: str) -> str:
+    """Transfer leadership to `target`, or to any other node, and return the new leader once it serves."""
+    LeaderClient(access).post("/v1/transfer", {"to": target, "reason": reason})
+    for _ in attempts(TRANSFER_S):
+        leader = cluster_health(fetch_statuses(access, timeout_s=1.0)).leader
+        if leader is not None and leader != before and target in (None, leader):
+            return leader
+    raise CommandFailed(
+        f"leadership was not transferred within {TRANSFER_S:g} s", hint="run `ticketing status`"
     )

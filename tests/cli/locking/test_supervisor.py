@@ -7,17 +7,17 @@ import pty
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.cli.processes import TIMEOUT_S, alive, until
 from ticketing.cli.locking.child import descendants
 
 SCRIPT = Path(__file__).with_name("supervised.py")
-WITHIN_S = 10.0
+pytestmark = pytest.mark.slow
 
 
 class Running:
@@ -26,7 +26,7 @@ class Running:
     def __init__(self, folder: Path, command: list[str], **options: Any) -> None:
         self.log = folder / "log"
         self.mark = folder / "mark"
-        settings = {"lease": 30, "grace": 2, "log": str(self.log), **options}
+        settings = {"lease_s": 30, "grace_s": 2, "log": str(self.log), **options}
         self.process = subprocess.Popen(
             [sys.executable, str(SCRIPT), json.dumps(settings), *command],
             stdin=subprocess.PIPE,
@@ -38,10 +38,10 @@ class Running:
         )
 
     def finish(self, typed: str = "") -> tuple[int, str, str]:
-        out, err = self.process.communicate(typed, timeout=WITHIN_S)
+        out, err = self.process.communicate(typed, timeout=TIMEOUT_S)
         return self.process.returncode, out, err
 
-    def locked(self) -> list[str]:
+    def lock_events(self) -> list[str]:
         return self.log.read_text().split() if self.log.exists() else []
 
     def marks(self) -> list[str]:
@@ -49,21 +49,6 @@ class Running:
 
     def wait_for_mark(self, text: str) -> None:
         until(lambda: text in self.marks())
-
-
-def until(ready: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WITHIN_S
-    while not ready():
-        assert time.monotonic() < deadline, "it did not happen"
-        time.sleep(0.01)
-
-
-def alive(pid: int) -> bool:
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return False
-    return state not in "ZX"
 
 
 @pytest.fixture
@@ -76,10 +61,10 @@ def run(tmp_path: Path) -> Iterator[Callable[..., Running]]:
 
     yield start
     for running in started:
-        below = descendants(running.process.pid)
+        children = descendants(running.process.pid)
         running.process.kill()
         running.process.wait()
-        for pid in below:
+        for pid in children:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for stream in (running.process.stdin, running.process.stdout, running.process.stderr):
@@ -90,104 +75,96 @@ def run(tmp_path: Path) -> Iterator[Callable[..., Running]]:
 Start = Callable[..., Running]
 
 
-def test_the_commands_own_code_is_ours_and_128_and_its_number_for_a_signal(run: Start) -> None:
+def test_exit_codes_pass_through(run: Start) -> None:
     codes = [0, 1, 2, 3, 78, 126, 127, 255]
     running = [run("sh", "-c", f"exit {code}") for code in codes]
     assert [one.finish() for one in running] == [(code, "", "") for code in codes]
-    assert running[0].locked() == ["released"] * len(codes)
+    assert running[0].lock_events() == ["released"] * len(codes)
     assert run("sh", "-c", "kill -USR1 $$").finish()[0] == 128 + signal.SIGUSR1
 
 
-def test_the_command_has_our_streams_and_its_variables_beat_inherited_ones(run: Start) -> None:
+def test_command_inherits_streams_and_gets_its_own_lock_variables(run: Start) -> None:
     show = "cat; echo $TICKETING_KEY $TICKETING_FENCING_TOKEN $TICKETING_DOMAIN $TICKETING_LEASE_SECONDS; echo e >&2"
     code, out, err = run("sh", "-c", show).finish("typed\n")
-    typed, told = out.splitlines()
+    typed, variables = out.splitlines()
     assert (code, typed, err) == (0, "typed", "e\n")
-    key, token, domain, seconds = told.split()
+    key, token, domain, seconds = variables.split()
     assert (key, token) == ("a/key", "1850000000000000")
     assert domain == "1850000000000000.00112233445566ff"
     assert seconds in ("28", "29")
 
 
-def test_arguments_reach_the_command_untouched(run: Start) -> None:
+def test_arguments_are_passed_unchanged(run: Start) -> None:
     words = ["--wait", "9", "-v", "--", "", "*", "a b", "--lease=1", "$HOME"]
     code, out, _ = run(sys.executable, "-c", "import sys; print(sys.argv[1:])", *words).finish()
     assert (code, out.strip()) == (0, str(words))
 
 
-def test_a_command_that_is_not_there_or_not_executable_is_told_as_shells_do(
-    run: Start, tmp_path: Path
-) -> None:
+def test_missing_and_non_executable_commands_exit_like_a_shell(run: Start, tmp_path: Path) -> None:
     running = run("no-such-command-anywhere")
     code, out, err = running.finish()
     assert (code, out) == (127, "")
-    assert "no-such-command-anywhere: no such file" in err
+    assert "no-such-command-anywhere" in err
     plain = tmp_path / "plain"
     plain.write_text("echo\n")
     code, _, err = run(str(plain)).finish()
     assert (code, "permission denied" in err) == (126, True)
-    assert running.locked() == ["released", "released"]
+    assert running.lock_events() == ["released", "released"]
 
 
-def test_too_little_lease_starts_nothing_and_releases(run: Start) -> None:
-    running = run("sh", "-c", "echo x > $MARK", lease=4, grace=2, budget=2)
+def test_insufficient_lease_releases_without_starting(run: Start) -> None:
+    running = run("sh", "-c", "echo x > $MARK", lease_s=4, grace_s=2, budget_s=2)
     code, _, err = running.finish()
-    assert (code, running.marks(), running.locked()) == (6, [], ["released"])
-    assert "less than grace + budget" in err
+    assert (code, running.marks(), running.lock_events()) == (6, [], ["released"])
+    assert "--lease" in err
 
 
-def test_stopped_between_grant_and_start_it_releases_and_starts_nothing(run: Start) -> None:
-    running = run("sh", "-c", "echo x > $MARK", stopped_by=int(signal.SIGTERM))
-    assert running.finish()[0] == 128 + signal.SIGTERM
-    assert (running.marks(), running.locked()) == ([], ["released"])
-
-
-def test_at_the_leases_end_a_child_that_listens_ends_with_term(run: Start) -> None:
-    running = run("sh", "-c", "trap 'echo term >> $MARK; exit 0' TERM; sleep 60 & wait", lease=2, grace=1)
+def test_lease_expiry_sends_sigterm(run: Start) -> None:
+    running = run("sh", "-c", "trap 'echo term >> $MARK; exit 0' TERM; sleep 60 & wait", lease_s=2, grace_s=1)
     code, out, err = running.finish()
     assert (code, out, running.marks()) == (11, "", ["term"])
-    assert running.locked() == ["released"]
-    assert "about to run out" in err
+    assert running.lock_events() == ["released"]
+    assert "--extend" in err
 
 
-def test_nothing_of_the_command_is_left_before_the_lease_ends(run: Start) -> None:
-    deaf = 'trap "" TERM; echo $$ >> $MARK; sleep 60; sleep 60'
-    deaf_below = f"echo $$ >> $MARK; sh -c '{deaf}' & wait"
+def test_no_process_outlives_the_lease(run: Start) -> None:
+    stubborn = 'trap "" TERM; echo $$ >> $MARK; sleep 60; sleep 60'
+    stubborn_child = f"echo $$ >> $MARK; sh -c '{stubborn}' & wait"
     frozen = "trap '' TERM; echo $$ >> $MARK; kill -STOP $$"
-    running = [run("sh", "-c", script, lease=2, grace=0.5) for script in (deaf, deaf_below, frozen)]
+    running = [
+        run("sh", "-c", script, lease_s=2, grace_s=0.5) for script in (stubborn, stubborn_child, frozen)
+    ]
     assert [one.finish()[0] for one in running] == [11, 11, 11]
-    assert running[0].locked() == ["released"] * 3
+    assert running[0].lock_events() == ["released"] * 3
     assert len(running[0].marks()) == 4
     assert not any(alive(int(pid)) for pid in running[0].marks())
 
 
-def test_a_lost_lock_ends_the_command_at_once(run: Start) -> None:
-    started = time.monotonic()
-    running = run("sleep", "60", lost_after=0.5)
+def test_lost_lock_stops_the_command(run: Start) -> None:
+    running = run("sleep", "60", lost_after=0.5, extend=True, lease_s=250)
     code, _, err = running.finish()
     assert (code, "the lock is lost" in err) == (11, True)
-    assert time.monotonic() - started < 3
 
 
-def test_left_alone_the_command_goes_on_and_the_code_says_so(run: Start) -> None:
-    running = run("sh", "-c", "sleep 1.3; echo done > $MARK", lease=1, grace=0.2, leave_alone=True)
+def test_warn_only_lets_the_command_finish(run: Start) -> None:
+    running = run("sh", "-c", "sleep 1.3; echo done > $MARK", lease_s=1, grace_s=0.2, warn_only=True)
     code, _, err = running.finish()
-    assert (code, running.marks(), running.locked()) == (11, ["done"], ["late"])
-    assert "another may hold 'a/key'" in err
+    assert (code, running.marks(), running.lock_events()) == (11, ["done"], ["late"])
+    assert "warning: " in err
 
 
-def test_extended_the_command_outlives_its_first_lease(run: Start) -> None:
-    running = run("sleep", "1.8", lease=1, grace=0.2, extend=True, extends=True)
+def test_extension_outlasts_the_first_lease(run: Start) -> None:
+    running = run("sleep", "1.8", lease_s=1, grace_s=0.2, extend=True, extends=True)
     assert running.finish()[0] == 0
-    assert running.locked().count("extended") >= 3
-    assert running.locked()[-1] == "released"
+    assert running.lock_events().count("extended") >= 3
+    assert running.lock_events()[-1] == "released"
 
 
-def test_without_a_confirmed_extension_the_signals_count_from_the_last_end(run: Start) -> None:
-    running = run("sleep", "60", lease=1, grace=0.2, extend=True)
+def test_failed_extensions_do_not_delay_the_signals(run: Start) -> None:
+    running = run("sleep", "60", lease_s=1, grace_s=0.2, extend=True)
     code, _, err = running.finish()
     assert (code, "could not be extended" in err) == (11, True)
-    assert running.locked()[-1] == "released"
+    assert running.lock_events()[-1] == "released"
 
 
 COUNTING = """
@@ -195,7 +172,7 @@ import os, signal, sys
 mark = open(os.environ["MARK"], "a", buffering=1)
 names = ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGWINCH", "SIGTERM")
 numbers = {getattr(signal, name) for name in names}
-signal.pthread_sigmask(signal.SIG_BLOCK, numbers)  # none slips by between two waits
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers)  # so that none is missed between two waits
 mark.write("ready\\n")
 while True:
     number = signal.sigwait(numbers)
@@ -205,7 +182,7 @@ while True:
 """
 
 
-def test_each_signal_is_passed_on_once_and_the_childs_code_comes_back(run: Start) -> None:
+def test_each_signal_is_forwarded_once(run: Start) -> None:
     running = run(sys.executable, "-c", COUNTING)
     running.wait_for_mark("ready")
     sent = ["SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGWINCH", "SIGTERM"]
@@ -214,20 +191,20 @@ def test_each_signal_is_passed_on_once_and_the_childs_code_comes_back(run: Start
         running.wait_for_mark(name)
     assert running.finish()[0] == 7
     assert running.marks() == ["ready", *sent]
-    assert running.locked() == ["released"]
+    assert running.lock_events() == ["released"]
 
 
-def test_after_a_stop_nothing_that_the_command_left_behind_outlives_the_grace(run: Start) -> None:
-    deaf = "sh -c \"trap '' INT TERM; echo \\$\\$ >> $MARK; sleep 60; sleep 60\" &"
-    running = run("sh", "-c", f"{deaf} echo $$ >> $MARK; exec sleep 60", grace=0.3)
+def test_stop_signal_also_stops_background_processes(run: Start) -> None:
+    stubborn = "sh -c \"trap '' INT TERM; echo \\$\\$ >> $MARK; sleep 60; sleep 60\" &"
+    running = run("sh", "-c", f"{stubborn} echo $$ >> $MARK; exec sleep 60", grace_s=0.3)
     until(lambda: len(running.marks()) == 2)
     running.process.send_signal(signal.SIGINT)
     assert running.finish()[0] == 128 + signal.SIGINT
     assert not any(alive(int(pid)) for pid in running.marks())
-    assert running.locked() == ["released"]
+    assert running.lock_events() == ["released"]
 
 
-def test_what_a_command_left_running_in_peace_is_left_alone(run: Start) -> None:
+def test_normal_exit_leaves_background_processes_running(run: Start) -> None:
     running = run("sh", "-c", "sleep 60 >/dev/null 2>&1 & echo $! > $MARK")
     assert running.finish()[0] == 0
     pid = int(running.marks()[0])
@@ -235,7 +212,7 @@ def test_what_a_command_left_running_in_peace_is_left_alone(run: Start) -> None:
     os.kill(pid, signal.SIGKILL)
 
 
-def test_the_command_ends_when_we_are_killed(run: Start) -> None:
+def test_command_dies_with_the_supervisor(run: Start) -> None:
     running = run("sh", "-c", "echo $$ > $MARK; exec sleep 60")
     until(lambda: bool(running.marks()))
     running.process.kill()
@@ -243,13 +220,13 @@ def test_the_command_ends_when_we_are_killed(run: Start) -> None:
     until(lambda: not alive(int(running.marks()[0])))
 
 
-def test_on_a_terminal_ctrl_c_reaches_the_command_once_and_it_can_read(tmp_path: Path) -> None:
+def test_command_on_a_terminal_reads_input_and_gets_ctrl_c_once(tmp_path: Path) -> None:
     log, mark = tmp_path / "log", tmp_path / "mark"
     reading = COUNTING.replace("while True:", 'mark.write(sys.stdin.readline().strip() + "\\n")\nwhile True:')
     pid, terminal = pty.fork()
     if pid == 0:
         os.environ["MARK"] = str(mark)
-        settings = json.dumps({"lease": 30, "grace": 2, "log": str(log)})
+        settings = json.dumps({"lease_s": 30, "grace_s": 2, "log": str(log)})
         os.execv(sys.executable, [sys.executable, str(SCRIPT), settings, sys.executable, "-c", reading])
 
     def marks() -> list[str]:

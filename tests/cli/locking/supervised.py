@@ -1,25 +1,26 @@
-"""A process that runs a command under a lock that needs no cluster: `supervised.py OPTIONS-AS-JSON CMD...`.
+"""Run a command under a fake lock: `supervised.py OPTIONS-AS-JSON CMD...`.
 
-What happens to the lock goes to the file named by `log`, one word a line.
+Every extension and release is appended to the file that the `log` option names.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import sys
 import time
 from pathlib import Path
 
 from ticketing.cli.errors import report_error
-from ticketing.cli.locking.run_under_lock import Run, Supervisor
+from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import SignalRelay
+from ticketing.cli.locking.supervisor import Supervisor
 
 
-class CountedLock:
-    """Held for `lease_s` from now on, by this process's own clock."""
+class FakeTicket:
+    """A ticket whose lease runs on this process's clock."""
 
+    key = "a/key"
     token = 1_850_000_000_000_000
     domain = "1850000000000000.00112233445566ff"
 
@@ -54,32 +55,20 @@ class CountedLock:
         return not self.lost
 
 
-async def main(options: dict[str, float | bool | str], command: list[str]) -> int:
-    run = Run(
-        key="a/key",
-        command=tuple(command),
-        lease_s=float(options["lease"]),
-        budget_s=float(options.get("budget", 0)),
-        grace_s=float(options["grace"]),
-        extend=bool(options.get("extend", False)),
-        leave_alone=bool(options.get("leave_alone", False)),
+async def main(options, command):
+    log, lost_after_s, extends = (
+        Path(options.pop("log")),
+        options.pop("lost_after", 1000),
+        options.pop("extends", False),
     )
-    lock = CountedLock(
-        Path(str(options["log"])),
-        run.lease_s,
-        lost_after_s=float(options.get("lost_after", 1000)),
-        extends=bool(options.get("extends", False)),
-    )
-    supervisor = Supervisor(run, environment=os.environ)
-    relay = SignalRelay(asyncio.get_running_loop(), supervisor.signals, supervisor.on_signal)
-    try:
-        if "stopped_by" in options:
-            supervisor.on_signal(int(options["stopped_by"]), False)
-        return await supervisor.run(lock, relay)
-    except Exception as error:
-        return report_error(error)
-    finally:
-        relay.close()
+    job = Job(command, **options)
+    ticket = FakeTicket(log, job.lease_s, lost_after_s=lost_after_s, extends=extends)
+    supervisor = Supervisor(job)
+    with SignalRelay(supervisor.signals, print) as relay:
+        try:
+            return await supervisor.run(ticket, relay)
+        except Exception as error:
+            return report_error(error)
 
 
 if __name__ == "__main__":

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable
+from argparse import Namespace
+from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
+from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
+from ticketing.cli.locking.explain import describe_holder
 from ticketing.cli.output import printable
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.inputs.client_file import Access
+from ticketing.inputs.client_file import Access, ConnectionFlags
 
-REACH_S = 5.0
+CONNECT_S = 5.0
 """However short the wait: a cluster that may still answer gets this long to be reached, since that is no waiting for
 the lock.
 """
@@ -23,12 +27,12 @@ _CERTIFICATE_REFUSED = "certificate is refused"
 """In the library's words: it goes on trying, since a node may get another one, and raises nothing."""
 
 
-class Ask(NamedTuple):
+class LockRequest(NamedTuple):
     """One acquire. Seconds."""
 
     key: str
     wait_s: float
-    lease_s: float
+    lease_s: int
     budget_s: float
 
 
@@ -52,7 +56,17 @@ class _Reasons(logging.Handler):
 _reasons = _Reasons()
 
 
-def open_broker(access: Access, *, debug: bool = False, name: str = "ticketing") -> TicketBroker:
+def find_cluster(options: Namespace) -> Access:
+    """Find the cluster from a lock command's options."""
+    return client_access(
+        ConnectionFlags(options.config, None, options.addr or (), options.token_file, options.tls)
+    )
+
+
+@contextlib.asynccontextmanager
+async def open_broker(
+    access: Access, *, debug: bool = False, name: str = "ticketing"
+) -> AsyncIterator[TicketBroker]:
     """The client library for a cluster; nothing is connected yet. What it logs is shown with `debug` alone."""
     logger = logging.getLogger("ticketing.client")
     logger.addHandler(_reasons)
@@ -63,17 +77,21 @@ def open_broker(access: Access, *, debug: bool = False, name: str = "ticketing")
         shown.setLevel(logging.WARNING)
         logger.addHandler(shown)
     try:
-        return TicketBroker(list(access.addrs), token=access.token, tls=access.tls, name=name, logger=logger)
+        broker = TicketBroker(
+            list(access.addrs), token=access.token, tls=access.tls, name=name, logger=logger
+        )
+        async with contextlib.aclosing(broker):
+            yield broker
     except TicketError as error:
         raise failure(error, access) from None
 
 
-async def reach(broker: TicketBroker, access: Access, within_s: float) -> None:
+async def wait_for_leader(broker: TicketBroker, access: Access, within_s: float) -> None:
     """Until a session to a serving leader stands; `CommandFailed` where the time is up or we are not let in.
 
-    Where every address has refused a session the time is `within_s`, else at least `REACH_S`: a leader may be elected.
+    Where every address has refused a session the time is `within_s`, else at least `CONNECT_S`.
     """
-    further_s = max(REACH_S - within_s, 0.0)
+    further_s = max(CONNECT_S - within_s, 0.0)
     steps = [within_s, *[REACH_STEP_S] * math.ceil(further_s / REACH_STEP_S)]
     waited_s = 0.0
     try:
@@ -107,8 +125,8 @@ def _unreached(access: Access, waited_s: float) -> CommandFailed:
     )
 
 
-async def obtain(
-    broker: TicketBroker, access: Access, ask: Ask, clock_s: Callable[[], float] = time.monotonic
+async def request_lock(
+    broker: TicketBroker, access: Access, ask: LockRequest, clock_s: Callable[[], float] = time.monotonic
 ) -> Ticket:
     """The lock, within the wait; `CommandFailed` with the code for why not.
 
@@ -116,12 +134,12 @@ async def obtain(
     answered: until then it might still be granted. A wait of 0 is one try.
     """
     deadline_s = clock_s() + ask.wait_s
-    await reach(broker, access, ask.wait_s)
+    await wait_for_leader(broker, access, ask.wait_s)
     told = False
     while True:
         left_s = max(deadline_s - clock_s(), 0.0)
         if ask.wait_s and not left_s:
-            raise _not_acquired(ask)
+            raise _not_acquired(access, ask)
         try:
             return await broker.acquire(ask.key, left_s, ask.lease_s, ask.budget_s)
         except asyncio.CancelledError:
@@ -129,7 +147,7 @@ async def obtain(
             raise
         except TicketError as error:
             if error.kind == "timeout":
-                raise _not_acquired(ask) from None
+                raise _not_acquired(access, ask) from None
             left_s = max(deadline_s - clock_s(), 0.0)
             if not left_s or not await _may_ask_again(broker, error, left_s):
                 raise failure(error, access) from None
@@ -164,12 +182,15 @@ _CODES: dict[str, tuple[ExitCode, str]] = {
 }
 
 
-def _not_acquired(ask: Ask) -> CommandFailed:
-    if ask.wait_s:
-        return CommandFailed(
-            f"{printable(ask.key)} was not granted within {ask.wait_s:g} s", ExitCode.NOT_ACQUIRED
+def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
+    key, holder = printable(request.key), describe_holder(access, request.key)
+    message = f"{key} is held by {holder or 'another client'}"
+    if request.wait_s:
+        # A timeout alone does not prove that somebody holds the key.
+        message = f"{key} was not granted within {request.wait_s:g} s" + (
+            holder and f": it is held by {holder}"
         )
-    return CommandFailed(f"{printable(ask.key)} is held by another", ExitCode.NOT_ACQUIRED)
+    return CommandFailed(message, ExitCode.NOT_ACQUIRED)
 
 
 async def _may_ask_again(broker: TicketBroker, error: TicketError, within_s: float) -> bool:

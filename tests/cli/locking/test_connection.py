@@ -11,7 +11,7 @@ import pytest
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import FakeAdmin
 from ticketing.cli.errors import CommandFailed, ExitCode
-from ticketing.cli.locking.obtain import Ask, obtain, open_broker
+from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import IndeterminateCancelledError, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.inputs.client_file import Access
@@ -52,12 +52,12 @@ class Broker:
         return self.cancels_answered
 
 
-def ask(wait_s: float = 10) -> Ask:
-    return Ask(key="k", wait_s=wait_s, lease_s=30, budget_s=0)
+def ask(wait_s: float = 10) -> LockRequest:
+    return LockRequest(key="k", wait_s=wait_s, lease_s=30, budget_s=0)
 
 
 async def run(broker: Broker, wait_s: float = 10) -> Any:
-    return await obtain(broker, ACCESS, ask(wait_s), broker.clock_s)  # type: ignore[arg-type]
+    return await request_lock(broker, ACCESS, ask(wait_s), broker.clock_s)  # type: ignore[arg-type]
 
 
 async def test_a_free_key_is_handed_over() -> None:
@@ -109,10 +109,10 @@ async def test_a_refused_token_is_told_with_where_it_came_from(source: str) -> N
     access = Access(("a:1",), "a-token", "off", Path("/etc/ticketing/client.toml"), (), (("token", source),))
     refused = Broker(ready=TicketError("auth", "no"))
     with pytest.raises(CommandFailed) as failed:
-        await obtain(refused, access, ask(), refused.clock_s)  # type: ignore[arg-type]
+        await request_lock(refused, access, ask(), refused.clock_s)  # type: ignore[arg-type]
     assert failed.value.hint == f"the token comes from {source}: is it this cluster's?"
     with pytest.raises(CommandFailed) as failed:
-        await obtain(refused, access._replace(token=""), ask(), refused.clock_s)  # type: ignore[arg-type]
+        await request_lock(refused, access._replace(token=""), ask(), refused.clock_s)  # type: ignore[arg-type]
     assert failed.value.hint.startswith("no token was given: --token-file, TICKETING_TOKEN or client.toml")
 
 
@@ -197,13 +197,9 @@ async def test_certificates_that_are_trusted_nowhere_are_no_outage(tmp_path: Pat
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=shown)
     address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     access = Access((address,), "", str(others / "ca/ca.pem"), None, (), (("tls", "--tls"),))
-    broker = open_broker(access)
-    try:
+    async with server, open_broker(access) as broker:
         with pytest.raises(CommandFailed, match="no node's certificate is trusted") as failed:
-            await obtain(broker, access, ask(0))
-    finally:
-        await broker.aclose()
-        server.close()
+            await request_lock(broker, access, ask(0))
     assert address in str(failed.value)
     assert failed.value.code == ExitCode.REFUSED
     assert failed.value.hint.startswith(

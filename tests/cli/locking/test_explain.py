@@ -1,0 +1,35 @@
+"""What the admin API adds to a failed lock request."""
+
+import sys
+from pathlib import Path
+
+from tests.cli.fake_admin import lock
+from ticketing.cli.locking.explain import describe_holder
+from ticketing.inputs.client_file import ConnectionFlags, find_access
+
+
+def access(**flags):
+    return find_access(ConnectionFlags(**flags), {}, Path.cwd())
+
+
+def test_the_holder_is_described(fake_admin):
+    fake_admin.on("GET", "/v1/locks/k", {"lock": lock("k", 77, name="shop\x1b[2J"), "waiting": 2})
+    holder = describe_holder(access(), "k")
+    assert all(part in holder for part in ("shop", "77", "12.3 s", "2 waiting"))
+    assert "\x1b" not in holder
+
+
+def test_an_unknown_holder_is_not_described(fake_admin):
+    assert describe_holder(access(), "k") == ""
+    fake_admin.on("GET", "/v1/locks/k", {"lock": None})
+    assert describe_holder(access(), "k") == ""
+
+
+def test_the_lookup_is_skipped_without_the_right_file_or_packages(fake_admin, monkeypatch):
+    fake_admin.on("GET", "/v1/locks/k", {"lock": lock("k")})
+    assert describe_holder(access(addrs=["other:1"]), "k") == ""
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "ticketing.admin.client", None)
+        assert describe_holder(access(), "k") == ""
+    Path("admin.toml").write_text("nonsense")
+    assert describe_holder(access(), "k") == ""

@@ -1,0 +1,57 @@
+"""Run the `ticketing` command as a real process."""
+
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+TIMEOUT_S = 60.0
+
+
+def command(*words):
+    return [sys.executable, "-m", "ticketing", *map(str, words)]
+
+
+def until(ready):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (found := ready()):
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+    return found
+
+
+def alive(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
+    except OSError:
+        return False
+
+
+class Ticketing:
+    """Runs commands against one cluster, without the user's own TICKETING_ variables."""
+
+    def __init__(self, config="", **popen):
+        clean = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
+        self.environment = {**clean, "TICKETING_CONFIG": str(config)}
+        self._popen = {
+            "stdin": subprocess.DEVNULL,
+            "stdout": subprocess.PIPE,
+            "stderr": subprocess.PIPE,
+            "text": True,
+            **popen,
+        }
+
+    def run(self, *words, **variables):
+        done = subprocess.run(
+            command(*words), timeout=TIMEOUT_S, env=self.environment | variables, **self._popen
+        )
+        return done.returncode, done.stdout, done.stderr
+
+    def ok(self, *words, **variables):
+        code, out, err = self.run(*words, **variables)
+        assert code == 0, (words, out, err)
+        return out.strip()
+
+    def start(self, *words, **popen):
+        return subprocess.Popen(command(*words), env=self.environment, **self._popen | popen)

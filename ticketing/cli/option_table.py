@@ -1,0 +1,75 @@
+"""The options of the lock commands. `quick` builds argparse parsers from them, and `options` typer commands."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.inputs.client_file import TLS_WORDS
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
+
+
+class Option(NamedTuple):
+    """One option. Its value stays text until the command checks it, so both parsers give the same errors."""
+
+    flags: str
+    """Spellings separated by spaces, the long one first."""
+    metavar: str | None
+    """None for a switch."""
+    help: str
+    default: str | None = None
+    repeated: bool = False
+    suggestions: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The attribute that receives the value."""
+        return self.flags.split()[0].removeprefix("--").replace("-", "_")
+
+
+CONFIG = Option("--config", "FILE", "The cluster's client.toml, or its directory.")
+ADDR = Option("--addr", "HOST:PORT", "A node's client address. Repeat it or use commas.", repeated=True)
+TOKEN_FILE = Option("--token-file", "FILE", "Read the client token from this file.")
+TLS = Option("--tls", "MODE", f"{', '.join(TLS_WORDS)}, or a CA file.", suggestions=TLS_WORDS)
+OUTPUT = Option("--output -o", "FORMAT", "Print text or json.", "text", suggestions=("text", "json"))
+KEY = Option("--key", "KEY", "Give the key here if it starts with a hyphen.")
+
+_CONNECTION = (CONFIG, ADDR, TOKEN_FILE, TLS)
+_LEASE = (
+    Option(
+        "--lease",
+        "DURATION",
+        f"The lock expires after this long, {LEASE_MIN} to {LEASE_MAX} s, unless extended.",
+        "30",
+    ),
+    Option("--budget", "DURATION", "Fail if less than this remains of the lease when it is granted.", "0"),
+)
+_COMMAND = (
+    Option(
+        "--grace",
+        "DURATION",
+        "Time between SIGTERM and SIGKILL. Default: a quarter of the lease, at most 5 s.",
+    ),
+    Option(
+        "--on-lease-end",
+        "ACTION",
+        "kill stops CMD (the default); warn lets it run.",
+        suggestions=("kill", "warn"),
+    ),
+    Option("--fail-code", "N", "Exit with N instead of 3 to 8 if CMD cannot get the lock."),
+)
+
+LOCK_COMMANDS = {
+    "acquire": (
+        Option(
+            "--wait", "DURATION", f"Wait this long for the lock, at most {WAIT_MAX} s. 0 tries once.", "5"
+        ),
+        *_LEASE,
+        Option("--extend", None, "Extend the lease for as long as CMD runs."),
+        *_COMMAND,
+        KEY,
+        *_CONNECTION,
+        OUTPUT,
+    ),
+    "release": (KEY, *_CONNECTION, OUTPUT),
+}
+"""Each is implemented by `execute(options, invocation)` in the module of that name in `cli.locking`."""

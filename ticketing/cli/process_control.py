@@ -1,0 +1,61 @@
+"""Operating system helpers for commands that start child processes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator
+
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
+
+
+def in_terminal_foreground() -> bool:
+    """Return whether this process is in the foreground process group of a terminal."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False
+
+
+def die_with_parent() -> Callable[[], None]:
+    """Return a `preexec_fn` that makes Linux kill the child when the calling thread exits, however it exits.
+
+    It only makes system calls, so it needs no lock that another thread could hold at the fork.
+    """
+    parent, prctl = os.getpid(), _prctl()
+
+    def prepare() -> None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if os.getppid() != parent:
+            os._exit(128 + signal.SIGKILL)
+
+    return prepare
+
+
+def adopt_orphans() -> None:
+    """On Linux, become the parent of orphaned descendants, so that they stay in this process's tree."""
+    _prctl()(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def _prctl() -> Callable[..., object]:
+    import ctypes
+
+    return ctypes.CDLL(None).prctl if sys.platform.startswith("linux") else lambda *_: None
+
+
+@contextlib.contextmanager
+def caught_signals() -> Iterator[deque[int]]:
+    """Collect SIGINT, SIGTERM and SIGHUP instead of exiting. Under `nohup`, SIGHUP stays ignored."""
+    received: deque[int] = deque(maxlen=16)
+    with contextlib.ExitStack() as restore:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
+                restore.callback(
+                    signal.signal, number, signal.signal(number, lambda n, _: received.append(n))
+                )
+        yield received
