@@ -8,7 +8,7 @@ import pytest
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from ticketing.node.membership.messages import JoinAsk, decode_membership
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.peers.links import INBOUND_MAX, UNPROVED_MAX
+from ticketing.node.peers.links import INBOUND_MAX, UNAUTHENTICATED_MAX
 from ticketing.raft import messages
 from ticketing.units import MS, SECOND
 
@@ -156,7 +156,7 @@ def test_strangers_that_stand_at_the_door_keep_no_peer_out() -> None:
 def test_strangers_at_the_door_are_bounded() -> None:
     cluster = formed()
     leader = cluster.leader
-    for port in range(UNPROVED_MAX + 3):
+    for port in range(UNAUTHENTICATED_MAX + 3):
         stranger = FakeLink(leader, f"10.9.9.9:{port}", inbound=True, purpose="")
         leader.call(lambda stranger=stranger: leader.up.link_up(stranger))  # type: ignore[misc]
     cluster.world.run(MS)

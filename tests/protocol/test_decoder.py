@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
-from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_MAX, U64_MAX, key_problem
+from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, U64_MAX, key_problem
 
 Encode = Callable[[int, int, int, bytes], bytes]
 
@@ -25,7 +25,7 @@ keys = st.one_of(
 good_keys = keys.filter(lambda key: key_problem(key) is None)
 owners = st.integers(0, U64_MAX) | st.just(0x0A0A0A0A0A0A0A0A)
 cancellable = st.integers(OWNER_TOP_BIT, U64_MAX)
-tokens = st.integers(1, TOKEN_MAX - 1) | st.just(0x0A0A0A0A0A0A0A0A)
+tokens = st.integers(1, TOKEN_LIMIT - 1) | st.just(0x0A0A0A0A0A0A0A0A)
 seconds = st.integers(0, 0xFFFF)
 leases = st.integers(1, 250)
 
@@ -298,7 +298,7 @@ def test_a_fault_tells_what_was_seen() -> None:
     decoder.feed(b"\x16\x03\x01")
     assert r"'\x16'" in decoder.detail
     reply = ReplyDecoder()
-    reply.feed(frames.encode_granted(TOKEN_MAX, OWNER, b"k"))
+    reply.feed(frames.encode_granted(TOKEN_LIMIT, OWNER, b"k"))
     assert "token" in reply.detail
 
 

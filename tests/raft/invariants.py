@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.log import ENTRY_OVERHEAD
+from ticketing.raft.log import ENTRY_OVERHEAD, Log
 from ticketing.raft.messages import decode_change
 from ticketing.raft.progress import Flow
 from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
-from ticketing.raft.types import EntryKind
+from ticketing.raft.types import Entry, EntryKind
 
 
 def check(raft: Raft, *, whole: bool = True) -> None:
@@ -147,3 +147,8 @@ class Witness:
         self._role = raft.role
         self._commit = raft.commit_index
         self._applied = raft.applied_index
+
+
+def entry_at(log: Log, index: int) -> Entry:
+    """Return the entry at an index after the base."""
+    return log.entries(index, index)[0]

@@ -356,7 +356,7 @@ class Network:
         log = process.raft._replica.log
         index = log.last_index
         while index > log.base_index:
-            entry = log.entry_at(index)
+            entry = log.entries(index, index)[0]
             if process.seen.get(index) is entry:
                 return
             process.seen[index] = entry

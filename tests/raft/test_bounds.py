@@ -3,7 +3,7 @@
 from tests.raft.hand import B, C, Hand, commands, leader, only
 from ticketing.raft.log import ENTRY_OVERHEAD
 from ticketing.raft.messages import AppendEntries, AppendReply, WireEntry
-from ticketing.raft.replica import HAND_OUT_BYTES
+from ticketing.raft.replica import APPLY_SLICE_BYTES
 from ticketing.raft.types import MIB, EntryKind, RaftSettings
 
 SETTINGS = RaftSettings(uncommitted_bytes_max=10_000, uncommitted_bytes_reserved=2_000)
@@ -83,9 +83,9 @@ def test_nobody_but_a_leader_takes_proposals() -> None:
 
 def test_what_a_new_leader_commits_at_a_stroke_is_handed_out_in_slices() -> None:
     hand = Hand()
-    size = HAND_OUT_BYTES // 2 - ENTRY_OVERHEAD
+    size = APPLY_SLICE_BYTES // 2 - ENTRY_OVERHEAD
     left = [WireEntry(2, EntryKind.COMMANDS, b"x" * size, 0)] * 4
-    left.append(WireEntry(2, EntryKind.COMMANDS, b"x" * 2 * HAND_OUT_BYTES, 0))
+    left.append(WireEntry(2, EntryKind.COMMANDS, b"x" * 2 * APPLY_SLICE_BYTES, 0))
     hand.append(B, 2, (1, 1), left)
     hand.lead()
     barrier = hand.raft.begin_barrier()

@@ -54,8 +54,8 @@ def test_a_snapshot_replaces_what_lies_before_it() -> None:
 def test_a_node_is_known_by_one_incarnation_from_when_its_configuration_is_committed() -> None:
     configurations = history()
     other = Member(D.node_id, 1)
-    assert not configurations.knows_otherwise(A, 99)
-    assert not configurations.knows_otherwise(Member(77, 1), 99)
-    assert configurations.knows_otherwise(Member(B.node_id, 1), 7)
-    assert not configurations.knows_otherwise(other, 7)
-    assert configurations.knows_otherwise(other, 8)
+    assert not configurations.has_other_incarnation(A, 99)
+    assert not configurations.has_other_incarnation(Member(77, 1), 99)
+    assert configurations.has_other_incarnation(Member(B.node_id, 1), 7)
+    assert not configurations.has_other_incarnation(other, 7)
+    assert configurations.has_other_incarnation(other, 8)

@@ -95,7 +95,7 @@ def test_the_log_after_a_begun_snapshot_is_kept() -> None:
     base = hand.raft.snapshot_base()
     hand.raft.snapshot_begun(D, base, hand.now)
     write(hand, 30)
-    assert hand.raft.log_base_index <= base.index
+    assert hand.raft._replica.log.base_index <= base.index
 
 
 def test_and_after_its_end_until_the_member_has_come_level() -> None:
@@ -107,9 +107,9 @@ def test_and_after_its_end_until_the_member_has_come_level() -> None:
     hand.raft.snapshot_done(D, hand.now)
     hand.turn()
     write(hand, 10)
-    assert hand.raft.log_base_index <= base.index
+    assert hand.raft._replica.log.base_index <= base.index
     write(hand, 10, D)
-    assert hand.raft.log_base_index >= hand.raft.last_index - 3
+    assert hand.raft._replica.log.base_index >= hand.raft.last_index - 3
 
 
 def test_past_the_bound_the_member_is_given_up_and_the_log_let_go() -> None:
@@ -122,7 +122,7 @@ def test_past_the_bound_the_member_is_given_up_and_the_log_let_go() -> None:
         write(hand, 1)
         given_up += hand.output.given_up
     assert given_up == [D]
-    assert hand.raft.log_base_index >= hand.raft.last_index - 3
+    assert hand.raft._replica.log.base_index >= hand.raft.last_index - 3
 
 
 def test_a_snapshot_older_than_the_log_is_refused() -> None:

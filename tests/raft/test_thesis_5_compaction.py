@@ -22,19 +22,19 @@ def test_5_1_2_applied_entries_are_kept_up_to_a_bound() -> None:
     for _ in range(40):
         hand.propose(b"x" * 10)
         hand.acknowledge(B, C)
-    assert 8 <= hand.raft.last_index - hand.raft.log_base_index <= 10
+    assert 8 <= hand.raft.last_index - hand.raft._replica.log.base_index <= 10
 
 
 def test_5_1_what_is_not_committed_is_never_compacted() -> None:
     hand = leader(settings=RaftSettings(log_keep_bytes=0))
     hand.propose(*[b"x"] * 10)
-    assert (hand.raft.log_base_index, hand.raft.last_index) == (2, 12)
+    assert (hand.raft._replica.log.base_index, hand.raft.last_index) == (2, 12)
 
 
 def test_5_1_a_follower_compacts_as_well() -> None:
     hand = Hand(settings=RaftSettings(log_keep_bytes=0))
     hand.append(B, 2, (1, 1), commands(2, 2, 2), commit=3)
-    assert hand.raft.log_base_index == 3
+    assert hand.raft._replica.log.base_index == 3
     assert hand.append(B, 2, (4, 2), [], commit=4) == AppendReply(2, 2, 4, 4)
 
 
@@ -66,10 +66,10 @@ def test_5_1_2_a_long_log_is_dropped_in_slices(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(core, "COMPACTED_AT_ONCE", 3)
     hand = Hand(settings=RaftSettings(log_keep_bytes=0))
     hand.append(B, 2, (1, 1), commands(*[2] * 8), commit=9)
-    bases = [hand.raft.log_base_index]
+    bases = [hand.raft._replica.log.base_index]
     for _ in range(3):
         hand.turn()
-        bases.append(hand.raft.log_base_index)
+        bases.append(hand.raft._replica.log.base_index)
     assert bases == [4, 7, 9, 9]
 
 
@@ -109,7 +109,7 @@ def test_5_1_a_blank_learner_needs_a_snapshot_and_the_node_is_told() -> None:
 def test_5_1_a_member_that_lags_further_than_the_log_reaches_gets_a_snapshot() -> None:
     hand = leader(settings=RaftSettings(log_keep_bytes=4 * SIZE, inflight_bytes_max=2 * SIZE))
     write(hand, 20)
-    assert hand.raft.log_base_index > progress(hand, C).next
+    assert hand.raft._replica.log.base_index > progress(hand, C).next
     assert progress(hand, C).state is Flow.SNAPSHOT
     assert progress(hand, C).next <= 5, "nothing more was sent once the window was full"
     hand.wait(50 * MS)

@@ -1,9 +1,8 @@
-"""Bytes of an authenticated session into requests (the server's side) and replies (the client's side).
+"""Incremental decoders for the requests and replies of an authenticated session.
 
-Both decoders are sans-I/O and total: any bytes give frames and at most one problem, after which nothing more
-is decoded. What they give depends on the bytes alone, never on how the bytes were cut into pieces, and they
-keep at most one unfinished frame. A loop recognises whole and valid frames only; whatever it stops at,
-unfinished or wrong, is judged by code of its own that need not be fast.
+Any input yields frames and at most one error, after which decoding stops. The result does not depend on how the
+input is chunked, and a decoder buffers at most one incomplete frame. The fast loop accepts only complete, valid
+frames; `_stop` then works out whether the rest is incomplete or invalid.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from ticketing.protocol.fields import (
     LEASE_MAX,
     OWNER_TOP_BIT,
     REASON_BYTES_MAX,
-    TOKEN_MAX,
+    TOKEN_LIMIT,
     address_problem,
     escaped,
     is_utf8,
@@ -47,16 +46,16 @@ from ticketing.protocol.frames import (
 )
 
 Request = tuple[int, int, int, int, bytes]
-"""(opcode, wait, lease, owner or token, key). What a frame lacks is 0. `H` has its text as key."""
+"""(opcode, wait, lease, owner or fencing token, key). Missing fields are 0, and the text of `H` is the key."""
 
 Reply = tuple[int, int, int, int, bytes]
-"""(opcode, token, owner, waited_ms, key). What a frame lacks is 0. `L M E` have their text as key.
+"""(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
 
-`R N X` have what they echo in place of the token, also where that is the owner of a cancel.
+`R N X` put their echoed id in the token field, even when it is the owner of a cancel.
 """
 
 MALFORMED: Final = "malformed"
-"""The problem of a reply decoder. It is the client's word alone: a client sends no `E`."""
+"""The `problem` of a reply decoder. It is never sent, because clients send no `E` frames."""
 
 
 def _sizes(table: dict[int, int]) -> bytes:
@@ -69,7 +68,7 @@ _ID_SIZE: Final = frames.ID_HEADER.size
 _GRANTED_SIZE: Final = frames.GRANTED_HEADER.size
 _WAITED_SIZE: Final = frames.GRANTED_WAITED_HEADER.size
 
-# By opcode: the size of the header, opcode included, of a frame that ends with a key; 0 for all other bytes.
+# Header size by opcode, including the opcode, for frames that end with a key. All other bytes map to 0.
 _REQUEST_SIZES: Final = _sizes(
     {
         ACQUIRE: _ACQUIRE_SIZE,
@@ -92,10 +91,10 @@ _REPLY_SIZES: Final = _sizes(
     }
 )
 
-# Which keyed replies with one number echo a token there (or, for a cancel, an owner) and not an owner.
+# Replies whose single id goes into the token field of a `Reply`.
 _ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED])
 
-# By opcode: how many bytes the text of a frame without header may have.
+# Maximum text length by opcode, for frames without a header.
 _REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX}
 _REPLY_TEXTS = {LEADER: ADDRESS_BYTES_MAX, MOVED: ADDRESS_BYTES_MAX, ERROR: REASON_BYTES_MAX}
 
@@ -106,29 +105,33 @@ _unpack_granted: Final = frames.GRANTED_HEADER.unpack_from
 _unpack_waited: Final = frames.GRANTED_WAITED_HEADER.unpack_from
 
 
-class RequestDecoder:
-    """What one client sends after its response was accepted.
-
-    Wait and lease of an acquire are passed on as they are: out of range they are answered BUSY, not by an
-    error that would take the session's other requests along (spec 2). The text of `H` may be any bytes.
-    """
-
+class _Decoder:
     __slots__ = ("_tail", "detail", "problem")
 
     def __init__(self) -> None:
         self._tail = b""
         self.problem: str | None = None
-        """`bad_frame` or `bad_key`, the reason for `E`, once the bytes were at fault: decoding is over."""
+        """Set by invalid input: `bad_frame` or `bad_key` for requests, `malformed` for replies."""
         self.detail = ""
-        """What the fault was, for the log: one line, escaped."""
+        """A one-line, escaped description of the problem, for the log."""
 
     @property
     def pending(self) -> int:
-        """How many bytes of an unfinished frame have arrived."""
+        """The number of buffered bytes of an incomplete frame."""
         return len(self._tail)
 
+
+class RequestDecoder(_Decoder):
+    """Decodes what a client sends after the handshake.
+
+    An acquire's wait and lease are not checked here. The lock manager answers BUSY if they are out of range,
+    whereas an error would close the session and fail its other requests. The text of `H` may be any bytes.
+    """
+
+    __slots__ = ()
+
     def feed(self, data: bytes) -> list[Request]:
-        """Takes the next bytes and returns what they complete, in order; also what stands before a fault."""
+        """Return the requests that `data` completes, including those that precede an error."""
         requests: list[Request] = []
         if self.problem is not None:
             return requests
@@ -179,11 +182,11 @@ class RequestDecoder:
         return requests
 
     def _stop(self, data: bytes, position: int) -> None:
-        """Judges the frame at `position`, which is not whole or not valid."""
+        """Buffer the frame at `position` if it is incomplete, or record why it is invalid."""
         opcode = data[position]
-        fault, line = _line(data, position, _REQUEST_SIZES, _REQUEST_TEXTS)
-        if fault:
-            self.problem, self.detail = BAD_FRAME, fault
+        error, line = _line(data, position, _REQUEST_SIZES, _REQUEST_TEXTS)
+        if error:
+            self.problem, self.detail = BAD_FRAME, error
         elif line is None:
             self._tail = data[position:]
         elif opcode == CANCEL and data[position + 1] < OWNER_TOP_BIT >> 56:
@@ -196,25 +199,13 @@ class RequestDecoder:
             self.problem, self.detail = BAD_KEY, problem
 
 
-class ReplyDecoder:
-    """What one server sends after its first line."""
+class ReplyDecoder(_Decoder):
+    """Decodes what a server sends after the handshake."""
 
-    __slots__ = ("_tail", "detail", "problem")
-
-    def __init__(self) -> None:
-        self._tail = b""
-        self.problem: str | None = None
-        """`malformed` once the bytes were at fault: decoding is over."""
-        self.detail = ""
-        """What the fault was, for the log: one line, escaped."""
-
-    @property
-    def pending(self) -> int:
-        """How many bytes of an unfinished frame have arrived."""
-        return len(self._tail)
+    __slots__ = ()
 
     def feed(self, data: bytes) -> list[Reply]:
-        """Takes the next bytes and returns what they complete, in order; also what stands before a fault."""
+        """Return the replies that `data` completes, including those that precede an error."""
         replies: list[Reply] = []
         if self.problem is not None:
             return replies
@@ -248,7 +239,7 @@ class ReplyDecoder:
                         _, token, owner, waited = _unpack_waited(data, position)
                     else:
                         _, token, owner = _unpack_granted(data, position)
-                    if not 0 < token < TOKEN_MAX:
+                    if not 0 < token < TOKEN_LIMIT:
                         break
                     append((opcode, token, owner, waited, key))
                 position = end + 1
@@ -267,11 +258,11 @@ class ReplyDecoder:
         return replies
 
     def _stop(self, data: bytes, position: int) -> None:
-        """Judges the frame at `position`, which is not whole or not valid."""
+        """Buffer the frame at `position` if it is incomplete, or record why it is invalid."""
         opcode = data[position]
-        fault, line = _line(data, position, _REPLY_SIZES, _REPLY_TEXTS)
-        if fault:
-            self.problem, self.detail = MALFORMED, fault
+        error, line = _line(data, position, _REPLY_SIZES, _REPLY_TEXTS)
+        if error:
+            self.problem, self.detail = MALFORMED, error
         elif line is None:
             self._tail = data[position:]
         else:
@@ -280,22 +271,21 @@ class ReplyDecoder:
 
 
 def _line(data: bytes, position: int, sizes: bytes, texts: dict[int, int]) -> tuple[str, bytes | None]:
-    """Looks for the key or text of the frame at `position`; says what is wrong with the frame as such.
+    """Return (framing error, key or text) for the frame at `position`.
 
-    Returns ("", None) where more bytes have to come first. No more than the longest text there is, and its
-    newline, are waited for.
+    The result is ("", None) if more bytes are needed, which lasts only up to the longest allowed text.
     """
     opcode = data[position]
     header = sizes[opcode]
     if not header and opcode not in texts:
-        return f"a frame that begins with '{escaped(bytes([opcode]))}'", None
+        return f"unknown opcode '{escaped(bytes([opcode]))}'", None
     line_max = texts.get(opcode, KEY_LINE_MAX)
     start = position + (header or 1)
     end = data.find(b"\n", start, start + line_max + 1)
     if end >= 0:
         return "", data[start:end]
     if len(data) - start > line_max:
-        return f"the text of a frame '{chr(opcode)}' runs beyond {line_max} bytes", None
+        return f"the text of frame '{chr(opcode)}' exceeds {line_max} bytes", None
     return "", None
 
 
@@ -303,5 +293,5 @@ def _text_problem(opcode: int, text: bytes) -> str | None:
     if opcode == ERROR:
         if 0 < len(text) <= REASON_BYTES_MAX and text.isascii() and text.replace(b"_", b"").isalnum():
             return None
-        return f"an error with the reason '{escaped(text[:REASON_BYTES_MAX])}'"
+        return f"invalid error reason '{escaped(text[:REASON_BYTES_MAX])}'"
     return address_problem(text.decode("latin-1"))

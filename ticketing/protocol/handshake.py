@@ -1,8 +1,7 @@
-"""The opening of a session (spec 3): banner, response, first line. Both sides, as state machines over bytes.
+"""Both sides of the client handshake, as state machines over bytes. See docs/reference/wire-protocol.md.
 
-The server speaks first and names itself; the client proves that it knows a token without sending it; the
-server's first line says that it is in, and where the leader is. What follows the response, or the first line,
-in the same segment are frames and stay in `rest`.
+The server sends a banner with a nonce. The client proves that it knows a client token without sending it. The
+server's first line then accepts the client and names the leader. Any further bytes are frames, left in `rest`.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from enum import Enum
 from hashlib import sha256
 from typing import NamedTuple
 
-from ticketing.protocol.fields import LINE_BYTES_MAX, TOKEN_MAX, address_problem, escaped
+from ticketing.protocol.fields import LINE_BYTES_MAX, TOKEN_LIMIT, address_problem, escaped
 from ticketing.protocol.frames import (
     AUTH_FAILED,
     BAD_FRAME,
@@ -26,7 +25,7 @@ from ticketing.protocol.frames import (
 
 NONCE_BYTES = 32
 NONCE_CHARS_MIN = 16
-"""Clients refuse a banner with a shorter nonce: it could come round again."""
+"""Clients refuse a shorter nonce, because it could repeat and allow a replay."""
 
 READY = "ready"
 PROTOCOL = "protocol"
@@ -36,7 +35,7 @@ AUTH_FAILED_LINE = encode_error(AUTH_FAILED)
 
 
 class State(Enum):
-    """Where a handshake stands: each is named after the line that it waits for."""
+    """A handshake state. The first three name the line that comes next."""
 
     BANNER = "banner"
     RESPONSE = "response"
@@ -46,7 +45,7 @@ class State(Enum):
 
 
 class Event(Enum):
-    """What moves a handshake on; the same for the side that writes a line and for the one that reads it."""
+    """A handshake step, the same for the writer and the reader of a line."""
 
     BANNER = "banner"
     RESPONSE = "response"
@@ -63,11 +62,11 @@ TRANSITIONS: dict[State, dict[Event, State]] = {
     State.READY: {},
     State.CLOSING: {},
 }
-"""Every step there is. A step that is not here is our own mistake (KeyError)."""
+"""The allowed steps. Any other step is a bug and raises KeyError."""
 
 
 class BannerError(ValueError):
-    """A banner that a client must refuse; the text says why."""
+    """The server's banner is invalid."""
 
 
 class Banner(NamedTuple):
@@ -76,42 +75,42 @@ class Banner(NamedTuple):
     nonce: str
     """Visible ASCII, at least 16 characters."""
     extended: bool = False
-    """`+x`: the server knows `Q C X H` and answers with `G V`; it sends a first line."""
+    """`+x`: the server supports `Q C X H G V` and sends a first line."""
     standalone: bool = False
-    """`+s`"""
+    """`+s`: the node is standalone."""
     first_token: int | None = None
-    """The number in front of the domain: the higher, the newer the domain."""
+    """The domain's first fencing token. A newer domain has a higher one."""
     domain: str | None = None
-    """`<first token>.<16 lower-case hex digits>`; None without membership."""
+    """`<first token>.<16 lower-case hex digits>`, or None if the node is not a member."""
     node_address: str | None = None
-    """This node's client address as the cluster names it in `L`."""
+    """This node's client address, spelled as in `L` frames."""
     version: str = "1"
 
 
 def format_domain(first_token: int, domain_id: int) -> str:
-    """Shows a domain as it is shown everywhere; `domain_id` is 64 random bits."""
+    """Return the display form of a domain. `domain_id` is 64 random bits."""
     return f"{first_token}.{domain_id:016x}"
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
-    """Takes a shown domain apart into first token and id; None where it is not one, byte for byte."""
+    """Return (first token, domain id), or None unless `text` is exactly in display form."""
     digits, _, hexadecimal = text.partition(".")
     if len(hexadecimal) != 16 or not all(char in "0123456789abcdef" for char in hexadecimal):
         return None
     if not digits.isascii() or not digits.isdigit() or len(digits) > 19 or digits[0] == "0":
         return None
     first_token = int(digits)
-    return (first_token, int(hexadecimal, 16)) if first_token < TOKEN_MAX else None
+    return (first_token, int(hexadecimal, 16)) if first_token < TOKEN_LIMIT else None
 
 
 def new_nonce(random_bytes: bytes) -> str:
-    """Makes a nonce of 32 bytes from the system's random source, new for each connection."""
+    """Encode 32 bytes from the system's random source as a single-use nonce."""
     assert len(random_bytes) == NONCE_BYTES, len(random_bytes)
     return urlsafe_b64encode(random_bytes).rstrip(b"=").decode("ascii")
 
 
 def build_banner(banner: Banner) -> bytes:
-    """Writes the opening line of this version, newline included."""
+    """Encode a banner, including its newline."""
     parts = ["TICKETING/", banner.version]
     if banner.extended:
         parts.append("+x")
@@ -133,12 +132,10 @@ def build_banner(banner: Banner) -> bytes:
 
 
 def parse_banner(line: bytes) -> Banner:
-    """Reads a server's opening line, given without its newline. Raises BannerError where a client must refuse
-    it.
+    """Parse a banner without its newline. Raises BannerError if the client must refuse it.
 
-    Everything after the first space is the nonce. Published servers send no fields; fields of later servers
-    that are not known here are passed over. A field that is known and wrong is refused, since domain and
-    address decide whom a client follows.
+    Everything after the first space is the nonce. Legacy servers send no fields, and unknown fields are ignored. An
+    invalid known field is refused, because domain and address decide which node a client follows.
     """
     head, _, nonce_bytes = line.partition(b" ")
     if not head.startswith(b"TICKETING/"):
@@ -165,11 +162,11 @@ def parse_banner(line: bytes) -> Banner:
     if domain is not None:
         parsed = parse_domain(domain)
         if parsed is None:
-            raise BannerError(f"the server's banner names '{escaped(domain.encode())}' as its domain")
+            raise BannerError(f"the server's banner has an invalid domain: '{escaped(domain.encode())}'")
         first_token = parsed[0]
     address = known.get("n")
     if address is not None and address_problem(address) is not None:
-        raise BannerError(f"the server's banner names '{escaped(address.encode())}' as its address")
+        raise BannerError(f"the server's banner has an invalid address: '{escaped(address.encode())}'")
     return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version)
 
 
@@ -177,20 +174,20 @@ def _nonce_problem(nonce: str) -> str | None:
     if len(nonce) < NONCE_CHARS_MIN:
         return f"the nonce of the server's banner has {len(nonce)} characters, fewer than {NONCE_CHARS_MIN}"
     if not nonce.isascii() or not nonce.isprintable():
-        return "the nonce of the server's banner contains other than visible ASCII"
+        return "the nonce of the server's banner is not visible ASCII"
     return None
 
 
 def digest(token: str, nonce: str) -> bytes:
-    """The client's response to a nonce, newline included: unpadded base64url of SHA-256(token || nonce)."""
+    """Return the client's response: unpadded base64url of SHA-256(client token || nonce), and a newline."""
     hashed = sha256(token.encode() + nonce.encode("ascii")).digest()
     return urlsafe_b64encode(hashed).rstrip(b"=") + b"\n"
 
 
 def matching_token(response: bytes, nonce: str, tokens: Sequence[str]) -> int:
-    """The number of the token that `response` (without newline) was made from, or -1.
+    """Return the index of the client token that produced `response` (without its newline), or -1.
 
-    All tokens are compared, each in constant time, whichever fits. No tokens at all mean the empty token.
+    Every token is compared, in constant time. An empty list stands for the empty token.
     """
     found = -1
     for number, token in enumerate(tokens or ("",)):
@@ -200,12 +197,12 @@ def matching_token(response: bytes, nonce: str, tokens: Sequence[str]) -> int:
 
 
 def first_line(leader: str | None) -> bytes:
-    """What a server says to a right response: the leader's client address, or nothing where none is known."""
+    """Return the line that accepts a client: the leader's address, or an empty line if no leader is known."""
     return KEEPALIVE if leader is None else encode_leader(leader)
 
 
 def foreign_protocol(data: bytes) -> str:
-    """Names what was spoken to us in place of our protocol, as far as it is easily told; for the log."""
+    """Guess which other protocol sent `data`, for the log. Return an empty string if it is not recognised."""
     if data[:1] == b"\x16" and data[1:2] in (b"", b"\x03"):
         return "TLS"
     if data.startswith(b"SSH-"):
@@ -225,7 +222,7 @@ def _hint(data: bytes) -> str:
 
 
 class _Handshake:
-    """What both sides have in common: a state that follows the table, and lines of bounded length."""
+    """The state and the bounded line reader that both sides use."""
 
     __slots__ = ("_buffer", "detail", "rest", "state")
 
@@ -233,52 +230,47 @@ class _Handshake:
         self._buffer = b""
         self.state = State.BANNER
         self.rest = b""
-        """The bytes after the handshake: frames that came in the same segment."""
+        """Bytes that arrived after the handshake, for the frame decoder."""
         self.detail = ""
-        """What was wrong, for the log: one line, escaped."""
+        """A one-line, escaped description of the failure, for the log."""
 
     @property
     def ended(self) -> bool:
-        """Whether nothing more is expected: ready or closing."""
+        """Whether the handshake has succeeded or failed."""
         return not TRANSITIONS[self.state]
 
     def _step(self, event: Event) -> None:
         self.state = TRANSITIONS[self.state][event]
 
     def _line(self) -> bytes | None:
-        """Takes the next line, without newline, out of the buffer; None until it is whole.
-
-        A line beyond the bound ends the handshake (FAULT), wherever its bytes were cut.
-        """
+        """Take the next complete line, without its newline, or return None. An overlong line fails the handshake."""
         end = self._buffer.find(b"\n", 0, LINE_BYTES_MAX)
         if end >= 0:
             line = self._buffer[:end]
             self._buffer = self._buffer[end + 1 :]
             return line
         if len(self._buffer) >= LINE_BYTES_MAX:
-            self._fault(f"a line of the handshake runs beyond {LINE_BYTES_MAX} bytes{_hint(self._buffer)}")
+            self._fail(f"a handshake line exceeds {LINE_BYTES_MAX} bytes{_hint(self._buffer)}")
         return None
 
-    def _fault(self, detail: str) -> None:
+    def _fail(self, detail: str) -> None:
         self._step(Event.FAULT)
         self.detail = detail
         self._buffer = b""
 
 
 class ServerHandshake(_Handshake):
-    """The server's side. Write `banner`, feed what arrives, act on `outcome`.
+    """The server side. The caller writes `banner`, calls `feed`, enforces the deadline and acts on `outcome`:
 
-    `ok`: write `first_line(...)`, hand `rest` to a `RequestDecoder`. `auth_failed`: write AUTH_FAILED_LINE
-    after one second. `bad_frame`: write that `E`, close. Bytes after a refusal are ignored; the deadline is
-    the owner's.
+    - `ok`: write `first_line(...)` and pass `rest` to a `RequestDecoder`.
+    - `auth_failed`: write AUTH_FAILED_LINE after one second. Further input is ignored.
+    - `bad_frame`: write that error and close.
     """
 
     __slots__ = ("_nonce", "_tokens", "banner", "outcome", "token_number")
 
     def __init__(self, banner: bytes, nonce: str, tokens: Sequence[str]) -> None:
-        """`banner` as `build_banner` made it with `nonce`; `tokens` as configured, none for the empty
-        token.
-        """
+        """`banner` must contain `nonce`. With no `tokens`, the empty client token is accepted."""
         super().__init__()
         assert all(tokens), "an empty token in a list of tokens is a configuration error"
         self.banner = banner
@@ -286,11 +278,11 @@ class ServerHandshake(_Handshake):
         self._tokens = tokens
         self.outcome: str | None = None
         self.token_number = -1
-        """Which of the tokens opened the session: while one is rotated, who still uses the old one."""
+        """The index of the matching client token. During a rotation it shows who still uses the old one."""
         self._step(Event.BANNER)
 
     def feed(self, data: bytes) -> None:
-        """Takes the next bytes of the client."""
+        """Process bytes from the client."""
         assert self.outcome != OK, "the bytes of an open session belong to its decoder"
         if self.outcome is not None:
             return
@@ -314,11 +306,11 @@ class ServerHandshake(_Handshake):
 
 
 class ClientHandshake(_Handshake):
-    """The client's side. Feed what arrives, send what `feed` returns, act on `outcome`.
+    """The client side. The caller sends whatever `feed` returns and acts on `outcome`.
 
-    `ready`: `banner` and `leader` are known, `rest` belongs to a `ReplyDecoder`. Otherwise the session is
-    over: `protocol`, or one of ERROR_REASONS where the server gave it. Published servers (no `+x`) send no
-    first line: the session is ready as soon as the response is made, and a refusal comes as an `E` later on.
+    With `ready`, `banner` and `leader` are set and `rest` goes to a `ReplyDecoder`. Otherwise the outcome is
+    `protocol` or one of ERROR_REASONS. A legacy server (no `+x`) sends no first line, so the session is ready once
+    the response exists, and a refusal arrives later as an `E` frame.
     """
 
     __slots__ = ("_token", "banner", "leader", "outcome")
@@ -331,7 +323,7 @@ class ClientHandshake(_Handshake):
         self.outcome: str | None = None
 
     def feed(self, data: bytes) -> bytes:
-        """Takes the next bytes of the server; returns what is to be sent, mostly nothing."""
+        """Process bytes from the server, and return the bytes to send, if any."""
         assert self.outcome != READY, "the bytes of an open session belong to its decoder"
         send = b""
         self._buffer += data
@@ -354,7 +346,7 @@ class ClientHandshake(_Handshake):
         try:
             self.banner = parse_banner(line)
         except BannerError as error:
-            self._fault(str(error))
+            self._fail(str(error))
             self.outcome = PROTOCOL
             return b""
         self._step(Event.BANNER)
@@ -369,7 +361,7 @@ class ClientHandshake(_Handshake):
         elif line[:1] == b"L" and address_problem(line[1:].decode("latin-1")) is None:
             self._accept(line[1:].decode("ascii"))
         elif not self._read_refusal(line):
-            self._fault(f"the server's first line is '{escaped(line[:80])}'")
+            self._fail(f"the server's first line is invalid: '{escaped(line[:80])}'")
             self.outcome = PROTOCOL
 
     def _accept(self, leader: str | None) -> None:
@@ -378,7 +370,7 @@ class ClientHandshake(_Handshake):
         self.outcome = READY
 
     def _read_refusal(self, line: bytes) -> bool:
-        """Takes an `E` with a reason that is known; another line is left to be judged."""
+        """Handle an `E` line with a known reason, and return whether the line was one."""
         reason = line[1:].decode("latin-1")
         if line[:1] != b"E" or reason not in ERROR_REASONS:
             return False

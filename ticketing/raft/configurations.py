@@ -1,4 +1,4 @@
-"""The configurations that this log knows of, by the index at which each came into force (spec 9)."""
+"""The configurations in the log, by the index at which each took effect."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from ticketing.raft.types import Configuration, Member
 
 
 class Configurations:
-    """A configuration is in force from when its entry is appended and no longer when that is truncated.
+    """A configuration takes effect when its entry is appended, and is undone if that entry is truncated.
 
-    Invariants: indexes rise; the first one is at or before the log's base, so there is one for every index of
-    the log. At most the committed one and one open change lie after the base in a healthy cluster.
+    Invariants: indexes increase, and the first is at or before the log's base, so every index has a configuration.
+    A healthy cluster has at most one uncommitted change.
     """
 
     __slots__ = ("_history", "incarnations", "newest", "newest_index")
@@ -19,24 +19,24 @@ class Configurations:
         self.newest = configuration
         self.newest_index = index
         self.incarnations: dict[int, int] = {}
-        """The incarnation by which each NodeId of any configuration here is known."""
+        """The incarnation of each node id in any of these configurations."""
         self._refresh()
 
     def at(self, index: int) -> Configuration:
-        """The configuration in force where the log ends at `index`."""
+        """Return the configuration in effect at `index`."""
         for since, configuration in reversed(self._history):
             if since <= index:
                 return configuration
         raise AssertionError((index, self._history))
 
     def append(self, index: int, configuration: Configuration) -> None:
-        """An entry with this configuration was appended."""
+        """Record an appended configuration entry."""
         assert index > self.newest_index, (index, self.newest_index)
         self._history.append((index, configuration))
         self._refresh()
 
     def truncate(self, first: int) -> None:
-        """The log lost the entry `first` and all after it."""
+        """Undo the configurations at index `first` and later."""
         if self.newest_index < first:
             return
         while self._history[-1][0] >= first:
@@ -44,7 +44,7 @@ class Configurations:
         self._refresh()
 
     def compact(self, index: int) -> None:
-        """`index` is the new base: forgets what was superseded by then."""
+        """Forget configurations that were superseded by the new base `index`."""
         history = self._history
         if len(history) == 1:
             return
@@ -53,20 +53,20 @@ class Configurations:
         self._refresh()
 
     def reset(self, index: int, configuration: Configuration) -> None:
-        """A snapshot stands for the whole log."""
+        """Replace the history with a snapshot's configuration."""
         self._history = [(index, configuration)]
         self._refresh()
 
     def rebase(self, index: int, configuration: Configuration) -> None:
-        """A snapshot stands for the log up to `index`; what was appended after it stays."""
+        """Replace the history up to `index` with a snapshot's configuration."""
         self._history = [(index, configuration), *(item for item in self._history if item[0] > index)]
         self._refresh()
 
-    def knows_otherwise(self, member: Member, committed: int) -> bool:
-        """Whether this NodeId is another process's, by what is committed: `committed` is the commit index.
+    def has_other_incarnation(self, member: Member, committed: int) -> bool:
+        """Return whether a configuration at or before index `committed` gives this node id to another process.
 
-        An entry that is not may be truncated elsewhere, and its NodeId then be given to another process. Nobody speaks
-        under a NodeId before the entry that gives it is committed.
+        Uncommitted entries do not count: they can be truncated and their node ids reassigned. No process uses a
+        node id before the entry that assigns it is committed.
         """
         known = self.incarnations.get(member[0])
         if known is None or known == member[1]:

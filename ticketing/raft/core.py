@@ -1,8 +1,6 @@
-"""The facade of the consensus core: messages, time and wishes in, one `Output` a turn out.
+"""The Raft entry point. It takes messages, time and proposals, and produces one `Output` per iteration.
 
-Nothing here reads a clock, draws from a global generator or does I/O. State is volatile: an entry, a vote and
-a term count as kept once this process has them, and safety across restarts rests on `Member` never coming
-back (spec 9).
+Nothing is persisted. That is safe because a restarted process never returns as the same `Member`.
 """
 
 from __future__ import annotations
@@ -43,15 +41,13 @@ from ticketing.raft.validation import check_message
 _COMMANDS = EntryKind.COMMANDS
 
 COMPACTED_AT_ONCE = 10_000
-"""Entries dropped in one turn: a few milliseconds."""
+"""The number of entries dropped per iteration, which takes a few milliseconds."""
 
 
 class Output:
-    """What one turn has to do, in this order of duties: apply `committed`, answer `barriers`, send
-    `messages`.
+    """The work for one iteration.
 
-    Appending needs no disk, so messages may as well go first; but a barrier speaks of the state after
-    `committed`.
+    Apply `committed` before acting on `barriers`. `messages` can be sent at any point, since appends need no disk.
     """
 
     __slots__ = (
@@ -67,29 +63,29 @@ class Output:
 
     def __init__(self) -> None:
         self.messages: list[tuple[Member, Message]] = []
-        """In order of sending; the same object may go to several members, so it can be encoded once."""
+        """In sending order. One object may go to several members, so it needs encoding only once."""
         self.committed: list[Entry] = []
-        """Each entry once and in order. `Entry.decoded` may be cleared once it was applied. Where much was
-        committed at a stroke the next outputs bring the rest: see `Raft.applied_index`.
+        """Each committed entry once, in order.
+
+        A large commit is spread over several outputs. The caller may clear `Entry.decoded` after applying it.
         """
         self.barriers: list[int] = []
         self.barriers_lost: list[int] = []
         self.snapshots_wanted: list[Member] = []
-        """Members that answer and need a snapshot that was not begun; said again with every heartbeat."""
+        """Responsive members that need a snapshot. They are listed at every heartbeat until one begins."""
         self.given_up: list[Member] = []
-        """Members that would have kept the log past its bound; it is no longer kept for them."""
+        """Members that lag so far that the log is no longer retained for them."""
         self.rolled_back: list[Member] = []
-        """Members that showed a shorter log than they had acknowledged: their process went back in time."""
+        """Members that reported a shorter log than they had acknowledged."""
         self.role_changed = False
-        """Role, term or leader differ from those of the last output."""
+        """The role, term or leader has changed since the last output."""
 
 
 class Raft:
-    """One member. Calls with `now_ns` take one elapsed clock that never goes back; after calls comes
-    `take_output`.
+    """One Raft member. `now_ns` must never decrease. Call `take_output` after each batch of other calls.
 
-    `base` is `BLANK` for a process that waits to be taken in, `first_base` in a domain that was just formed,
-    a snapshot's base otherwise. `term` and `vote` are for a process that has already spoken.
+    `base` is `BLANK` for a joining process, `first_base` for an initial voter, and otherwise a snapshot's base.
+    `term` and `vote` carry over the state of a process that has already sent messages.
     """
 
     __slots__ = (
@@ -115,7 +111,7 @@ class Raft:
     ) -> None:
         assert settings.election_timeout_min_ns >= settings.leader_lease_ns, settings
         assert settings.election_timeout_max_ns > settings.election_timeout_min_ns, settings
-        # Behind a formed domain lies state that is in no entry: a blank process needs a snapshot of it.
+        # A domain's initial state is in no entry, so its log must start where only a snapshot can reach.
         assert bool(base.configuration.voters) == (base.index > 0), base
         self._replica = Replica(me, base, settings, rng, base.term if term is None else term, vote)
         self._election = Election(self._replica, now_ns)
@@ -124,18 +120,18 @@ class Raft:
         self._compacting = False
         self._reported: tuple[Role, int, Member | None] = (Role.FOLLOWER, self._replica.term, None)
         self.refused_incarnations = 0
-        """Messages refused because their NodeId is known by another incarnation."""
+        """The number of messages dropped because their node id belongs to another incarnation."""
 
-    # --- facts
+    # --- status
 
     @property
     def me(self) -> Member:
-        """The process itself."""
+        """This member's identity."""
         return self._replica.me
 
     @property
     def role(self) -> Role:
-        """What this member does in its term."""
+        """The current role."""
         return self._election.role
 
     @property
@@ -145,27 +141,27 @@ class Raft:
 
     @property
     def vote(self) -> Member | None:
-        """Whom this member voted for in its term."""
+        """The vote cast in the current term."""
         return self._replica.vote
 
     @property
     def leader(self) -> Member | None:
-        """Who leads the term, as far as known and not given up."""
+        """The current leader, if known."""
         return self._election.leader
 
     @property
     def commit_index(self) -> int:
-        """Everything up to here is decided."""
+        """The highest index known to be committed."""
         return self._replica.commit_index
 
     @property
     def applied_index(self) -> int:
-        """Everything up to here was handed out in `Output.committed` or came by a snapshot."""
+        """The highest index returned in `Output.committed` or restored from a snapshot."""
         return self._replica.applied_index
 
     @property
     def last_index(self) -> int:
-        """End of the log."""
+        """The index of the last entry."""
         return self._replica.log.last_index
 
     @property
@@ -175,34 +171,34 @@ class Raft:
 
     @property
     def configuration(self) -> Configuration:
-        """The newest one in the log: the one in force."""
+        """The configuration in effect, which is the newest one in the log."""
         return self._replica.configurations.newest
 
     @property
     def configuration_index(self) -> int:
-        """Index of the entry that brought `configuration`."""
+        """The index at which `configuration` took effect."""
         return self._replica.configurations.newest_index
 
     @property
     def committed_configuration(self) -> Configuration:
-        """The newest one at or before the commit index."""
+        """The newest committed configuration."""
         return self._replica.configurations.at(self._replica.commit_index)
 
     @property
     def own_term_committed(self) -> bool:
-        """Leading with an entry of this term committed: nothing ever committed is missing here."""
+        """Whether this is the leader and has committed an entry of its term, and with it all earlier commits."""
         lead = self._election.lead
         return lead is not None and lead.own_term_committed
 
     @property
     def confirmed(self) -> bool:
-        """Leading, and no gap of the own loop (`after_gap`) waits for a majority's answer."""
+        """Whether this is the leader and is not waiting for confirmation after an event-loop stall."""
         lead = self._election.lead
         return lead is not None and lead.confirmed
 
     @property
     def transferring(self) -> Member | None:
-        """To whom the lead is being given."""
+        """The target of the leadership transfer in progress."""
         lead = self._election.lead
         return lead.transfer.target if lead is not None and lead.transfer is not None else None
 
@@ -214,27 +210,31 @@ class Raft:
 
     @property
     def log_base_index(self) -> int:
-        """The log begins after this index; what lies before it is in snapshots only."""
+        """The last compacted index."""
         return self._replica.log.base_index
 
     def progress(self, member: Member) -> ProgressView | None:
-        """How far a member of the newest configuration is; None for others, and unless leading."""
+        """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""
         lead = self._election.lead
         return None if lead is None else lead.replication.view(member)
 
     def shows(self) -> tuple[int, Member | None, int]:
-        """Term, vote and last index: what a new link's hello states and is judged by (spec 9, Identity)."""
+        """Return term, vote and last index, which a peer handshake reports for rollback detection."""
         return self._replica.term, self._replica.vote, self._replica.log.last_index
 
     # --- messages and time
 
     def step(self, sender: Member, message: Message, now_ns: int) -> None:
-        """A message of an authenticated process of this domain, whether or not it is in any configuration.
+        """Handle a message from any authenticated process of this domain, even one outside the configuration.
 
-        Raises `InvalidMessageError` for what none of them can truthfully say.
+        Raises:
+            InvalidMessageError: No correct member could have sent this message.
+
         """
         replica = self._replica
-        if sender[0] == replica.me[0] or replica.configurations.knows_otherwise(sender, replica.commit_index):
+        if sender[0] == replica.me[0] or replica.configurations.has_other_incarnation(
+            sender, replica.commit_index
+        ):
             self.refused_incarnations += 1
             return
         election = self._election
@@ -242,7 +242,7 @@ class Raft:
         check_message(replica, None if lead is None else lead.replication, message)
         match message:
             case AppendReply() | AppendRefusal():
-                self._on_answer(sender, message, now_ns)
+                self._on_append_response(sender, message, now_ns)
             case AppendEntries():
                 if message.term < replica.term:
                     replica.send(sender, StaleTerm(replica.term))
@@ -268,7 +268,7 @@ class Raft:
             case _:
                 assert_never(message)
 
-    def _on_answer(self, sender: Member, message: AppendReply | AppendRefusal, now_ns: int) -> None:
+    def _on_append_response(self, sender: Member, message: AppendReply | AppendRefusal, now_ns: int) -> None:
         term = self._replica.term
         lead = self._election.lead
         if message.term > term:
@@ -281,79 +281,61 @@ class Raft:
             lead.on_refusal(sender, message, now_ns)
 
     def tick(self, now_ns: int) -> None:
-        """Time has passed; cheap to call early."""
+        """Run the timers that are due. An early call is cheap."""
         self._election.tick(now_ns)
 
-    def after_gap(self, gap_ns: int, now_ns: int) -> None:
-        """The own loop stood still for `gap_ns`. Call it before `tick`, before or after what lay in the
-        sockets.
+    def after_gap(self, stall_ns: int, now_ns: int) -> None:
+        """Account for an event-loop stall. Call this before `tick`; socket input may come before or after.
 
-        Timers count one tick (a heartbeat) of it at most. After more than the shortest election timeout
-        another leader is possible: a leader is not `confirmed` until a majority answered a round begun now.
+        Timers count at most one heartbeat interval of the stall. After a stall longer than the minimum election
+        timeout another leader may exist, so a leader is not `confirmed` until a majority acknowledges a new round.
         """
         settings = self._replica.settings
-        shift = gap_ns - settings.heartbeat_ns
+        shift = stall_ns - settings.heartbeat_ns
         if shift > 0:
             self._election.shift(shift, now_ns)
         lead = self._election.lead
-        if lead is not None and gap_ns > settings.election_timeout_min_ns:
-            lead.doubt()
+        if lead is not None and stall_ns > settings.election_timeout_min_ns:
+            lead.require_confirmation()
 
     def campaign(self, now_ns: int) -> None:
-        """Campaigns at once, as at a leader's word: for a voter that knows that nobody can lead yet."""
+        """Start an election at once, without a PreVote. Use this only when no leader can exist yet."""
         self._election.on_timeout_now(self._replica.term, now_ns)
 
     def leader_gone(self, now_ns: int) -> None:
-        """Redialling the leader was refused, or another incarnation answered: campaign after a fresh wait."""
+        """Schedule an early election, because the leader's process is known to have exited."""
         self._election.forget_leader(now_ns)
 
     # --- proposals
 
-    def refusal(self, size: int, *, reserved: bool = False) -> str | None:
-        """Why `propose` would not take `size` bytes now: not_leader, transferring, full; None if it would."""
-        lead = self._election.lead
-        if lead is None:
-            return "not_leader"
-        if lead.transfer is not None:
-            return "transferring"
-        return "full" if size + ENTRY_OVERHEAD > lead.room(reserved) else None
-
-    def room(self, *, reserved: bool = False) -> int:
-        """The largest data that `propose` would take now, bytes; 0 where it takes nothing."""
-        lead = self._election.lead
-        if lead is None or lead.transfer is not None:
-            return 0
-        return max(0, lead.room(reserved) - ENTRY_OVERHEAD)
-
     def rooms(self) -> tuple[int, int]:
-        """`room()`, and by how much more it is with `reserved`."""
+        """Return how many bytes `propose` accepts, and how many more it accepts with `reserved`."""
         lead = self._election.lead
         if lead is None or lead.transfer is not None:
             return 0, 0
-        all_room = lead.room(reserved=True) - ENTRY_OVERHEAD
-        if all_room <= 0:
+        total = lead.budget(reserved=True) - ENTRY_OVERHEAD
+        if total <= 0:
             return 0, 0
         reserved = self._replica.settings.uncommitted_bytes_reserved
-        return (all_room - reserved, reserved) if all_room > reserved else (0, all_room)
+        return (total - reserved, reserved) if total > reserved else (0, total)
 
     def propose(self, data: bytes, now_ns: int, *, decoded: object = None, reserved: bool = False) -> int:
-        """Appends one entry; its index, or 0 where it is not taken (`refusal` says why) and nothing has
-        changed.
+        """Append an entry and return its index. Return 0 on a non-leader, during a transfer, or without budget.
 
-        `now_ns` becomes the entry's stamp here: read the clock after everything that `data` answers was read.
-        `reserved` opens the part of the byte bound that is kept for what frees keys. An index is no promise:
-        the entry counts once it comes out in `Output.committed` with this index and this term.
+        `now_ns` becomes the entry's timestamp, so sample it after reading the requests behind `data`. `reserved`
+        allows use of the reserved budget. The entry counts only once it appears in `Output.committed` with this
+        index and term.
         """
         lead = self._election.lead
-        if lead is None or lead.transfer is not None or len(data) + ENTRY_OVERHEAD > lead.room(reserved):
+        if lead is None or lead.transfer is not None or len(data) + ENTRY_OVERHEAD > lead.budget(reserved):
             return 0
         return lead.append(_COMMANDS, data, now_ns, decoded)
 
     def propose_configuration(self, change: ConfigurationChange, now_ns: int) -> int:
-        """Appends a configuration change; its index. Raises `ChangeRefused`, nothing having changed.
+        """Append a configuration change and return its index. Raises `ChangeRefused` without changing anything.
 
-        Learners change in one step. Voters change by a joint configuration (`membership.swapping`); whoever
-        leads when that is committed appends the final one, whose `context` is empty.
+        Learners change in one step. Voters change through a joint configuration (`membership.swapping`). Whichever
+        leader commits that appends the final configuration, with an empty `context`.
         """
         lead = self._election.lead
         if lead is None:
@@ -361,12 +343,11 @@ class Raft:
         return lead.change(change, now_ns)
 
     def begin_barrier(self) -> int:
-        """Asks for a read barrier; its id, shared by all who ask in one turn, or 0 where this member does not
-        lead.
+        """Begin a read barrier and return its id, or 0 on a non-leader. Calls in one iteration share an id.
 
-        The id comes back in `Output.barriers` once a majority has answered a round begun after this call, an
-        entry of this term is committed and everything that was committed by now was handed out; in
-        `Output.barriers_lost` if the lead ends before.
+        The id appears in `Output.barriers` once a majority has acknowledged a later round, an entry of this term is
+        committed, and all entries committed so far have been output. If leadership ends first, it appears in
+        `Output.barriers_lost`.
         """
         lead = self._election.lead
         if lead is None:
@@ -375,23 +356,23 @@ class Raft:
         return lead.begin_barrier(self._barriers_begun)
 
     def transfer(self, target: Member, now_ns: int) -> str | None:
-        """Gives the lead to a voter; None if that was begun (see `transferring`), else the reason.
+        """Start a leadership transfer. Proposals are refused until it completes or times out.
 
-        Reasons: not_leader, already_leader, transferring (to another), not_voter, rolled_back. Proposals are
-        refused until the lead is over or `transfer_timeout_ns` has passed.
+        Returns:
+            None on success, otherwise not_leader, already_leader, transferring, not_voter or rolled_back.
+
         """
         lead = self._election.lead
         return "not_leader" if lead is None else lead.begin_transfer(target, now_ns)
 
-    # --- links and snapshots
-    # Times are taken although some of these need none: a caller need not know which.
+    # --- links and snapshots; for uniformity these all take the time, although not all of them use it
 
     def link_up(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
-        """A new link to the member: what was under way on the old one is lost."""
+        """Handle a new link. Messages in flight on the old one count as lost."""
         self._renew_link(member)
 
     def link_down(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
-        """The link to the member ended."""
+        """Handle a closed link."""
         self._renew_link(member)
 
     def _renew_link(self, member: Member) -> None:
@@ -400,31 +381,29 @@ class Raft:
             lead.replication.renew_link(member)
 
     def snapshot_begun(self, member: Member, base: Base, now_ns: int) -> bool:  # noqa: ARG002
-        """A snapshot at `base` is on its way to the member: the log after it is kept, up to a bound
-        (`given_up`).
+        """Retain the log after `base` while the member receives a snapshot, up to a limit (see `Output.given_up`).
 
-        False, and nothing is kept, where this member does not lead it or its log begins after `base` already.
+        Return False if this is not the member's leader, or the log is already compacted beyond `base`.
         """
         lead = self._election.lead
         return lead is not None and lead.replication.snapshot_begun(member, base)
 
     def snapshot_done(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
-        """The member said that it has the snapshot."""
+        """Resume replication to a member that has installed its snapshot."""
         lead = self._election.lead
         if lead is not None:
             lead.replication.snapshot_done(member)
 
     def snapshot_failed(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
-        """The stream broke; `Output.snapshots_wanted` names the member again if it still needs one."""
+        """Handle a failed stream. The member reappears in `Output.snapshots_wanted` if it still needs a snapshot."""
         lead = self._election.lead
         if lead is not None:
             lead.replication.snapshot_failed(member)
 
     def restore(self, base: Base, now_ns: int) -> bool:
-        """The state machine was replaced by a snapshot at `base`.
+        """Adopt a snapshot. Call this before replacing the state machine, and replace it only if this returns True.
 
-        False where `base` is not past the commit index: call it before replacing anything. The log after
-        `base` is kept where it contains `base`, else dropped.
+        A `base` at or before the commit index is refused. Later entries are kept only if the log contains `base`.
         """
         replica = self._replica
         if not replica.restore(base):
@@ -436,17 +415,14 @@ class Raft:
         return True
 
     def snapshot_base(self) -> Base:
-        """What a snapshot of the state machine covers that has applied everything handed out so far."""
+        """Return the base for a snapshot of a state machine that has applied all output so far."""
         return self._replica.base_at_applied()
 
     # --- output
 
     @property
     def has_output(self) -> bool:
-        """Whether `take_output` has anything to tell, or to send, or may have: False is certain.
-
-        The second follower's acknowledgement of what the first one's has committed already changes nothing, for one.
-        """
+        """False if `take_output` certainly has nothing, for example after a redundant acknowledgement."""
         replica, election = self._replica, self._election
         if (
             replica.outbox
@@ -457,19 +433,19 @@ class Raft:
         ):
             return True
         lead = election.lead
-        return self._follower.owes_answer if lead is None else lead.has_output
+        return self._follower.has_pending_ack if lead is None else lead.has_output
 
     def take_output(self, now_ns: int) -> Output:
-        """Everything since the last call; at most one append a member unless its size splits it."""
+        """Return the work since the last call. Each member gets one append, unless the size limit splits it."""
         replica = self._replica
         election = self._election
         output = Output()
         if election.lead is None:
             self._follower.flush()
         elif not election.lead.flush(now_ns):
-            election.stand_down(now_ns)
+            election.become_follower(now_ns)
         if replica.applied_index < replica.commit_index:
-            output.committed = replica.hand_out()
+            output.committed = replica.take_committed()
         lead = election.lead
         if lead is not None:
             output.barriers = lead.completed_barriers()
@@ -482,15 +458,17 @@ class Raft:
             output.barriers_lost, election.barriers_lost = election.barriers_lost, []
         if replica.outbox:
             output.messages, replica.outbox = replica.outbox, []
-        standing = (election.role, replica.term, election.leader)
-        if standing != self._reported:
-            self._reported = standing
+        current = (election.role, replica.term, election.leader)
+        if current != self._reported:
+            self._reported = current
             output.role_changed = True
         return output
 
     def _compact(self, replication: Replication | None) -> None:
-        """Drops applied entries past `log_keep_bytes`, an eighth of it at a time: dropping costs. What was kept for a
-        member's snapshot can be fifty times that, so it goes in slices.
+        """Drop applied entries beyond `log_keep_bytes`.
+
+        Waiting for an excess of one eighth amortizes the cost. Log retained for a snapshot can be far larger, so it
+        is dropped in slices.
         """
         replica = self._replica
         log = replica.log

@@ -1,10 +1,10 @@
-"""Roles and votes: who leads, who may, how long that is believed (thesis 3.4, 4.2.3, 6.2, 9.6)."""
+"""Roles, election timers and voting (thesis 3.4, 4.2.3, 6.2, 9.6)."""
 
 from __future__ import annotations
 
 from enum import Enum
 
-from ticketing.raft.leader import Lead
+from ticketing.raft.leader import LeaderState
 from ticketing.raft.messages import (
     PreVoteAnswer,
     PreVoteRequest,
@@ -17,7 +17,7 @@ from ticketing.raft.types import Member
 
 
 class Role(Enum):
-    """What a member does in its term."""
+    """A member's role in its current term."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre_candidate"
@@ -30,18 +30,17 @@ _LEADER = Role.LEADER
 
 
 class Election:
-    """The role of this member, its election timer, and the rules of voting.
+    """This member's role, election timer and votes.
 
-    Invariants: `lead` exists exactly while the role is LEADER, and then `leader` is this member; a candidate
-    or pre-candidate has no leader (F060); the timer runs in every other role than LEADER; a vote is given
-    once a term.
+    Invariants: `lead` exists exactly while the role is LEADER, and `leader` is then this member. A candidate or
+    pre-candidate has no leader. The timer runs in every role except LEADER. A member votes once per term.
     """
 
     __slots__ = (
-        "_answers",
-        "_further",
         "_heard_ns",
+        "_log_needed",
         "_replica",
+        "_votes",
         "barriers_lost",
         "deadline_ns",
         "lead",
@@ -53,21 +52,21 @@ class Election:
         self._replica = replica
         self.role = Role.FOLLOWER
         self.leader: Member | None = None
-        self.lead: Lead | None = None
+        self.lead: LeaderState | None = None
         self.barriers_lost: list[int] = []
         self._heard_ns = 0
-        self._answers: dict[Member, bool] = {}
-        self._further = False
-        """A vote was refused for our log is further, and no leader was heard since: we may be needed."""
+        self._votes: dict[Member, bool] = {}
+        self._log_needed = False
+        """We refused a vote because our log is newer, and have heard no leader since."""
         self.deadline_ns = 0
         self._restart_timer(now_ns)
         if replica.configurations.newest.voters == (replica.me,):
-            self.deadline_ns = now_ns  # nobody else is there to wait for
+            self.deadline_ns = now_ns  # a sole voter need not wait
 
     # --- transitions
 
     def follow(self, term: int, leader: Member, now_ns: int) -> None:
-        """A leader of `term` (not below our own) was heard."""
+        """Follow a leader whose term is at least ours."""
         replica = self._replica
         if term > replica.term:
             self.enter_term(term, now_ns)
@@ -76,16 +75,16 @@ class Election:
         self.role = _FOLLOWER
         self.leader = leader
         self._heard_ns = now_ns
-        self._further = False
+        self._log_needed = False
         self._restart_timer(now_ns)
 
     def enter_term(self, term: int, now_ns: int) -> None:
-        """A real later term was seen: nothing is known of it yet."""
+        """Move to a higher term, with no known leader."""
         self._replica.raise_term(term)
-        self.stand_down(now_ns)
+        self.become_follower(now_ns)
 
-    def stand_down(self, now_ns: int) -> None:
-        """Becomes a follower that knows no leader."""
+    def become_follower(self, now_ns: int) -> None:
+        """Become a follower with no known leader."""
         if self.lead is not None:
             self.barriers_lost += self.lead.barriers.drop()
             self.lead = None
@@ -94,38 +93,38 @@ class Election:
         self._restart_timer(now_ns)
 
     def forget_leader(self, now_ns: int) -> None:
-        """The leader's process is gone for certain: campaign after a short wait (spec 9)."""
+        """Campaign after a short random wait, because the leader's process has exited."""
         if self.role is not Role.FOLLOWER or self.leader is None:
             return
         self.leader = None
         self.deadline_ns = now_ns + self._replica.draw(0, self._replica.settings.orphan_campaign_max_ns)
 
     def on_restored(self, term: int, now_ns: int) -> None:
-        """A snapshot of `term` took the place of (part of) the log: a campaign under the old one is off."""
-        self._further = False
+        """Handle an installed snapshot. Any campaign based on the old log is abandoned."""
+        self._log_needed = False
         if term > self._replica.term:
             self.enter_term(term, now_ns)
         elif self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
-            self.stand_down(now_ns)
+            self.become_follower(now_ns)
 
     def tick(self, now_ns: int) -> None:
-        """Campaigns when the timer ran out; stands down when the lead is over."""
+        """Run the leader's timers, or campaign if the election timer has expired."""
         if self.lead is not None:
             if not self.lead.tick(now_ns):
-                self.stand_down(now_ns)
+                self.become_follower(now_ns)
         elif now_ns >= self.deadline_ns:
             if self._may_campaign():
                 self._campaign(Role.PRE_CANDIDATE, transfer=False, now_ns=now_ns)
             else:
-                self.stand_down(now_ns)
+                self.become_follower(now_ns)
 
     def shift(self, shift_ns: int, now_ns: int) -> None:
-        """The own loop stood still for this long: nobody else's silence (spec 9)."""
+        """Postpone timers after a local stall, which must not count as silence from peers."""
         if self.lead is not None:
             self.lead.shift(shift_ns, now_ns)
             return
         settings = self._replica.settings
-        # What was handled since the gap may have moved these on already: they never lie past a fresh wait.
+        # Messages handled since the stall may already have reset these, so cap them at fresh values.
         self.deadline_ns = max(
             self.deadline_ns, min(self.deadline_ns + shift_ns, now_ns + settings.election_timeout_max_ns)
         )
@@ -134,15 +133,14 @@ class Election:
     # --- campaigning
 
     def _may_campaign(self) -> bool:
-        """A voter of its own newest configuration may; another one with a log only where a voter needs it to.
+        """Return whether this member is a voter, or a non-voter whose log is needed.
 
-        The second half: a crash in the middle of a replacement can leave a majority whose logs all lack what
-        only a process outside of the configuration still has (spec 9).
+        After a crash during a replacement, a process outside the configuration can hold the only up-to-date log.
         """
         newest = self._replica.configurations.newest
         if newest.is_voter(self._replica.me):
             return True
-        return self._further and bool(newest.voters)
+        return self._log_needed and bool(newest.voters)
 
     def _campaign(self, role: Role, *, transfer: bool, now_ns: int) -> None:
         replica = self._replica
@@ -150,8 +148,8 @@ class Election:
         self._restart_timer(now_ns)
         self.leader = None
         self.role = role
-        # It counts itself only where it is a voter: `outcome` ignores answers of others.
-        self._answers = {replica.me: True}
+        # `outcome` counts this vote only if we are a voter.
+        self._votes = {replica.me: True}
         log = replica.log
         request: PreVoteRequest | VoteRequest
         if role is Role.PRE_CANDIDATE:
@@ -166,19 +164,19 @@ class Election:
         self._count(now_ns)
 
     def _count(self, now_ns: int) -> None:
-        vote = outcome(self._replica.configurations.newest, self._answers)
+        vote = outcome(self._replica.configurations.newest, self._votes)
         if vote is Vote.LOST:
-            self.stand_down(now_ns)
+            self.become_follower(now_ns)
         elif vote is Vote.WON:
             if self.role is Role.PRE_CANDIDATE:
                 self._campaign(Role.CANDIDATE, transfer=False, now_ns=now_ns)
             else:
                 self.role = Role.LEADER
                 self.leader = self._replica.me
-                self.lead = Lead(self._replica, now_ns)
+                self.lead = LeaderState(self._replica, now_ns)
 
     def on_timeout_now(self, term: int, now_ns: int) -> None:
-        """The leader gives its lead to us: no pre-vote, no lease check (thesis 3.10)."""
+        """Campaign for a leadership transfer, skipping PreVote and the leader lease (thesis 3.10)."""
         if term < self._replica.term or self.role is Role.LEADER:
             return
         if term > self._replica.term:
@@ -187,25 +185,25 @@ class Election:
             self._campaign(Role.CANDIDATE, transfer=True, now_ns=now_ns)
 
     def on_pre_vote_answer(self, sender: Member, message: PreVoteAnswer, now_ns: int) -> None:
-        """Counts it if it answers the pre-vote that is going on."""
+        """Count a response to the current PreVote."""
         if message.term > self._replica.term:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.PRE_CANDIDATE and message.prospective == self._replica.term + 1:
-            self._answers[sender] = message.granted
+            self._votes[sender] = message.granted
             self._count(now_ns)
 
     def on_vote_answer(self, sender: Member, message: VoteAnswer, now_ns: int) -> None:
-        """Counts it if it answers the vote that is going on."""
+        """Count a response to the current election."""
         if message.term > self._replica.term:
             self.enter_term(message.term, now_ns)
         elif self.role is Role.CANDIDATE and message.term == self._replica.term:
-            self._answers[sender] = message.granted
+            self._votes[sender] = message.granted
             self._count(now_ns)
 
-    # --- voting; learners and members of no configuration vote when asked (spec 9)
+    # --- voting; learners and members outside the configuration also vote when asked
 
     def on_pre_vote_request(self, sender: Member, message: PreVoteRequest, now_ns: int) -> None:
-        """Would vote if the term were real: changes neither term nor vote nor timer (thesis 9.6)."""
+        """Say whether we would grant the vote, without changing term, vote or timer (thesis 9.6)."""
         replica = self._replica
         granted = (
             message.term >= replica.term
@@ -215,13 +213,13 @@ class Election:
         replica.send(sender, PreVoteAnswer(replica.term, message.term + 1, granted))
 
     def on_vote_request(self, sender: Member, message: VoteRequest, now_ns: int) -> None:
-        """Votes for the first that asks in a term with a log not behind our own (thesis 3.4, 3.6.1)."""
+        """Vote for the term's first candidate whose log is at least as up to date as ours (thesis 3.4, 3.6.1)."""
         replica = self._replica
         if message.term < replica.term:
             replica.send(sender, VoteAnswer(replica.term, granted=False))
             return
         if not message.transfer and self._leader_is_alive(now_ns):
-            # A server that hears its leader does not even take note of the term (thesis 4.2.3).
+            # A member with a live leader does not even adopt the term (thesis 4.2.3).
             replica.send(sender, VoteAnswer(replica.term, granted=False))
             return
         if message.term > replica.term:
@@ -242,7 +240,7 @@ class Election:
     def _is_behind(self, last_index: int, last_term: int) -> bool:
         if not self._replica.is_behind(last_index, last_term):
             return False
-        self._further = True
+        self._log_needed = True
         return True
 
     def _restart_timer(self, now_ns: int) -> None:

@@ -1,4 +1,4 @@
-"""A follower's answers to its leader: at most one acknowledgement a turn, whatever came in it."""
+"""A follower's responses to appends."""
 
 from __future__ import annotations
 
@@ -8,53 +8,53 @@ from ticketing.raft.types import Base, Member
 
 
 class Follower:
-    """The acknowledgement of this turn. If its term is over by the turn's end, it is not sent."""
+    """Merges an iteration's acknowledgements into one, which is dropped if the term changes first."""
 
     __slots__ = ("_last_index", "_leader", "_match", "_replica", "_round", "_term")
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._leader: Member | None = None
-        """Whom an acknowledgement is owed, None if nobody."""
+        """The recipient of the pending acknowledgement, if there is one."""
         self._term = 0
         self._round = 0
         self._match = 0
         self._last_index = 0
 
     def on_append(self, leader: Member, message: AppendEntries, now_ns: int) -> None:
-        """Replicates what the leader of the present term sent."""
-        answer = self._replica.accept(message, now_ns)
-        if isinstance(answer, AppendRefusal):
+        """Handle an append from the current leader."""
+        response = self._replica.accept(message, now_ns)
+        if isinstance(response, AppendRefusal):
             self.flush()
-            self._replica.send(leader, answer)
+            self._replica.send(leader, response)
             return
-        if self._term != answer.term:
-            self._term = answer.term
+        if self._term != response.term:
+            self._term = response.term
             self._round = self._match = 0
         self._leader = leader
-        # Within a term a match never becomes untrue, so the greatest ones answer for all.
-        if answer.round > self._round:
-            self._round = answer.round
-        if answer.match > self._match:
-            self._match = answer.match
-        self._last_index = answer.last_index
+        # A match stays true for the whole term, so the highest values cover all earlier ones.
+        if response.round > self._round:
+            self._round = response.round
+        if response.match > self._match:
+            self._match = response.match
+        self._last_index = response.last_index
 
     def on_restored(self, leader: Member, base: Base) -> None:
-        """Tells the leader at once that the log can go on after a snapshot."""
+        """Tell the leader that replication can resume after a snapshot."""
         replica = self._replica
         if self._term != replica.term:
-            return  # it has not been heard as leader of this term: its next append will be answered
+            return  # no append has been accepted in this term yet; the next one gets the response
         self._leader = leader
         self._match = max(self._match, base.index)
         self._last_index = replica.log.last_index
 
     @property
-    def owes_answer(self) -> bool:
+    def has_pending_ack(self) -> bool:
         """Whether `flush` will queue an acknowledgement."""
         return self._leader is not None
 
     def flush(self) -> None:
-        """Queues the acknowledgement, if one is owed."""
+        """Queue the pending acknowledgement."""
         leader = self._leader
         if leader is None:
             return

@@ -1,4 +1,4 @@
-"""What exists only while this member leads; dropped as a whole when the lead ends."""
+"""State that exists only while this member is the leader."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from ticketing.raft.types import ConfigurationChange, EntryKind, Member
 _CONFIGURATION = EntryKind.CONFIGURATION
 
 
-class Lead:
-    """Leading one term: proposals, the commit rule, rounds and barriers, configuration changes, handing over.
+class LeaderState:
+    """One term as leader: proposals, commitment, barriers, configuration changes and leadership transfer.
 
-    Invariants: every entry from `term_start_index` on is of this term; nothing is committed by counting
-    before that entry is (thesis 3.6.2); at most one configuration after the commit index.
+    Invariants: all entries from `term_start_index` on belong to this term, and nothing is committed by counting
+    replicas until that entry is (thesis 3.6.2). At most one configuration is uncommitted.
     """
 
     __slots__ = (
@@ -41,8 +41,7 @@ class Lead:
         self.barriers = Barriers()
         self.transfer: Transfer | None = None
         self.confirm_round = 0
-        """Above the round that a majority has answered: this lead has to be confirmed first (spec 9, gaps).
-        """
+        """The round that a majority must acknowledge to confirm leadership after a stall; otherwise 0."""
         self._round_wanted = False
         self._retiring = False
         self._heartbeat_ns = now_ns + replica.settings.heartbeat_ns
@@ -51,21 +50,21 @@ class Lead:
         self.term_start_index = replica.log.last_index + 1
         self.append(EntryKind.EMPTY, b"", now_ns, None)
 
-    # --- facts
+    # --- status
 
     @property
     def own_term_committed(self) -> bool:
-        """Whether everything that earlier leaders committed is known to be committed here (F074)."""
+        """Whether the commit index covers everything that earlier leaders committed."""
         return self._replica.commit_index >= self.term_start_index
 
     @property
     def confirmed(self) -> bool:
-        """False from a long gap in the own loop until a majority answered a round begun after it."""
+        """False from a long event-loop stall until a majority has acknowledged a later round."""
         return self.confirm_round == 0
 
     @property
     def next_deadline_ns(self) -> int:
-        """When `tick` has something to do."""
+        """When `tick` is next due."""
         deadline = self._heartbeat_ns
         if self._quorum_check_ns < deadline:
             deadline = self._quorum_check_ns
@@ -73,8 +72,8 @@ class Lead:
             return self.transfer.deadline_ns
         return deadline
 
-    def room(self, reserved: bool) -> int:
-        """Bytes for uncommitted entries that are left, entry overhead not yet taken off."""
+    def budget(self, reserved: bool) -> int:
+        """Return the bytes left for uncommitted entries, including their overhead."""
         settings = self._replica.settings
         limit = settings.uncommitted_bytes_max
         if not reserved:
@@ -84,18 +83,18 @@ class Lead:
     # --- entries
 
     def append(self, kind: EntryKind, data: bytes, now_ns: int, decoded: Any) -> int:
-        """Appends an entry of this term, bounds having been looked at; its index."""
+        """Append an entry and return its index. The caller has checked the budget."""
         index = self._replica.append_own(kind, data, now_ns, decoded).index
         if kind is _CONFIGURATION:
             self.replication.adopt_configuration(now_ns)
         return index
 
     def change(self, change: ConfigurationChange, now_ns: int) -> int:
-        """Appends a configuration change; its index. Raises `ChangeRefused`."""
+        """Append a configuration change and return its index. Raises `ChangeRefused`."""
         if self.transfer is not None:
             raise ChangeRefused("transferring")
         if not self.own_term_committed:
-            # Without this rule two leaders' single changes can be decided by majorities that do not meet.
+            # Otherwise, changes by two leaders could be committed by majorities that do not overlap.
             raise ChangeRefused("own_term_uncommitted")
         configurations = self._replica.configurations
         if configurations.newest.joint or configurations.newest_index > self._replica.commit_index:
@@ -106,7 +105,7 @@ class Lead:
         return self.append(EntryKind.CONFIGURATION, encode_change(change), now_ns, change)
 
     def advance_commit(self, now_ns: int) -> None:
-        """Commits what (both) majorities have, if the last of it is of this term (thesis 3.6.2)."""
+        """Commit the highest index that a majority has, provided its entry is from this term (thesis 3.6.2)."""
         replica = self._replica
         while replica.commit_index < replica.log.last_index:
             index = self.replication.majority_match()
@@ -117,7 +116,7 @@ class Lead:
             self._continue_change(now_ns)
 
     def _continue_change(self, now_ns: int) -> None:
-        """Finishes a joint change, whoever began it; a leader that is left out goes (thesis 4.2.2)."""
+        """Finish a committed joint change, even an earlier leader's. A removed leader retires (thesis 4.2.2)."""
         replica = self._replica
         configurations = replica.configurations
         if configurations.newest_index > replica.commit_index:
@@ -131,36 +130,36 @@ class Lead:
             if self.transfer is None:
                 self._transfer_to(self._furthest_voter(), now_ns)
 
-    # --- answers
+    # --- responses
 
     def on_reply(self, member: Member, message: AppendReply, now_ns: int) -> None:
-        """A member agrees up to an index."""
+        """Handle an acknowledgement."""
         progress = self.replication.members.get(member)
         if progress is not None and self.replication.on_reply(progress, message, now_ns):
             self.advance_commit(now_ns)
 
     def on_refusal(self, member: Member, message: AppendRefusal, now_ns: int) -> None:
-        """A member lacks what precedes an append."""
+        """Handle a failed consistency check."""
         progress = self.replication.members.get(member)
         if progress is not None:
             self.replication.on_refusal(progress, message, now_ns)
 
     # --- rounds, barriers, confirmation
 
-    def begin_barrier(self, identity: int) -> int:
-        """A barrier for what is committed now; its id (a shared one perhaps)."""
-        # What earlier leaders committed is known only once the own-term entry, which follows it, is committed.
+    def begin_barrier(self, barrier_id: int) -> int:
+        """Begin a barrier for everything committed so far, and return its id, which may be shared."""
+        # Earlier leaders' commits are known only once this term's first entry is committed.
         index = max(self._replica.commit_index, self.term_start_index)
         self._round_wanted = True
-        return self.barriers.begin(identity, self.replication.round + 1, index)
+        return self.barriers.begin(barrier_id, self.replication.round + 1, index)
 
-    def doubt(self) -> None:
-        """The own loop stood still for so long that another leader is possible: a majority has to confirm."""
+    def require_confirmation(self) -> None:
+        """Require a majority to confirm leadership, after a stall long enough for another election."""
         self.confirm_round = self.replication.round + 1
         self._round_wanted = True
 
     def completed_barriers(self) -> list[int]:
-        """Takes out the barriers that are through; also takes note of a confirmation."""
+        """Remove and return the completed barriers, and record a confirmation of leadership."""
         if not self.confirm_round and not len(self.barriers):
             return []
         round_ = self.replication.majority_round()
@@ -171,7 +170,7 @@ class Lead:
     # --- time
 
     def tick(self, now_ns: int) -> bool:
-        """Heartbeat, CheckQuorum (thesis 6.2), end of a transfer. False: step down."""
+        """Run the heartbeat, CheckQuorum (thesis 6.2) and transfer timers. Return False to step down."""
         settings = self._replica.settings
         if now_ns >= self._heartbeat_ns:
             self._heartbeat_ns = now_ns + settings.heartbeat_ns
@@ -186,17 +185,17 @@ class Lead:
         return True
 
     def shift(self, shift_ns: int, now_ns: int) -> None:
-        """The own loop stood still: deadlines move on, and the members' silence was not theirs."""
+        """Postpone deadlines after a local stall, which must not count as silence from followers."""
         if self.transfer is not None:
             self.transfer.deadline_ns += shift_ns
         for progress in self.replication.members.values():
             if not progress.rolled_back:
                 progress.heard_ns = max(progress.heard_ns, min(progress.heard_ns + shift_ns, now_ns))
 
-    # --- handing over
+    # --- leadership transfer
 
     def begin_transfer(self, target: Member, now_ns: int) -> str | None:
-        """Starts giving the lead to `target`; the reason where that is refused."""
+        """Start a transfer to `target`. Return the reason if it is refused."""
         if self.transfer is not None:
             return None if self.transfer.target == target else "transferring"
         progress = self.replication.members.get(target)
@@ -213,24 +212,24 @@ class Lead:
         self.transfer = Transfer(target, now_ns + self._replica.settings.transfer_timeout_ns)
 
     def _furthest_voter(self) -> Member:
-        def standing(progress: Progress) -> tuple[int, int]:
+        def rank(progress: Progress) -> tuple[int, int]:
             return progress.match, progress.heard_ns
 
         voters = self._replica.configurations.newest.voters
-        return max((self.replication.members[voter] for voter in voters), key=standing).member
+        return max((self.replication.members[voter] for voter in voters), key=rank).member
 
     @property
     def has_output(self) -> bool:
-        """Whether `flush` may queue anything, or a barrier, a confirmation or a report waits: False is certain."""
+        """False if there is certainly no message, barrier, confirmation or report pending."""
         if self._round_wanted or self.confirm_round or len(self.barriers) or self.transfer is not None:
             return True
         commit_index, replication = self._replica.commit_index, self.replication
         if commit_index < self._replica.log.last_index and replication.majority_match() > commit_index:
-            return True  # nobody has to agree but this leader
+            return True  # this leader is a majority by itself
         return replication.has_output
 
     def flush(self, now_ns: int) -> bool:
-        """Queues everything that is to be sent now. False: the lead was given away and is over here."""
+        """Queue all messages that are due. Return False if the leader must now step down."""
         replication = self.replication
         if self._replica.commit_index < self._replica.log.last_index:
             self.advance_commit(now_ns)
@@ -244,8 +243,8 @@ class Lead:
         if progress is None:
             self.transfer = None
             return not self._retiring
-        if self.transfer.may_tell(progress.match, self._replica.log.last_index, replication.round):
+        if self.transfer.timeout_now_due(progress.match, self._replica.log.last_index, replication.round):
             self._replica.send(progress.member, TimeoutNow(self._replica.term))
-            # A leader that is no voter has nothing to stay for: it is not in the majority that it counts.
+            # A leader that is not a voter has no reason to wait for the result.
             return not self._retiring
         return True

@@ -1,15 +1,14 @@
-"""Deriving configurations from one another, and what makes a change acceptable (Raft thesis, chapter 4)."""
+"""Builds and validates configuration changes (thesis, chapter 4)."""
 
 from __future__ import annotations
 
-from ticketing.raft.types import Configuration, Member
+from ticketing.raft.types import Configuration, InvalidMessageError, Member
 
 
-class ChangeRefused(Exception):  # noqa: N818 - an answer, named as what it says
-    """A configuration change was not proposed; nothing has changed.
+class ChangeRefused(Exception):  # noqa: N818
+    """A configuration change was not proposed.
 
-    `reason` is one of: not_leader, transferring, own_term_uncommitted, change_open, invalid. `detail` is for
-    people.
+    `reason` is not_leader, transferring, own_term_uncommitted, change_open or invalid. `detail` is free text.
     """
 
     def __init__(self, reason: str, detail: str = "") -> None:
@@ -19,13 +18,13 @@ class ChangeRefused(Exception):  # noqa: N818 - an answer, named as what it says
 
 
 def with_learner(configuration: Configuration, learner: Member) -> Configuration:
-    """The same voters and one more learner."""
+    """Return the configuration with a learner added."""
     assert not configuration.joint, configuration
     return Configuration(configuration.voters, learners=(*configuration.learners, learner))
 
 
 def without_learner(configuration: Configuration, learner: Member) -> Configuration:
-    """The same voters and one learner fewer."""
+    """Return the configuration with a learner removed."""
     assert not configuration.joint, configuration
     return Configuration(
         configuration.voters, learners=tuple(m for m in configuration.learners if m != learner)
@@ -33,7 +32,7 @@ def without_learner(configuration: Configuration, learner: Member) -> Configurat
 
 
 def swapping(configuration: Configuration, old: Member, new: Member) -> Configuration:
-    """The joint configuration in which `new` (a learner until now) takes the place of the voter `old`."""
+    """Return the joint configuration in which the learner `new` replaces the voter `old`."""
     assert not configuration.joint, configuration
     return Configuration(
         voters=tuple(new if member == old else member for member in configuration.voters),
@@ -43,25 +42,34 @@ def swapping(configuration: Configuration, old: Member, new: Member) -> Configur
 
 
 def leaving_joint(configuration: Configuration) -> Configuration:
-    """The final configuration that a joint one leads to."""
+    """Return the final configuration of a joint change."""
     assert configuration.joint, configuration
     return Configuration(configuration.voters, learners=configuration.learners)
 
 
+def check_configuration(configuration: Configuration) -> None:
+    """Raise `InvalidMessageError` for a received configuration that no correct leader proposes."""
+    members = configuration.members()
+    if not configuration.voters:
+        raise InvalidMessageError("a configuration without voters")
+    if len({member.node_id for member in members}) != len(members):
+        raise InvalidMessageError("a configuration in which two members share a NodeId")
+
+
 def problem(current: Configuration, wanted: Configuration) -> str | None:
-    """Why `wanted` cannot be proposed where `current` is in force and committed, None if it can."""
+    """Return why `wanted` cannot follow the committed configuration `current`, or None if it can."""
     if not wanted.voters:
         return "a configuration needs voters"
     for group in (wanted.voters, wanted.outgoing, wanted.learners):
         if len(set(group)) != len(group):
-            return "a member stands twice in one group"
+            return "a member appears twice in one group"
     if any(wanted.is_voter(learner) for learner in wanted.learners):
         return "a learner cannot be a voter as well"
     members = wanted.members()
     if len({member.node_id for member in members}) != len(members):
         return "two members share a NodeId"
     if wanted.outgoing and wanted.outgoing != current.voters:
-        return "a joint configuration leads away from the voters in force"
+        return "a joint configuration must start from the current voters"
     if not wanted.outgoing and set(wanted.voters) != set(current.voters):
-        return "voters are changed by a joint configuration only"
+        return "changing voters needs a joint configuration"
     return None

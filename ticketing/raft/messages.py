@@ -1,8 +1,7 @@
-"""What members say to each other. The link has established who speaks and in which domain; the term is always
-said.
+"""Raft wire messages. The link identifies the sender and domain. Tags and field order are a released format.
 
-Every `term` here is the sender's real one: the term a pre-candidate would campaign in is `term + 1` and
-written in no request, so it can never be taken for one that somebody has reached (spec 9).
+`term` is always the sender's real term. A PreVote request omits its prospective term, `term + 1`, so that it cannot
+be mistaken for a term that some member has reached.
 """
 
 from __future__ import annotations
@@ -17,17 +16,17 @@ Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class WireEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A log entry under way. Its index is its place after `AppendEntries.prev_index`."""
+    """A log entry on the wire. Its index follows from its position after `AppendEntries.prev_index`."""
 
     term: Natural
     kind: Natural
     data: bytes
     age_us: Natural
-    """Microseconds since the sender's stamp, by its elapsed clock at this sending, rounded down (spec 7)."""
+    """Microseconds from the sender's timestamp of the entry to this transmission, rounded down."""
 
 
 class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Would you vote for me in term + 1? Changes nothing at the receiver (thesis 9.6)."""
+    """Asks whether the receiver would grant a vote in `term + 1`, without changing its state (thesis 9.6)."""
 
     term: Natural
     last_index: Natural
@@ -35,7 +34,7 @@ class PreVoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fal
 
 
 class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Answer to the pre-vote for `prospective`; `term` is the answerer's own."""
+    """The response to a PreVote for the term `prospective`."""
 
     term: Natural
     prospective: Natural
@@ -43,30 +42,28 @@ class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fals
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Vote for me in `term` (thesis 3.4)."""
+    """Requests a vote in `term` (thesis 3.4)."""
 
     term: Natural
     last_index: Natural
     last_term: Natural
     transfer: bool
-    """The leader itself asked for this election: the leader lease does not stand against it (thesis 4.2.3).
-    """
+    """The leader requested this election, so the leader lease does not apply (thesis 4.2.3)."""
 
 
 class VoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """Answer to the vote asked for in `term`; a refusal carries the answerer's own term."""
+    """The response to a vote request."""
 
     term: Natural
     granted: bool
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Replication and heartbeat in one (thesis 3.5). With prev_index 0 and no entries it fits every log."""
+    """Replication and heartbeat (thesis 3.5). With `prev_index` 0 and no entries, it matches every log."""
 
     term: Natural
     round: Natural
-    """Counts the leader's rounds within its term; an answer repeats it, which shows how fresh the answer is.
-    """
+    """A counter within the leader's term. Responses echo it, which shows how recent they are."""
     prev_index: Natural
     prev_term: Natural
     commit: Natural
@@ -74,7 +71,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=Fals
 
 
 class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The log equals the leader's up to `match`. One answers all appends of one turn."""
+    """The sender's log equals the leader's through `match`. One reply covers all appends of an iteration."""
 
     term: Natural
     round: Natural
@@ -83,10 +80,10 @@ class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False)
 
 
 class AppendRefusal(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The entry at `prev_index` is missing here or of another term.
+    """The entry at `prev_index` is missing or has a different term.
 
-    The hint is the last entry not after `prev_index` that could agree, with its term here: the leader skips
-    what is of a later term, so one exchange is needed per conflicting term at most (thesis 3.5).
+    The hint is the last entry up to `prev_index` that could still match. The leader skips its entries of later
+    terms, so repair takes at most one exchange per conflicting term (thesis 3.5).
     """
 
     term: Natural
@@ -98,13 +95,13 @@ class AppendRefusal(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=Fals
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Campaign at once, without a pre-vote (thesis 3.10)."""
+    """Tells the receiver to campaign at once, without a PreVote (thesis 3.10)."""
 
     term: Natural
 
 
 class StaleTerm(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """Answer to a leader whose term is over."""
+    """Tells a deposed leader the current term."""
 
     term: Natural
 
@@ -127,20 +124,20 @@ _change_decoder = msgspec.msgpack.Decoder(ConfigurationChange)
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of one message."""
+    """Encode a message."""
     return _encoder.encode(message)
 
 
 def decode(data: bytes | bytearray | memoryview) -> Message:
-    """The message of these bytes. Raises `msgspec.DecodeError` for anything else."""
+    """Decode a message. Raises `msgspec.DecodeError` if it is invalid."""
     return _decoder.decode(data)
 
 
 def encode_change(change: ConfigurationChange) -> bytes:
-    """The data of a CONFIGURATION entry."""
+    """Encode the data of a CONFIGURATION entry."""
     return _encoder.encode(change)
 
 
 def decode_change(data: bytes) -> ConfigurationChange:
-    """The change in a CONFIGURATION entry. Raises `msgspec.DecodeError`."""
+    """Decode the data of a CONFIGURATION entry. Raises `msgspec.DecodeError` if it is invalid."""
     return _change_decoder.decode(data)

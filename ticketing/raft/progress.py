@@ -1,4 +1,4 @@
-"""How far a member is, as its leader sees it, and what it may be sent (thesis 3.5, 10.2.1)."""
+"""The leader's record of one member's replication progress (thesis 3.5, 10.2.1)."""
 
 from __future__ import annotations
 
@@ -12,33 +12,29 @@ class Flow(Enum):
     """How entries are sent to a member."""
 
     PROBE = "probe"
-    """Where its log agrees is not known: one append at a time, `next` is a guess."""
+    """The match point is unknown: `next` is a guess, and one append is sent at a time."""
     REPLICATE = "replicate"
-    """It agrees up to `match`; everything from there to `next` is under way."""
+    """The log matches through `match`, and the entries from there to `next` are in flight."""
     SNAPSHOT = "snapshot"
-    """It needs what the log no longer has: heartbeats only until the snapshot is there."""
+    """The member needs compacted entries, and gets only heartbeats until it has a snapshot."""
 
 
 class ProgressView(NamedTuple):
-    """A reading of one member's progress."""
+    """A read-only copy of a member's progress."""
 
     match: int
     next: int
     state: Flow
     heard_ns: int
-    """When it last answered this lead; before its first answer, when lead or membership began. A gap in the leader's
-    own loop is taken out of the silence: it was not the member's.
-    """
+    """When its last response arrived, or else when tracking began. The leader's own stalls move this forward."""
     answered_ns: int
-    """When the newest round began that it has answered in this lead, or just before: then it lived. 0 where it has
-    answered none.
-    """
+    """A time at which the member was certainly alive: the start of its newest acknowledged round, or 0."""
     inflight_bytes: int
     rolled_back: bool
 
 
 class Progress:
-    """Invariants: match < next; `match` was acknowledged in this term; only a proof lowers it."""
+    """Invariants: `match < next`. `match` was acknowledged in this term, and falls only on proof of lost entries."""
 
     __slots__ = (
         "acked_round",
@@ -65,41 +61,40 @@ class Progress:
         self.heard_ns = now_ns
         self.answered_ns = 0
         self.acked_round = 0
-        """The newest round of which an answer came: the member followed this leader after that round began.
-        """
+        """The newest acknowledged round. The member followed this leader after that round began."""
         self.sent_round = 0
         self.waiting = False
-        """PROBE: the one append is under way; the next goes with the next round."""
+        """PROBE: an append is in flight, and the next one waits for the next round."""
         self.acknowledged = 0
-        """The greatest match shown on its present link; below, the newest round begun by then."""
+        """The highest match reported on the current link. `acknowledged_round` was the newest round at that time."""
         self.acknowledged_round = 0
         self.snapshot_index = 0
-        """SNAPSHOT: the index of the snapshot on its way, 0 while none was begun."""
+        """SNAPSHOT: the index of the snapshot in flight, or 0 if none has begun."""
         self.pin = -1
-        """The log after this index is kept for the member; -1: no longer than for anybody."""
+        """The log after this index is retained for the member; -1 for no special retention."""
         self.rolled_back = False
 
     def probe(self, next_index: int) -> None:
-        """Starts over from a guess."""
+        """Start probing at `next_index`."""
         self.flow = Flow.PROBE
         self.next = max(next_index, self.match + 1)
         self.waiting = False
         self.snapshot_index = 0
 
     def renew_link(self) -> None:
-        """Its link ended or is new: what was under way is lost, what it shows is judged from zero."""
+        """Treat messages in flight as lost, and restart rollback detection for the next link."""
         self.acknowledged = 0
         if self.flow is not Flow.SNAPSHOT:
             self.probe(self.match + 1)
 
     def want_snapshot(self) -> None:
-        """What it needs next is not in the log any more."""
+        """Switch to SNAPSHOT, because the next entry has been compacted."""
         self.flow = Flow.SNAPSHOT
         self.waiting = False
         self.snapshot_index = 0
 
     def acknowledge(self, match: int, round_: int) -> bool:
-        """Its log equals ours up to `match`; True if that is news. `round_` is the newest begun."""
+        """Record a match and return whether it advanced. `round_` is the leader's newest round."""
         if match > self.acknowledged:
             self.acknowledged = match
             self.acknowledged_round = round_

@@ -1,4 +1,4 @@
-"""What a member has whatever its role: term, vote, log, commit index (thesis, figure 3.1)."""
+"""The state of every role: term, vote, log and commit index (thesis, figure 3.1)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Any
 
 from ticketing.raft.configurations import Configurations
 from ticketing.raft.log import Log
+from ticketing.raft.membership import check_configuration
 from ticketing.raft.messages import (
     AppendEntries,
     AppendRefusal,
@@ -16,20 +17,19 @@ from ticketing.raft.messages import (
     decode_change,
 )
 from ticketing.raft.types import Base, Entry, EntryKind, Member, RaftSettings
-from ticketing.raft.validation import check_configuration
 
 _CONFIGURATION = EntryKind.CONFIGURATION
 
-HAND_OUT_BYTES = 64 * 1024
-"""A new leader can commit all that its predecessor left, megabytes, at a stroke: applying it is cut into slices."""
+APPLY_SLICE_BYTES = 64 * 1024
+"""A new leader can commit megabytes at once, so committed entries are output in slices of this size."""
 
 
 class UnsupportedEntryError(Exception):
-    """The leader sent an entry of a kind that this version does not know: the node has to stop (spec 6)."""
+    """The leader sent an entry kind that this version does not know. The node must stop."""
 
 
 class Replica:
-    """Invariants: base ≤ applied ≤ commit ≤ last; the term never falls; one vote a term."""
+    """Invariants: base ≤ applied ≤ commit ≤ last. The term never decreases, and each term has at most one vote."""
 
     __slots__ = (
         "applied_index",
@@ -63,38 +63,38 @@ class Replica:
         self.configurations = Configurations(base.index, base.configuration)
         self.commit_index = base.index
         self.applied_index = base.index
-        """Handed out for applying."""
+        """The last index output for applying."""
         self.outbox: list[tuple[Member, Message]] = []
 
     def send(self, member: Member, message: Message) -> None:
-        """Queues a message; order is kept."""
+        """Queue a message, preserving order."""
         self.outbox.append((member, message))
 
     def raise_term(self, term: int) -> None:
-        """Enters a later term, in which no vote has been given yet."""
+        """Enter a higher term and clear the vote."""
         assert term > self.term, (term, self.term)
         self.term = term
         self.vote = None
 
     def draw(self, above_ns: int, at_most_ns: int) -> int:
-        """A wait drawn evenly from (above, at_most]."""
+        """Return a uniformly random duration in (above, at_most]."""
         return above_ns + 1 + int(self.rng.random() * (at_most_ns - above_ns))
 
     def is_behind(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends like this is less far than ours (thesis 3.6.1)."""
+        """Return whether a log with this last entry is less up to date than ours (thesis 3.6.1)."""
         log = self.log
         mine = log.last_term
         return last_term < mine or (last_term == mine and last_index < log.last_index)
 
     def uncommitted_bytes(self) -> int:
-        """Size of what was appended and is not known to be committed, of whatever term (F078)."""
+        """Return the size of all uncommitted entries, including those of earlier terms."""
         log = self.log
         if self.commit_index == log.last_index:
             return 0
         return log.bytes_between(self.commit_index, log.last_index)
 
     def append_own(self, kind: EntryKind, data: bytes, now_ns: int, decoded: Any) -> Entry:
-        """Appends an entry of this leader's own term."""
+        """Append an entry as the leader."""
         log = self.log
         stamp = log.last_stamp_ns
         if stamp is None or stamp < now_ns:
@@ -106,13 +106,12 @@ class Replica:
         return entry
 
     def accept(self, message: AppendEntries, now_ns: int) -> AppendReply | AppendRefusal:
-        """A follower's part of replication (thesis 3.5, receiver rules 2-5); the term has been dealt with."""
+        """Apply receiver rules 2-5 of AppendEntries (thesis 3.5). The caller has checked the term."""
         log = self.log
         entries = message.entries
         previous = message.prev_index
         if previous < self.commit_index:
-            # What is committed here is in the log of every later leader: it need not be compared, and could
-            # not be where it was compacted.
+            # Every later leader has our committed entries, so skip them. They may also be compacted already.
             known = self.commit_index - previous
             if known >= len(entries):
                 return AppendReply(self.term, message.round, self.commit_index, log.last_index)
@@ -130,7 +129,7 @@ class Replica:
         return AppendReply(self.term, message.round, match, log.last_index)
 
     def _store(self, previous: int, entries: list[WireEntry], now_ns: int) -> None:
-        """Appends what is missing of `entries`, which follow `previous`; a conflict gives way to them."""
+        """Append the missing `entries` after index `previous`, truncating any conflicting suffix."""
         log = self.log
         fresh = 0
         if previous < log.last_index:
@@ -145,15 +144,14 @@ class Replica:
                     break
                 fresh += 1
             if fresh:
-                # What is here keeps its stamp: the earlier receipt is the better bound.
+                # Existing entries keep their timestamps, because the earlier receipt is the tighter bound.
                 entries = entries[fresh:]
         floor = log.last_stamp_ns
         index = previous + fresh
         for entry in entries:
             index += 1
-            # The age was taken before the bytes left, so 0.998 of it reaches back no further than the
-            # sender's stamp, however the two clocks' rates differ within their bound (spec 7). 998 ns a
-            # microsecond is exact.
+            # The age was measured before sending, and clock rates differ by at most 0.2 %. Going back by 0.998 of
+            # it (998 ns per microsecond) therefore never passes the sender's timestamp.
             stamp = now_ns - entry.age_us * 998
             if floor is not None and stamp < floor:
                 stamp = floor
@@ -169,24 +167,24 @@ class Replica:
             self.configurations.append(index, change.configuration)
             return
         if kind > 2:
-            raise UnsupportedEntryError(f"entry {index} of term {entry.term} is of kind {kind}")
+            raise UnsupportedEntryError(f"entry {index} of term {entry.term} has unknown kind {kind}")
         self.log.append(Entry(index, entry.term, kind, entry.data, stamp_ns))
 
-    def hand_out(self) -> list[Entry]:
-        """The next committed entries in order, at least one and at most `HAND_OUT_BYTES` of several."""
+    def take_committed(self) -> list[Entry]:
+        """Return the next committed entries: up to `APPLY_SLICE_BYTES`, but at least one."""
         first, last = self.applied_index + 1, self.commit_index
         if first < last:
-            last = max(first, min(last, self.log.last_fitting(first, HAND_OUT_BYTES)))
+            last = max(first, min(last, self.log.last_fitting(first, APPLY_SLICE_BYTES)))
         self.applied_index = last
         return self.log.entries(first, last)
 
     def base_at_applied(self) -> Base:
-        """What a snapshot of the state machine taken now covers, with the configuration in force there."""
+        """Return the snapshot base at the applied index."""
         index = self.applied_index
         return Base(index, self.log.term_at(index), self.configurations.at(index))
 
     def restore(self, base: Base) -> bool:
-        """The state machine was replaced by a snapshot at `base`; False where that brings nothing new."""
+        """Adopt a snapshot's base. Return False if it is not beyond the commit index."""
         if base.index <= self.commit_index:
             return False
         if self.log.contains(base.index, base.term):

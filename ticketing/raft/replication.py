@@ -1,9 +1,7 @@
-"""A leader's sending side: batched and pipelined appends, flow control, snapshots, and the log kept for
-members.
+"""The leader's replication: batched and pipelined appends, flow control, and log retention for snapshots.
 
-Messages may be lost, doubled or reordered; every step is repaired by the next round's append (heartbeat),
-which carries the previous entry like any other. A member without a link is sent to all the same; the node
-drops it.
+Messages may be lost, duplicated or reordered. The next heartbeat repairs that, because it names the previous entry
+like any other append. Messages for a member without a link are still produced, and the node drops them.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from ticketing.units import MS
 
 MARK_EVERY_NS = 25 * MS
 MARKS_MAX = 64
-"""So rounds are told apart in time for 1.6 s at least: who has answered none of these counts as silent for longer."""
+"""Keeps round start times for at least 1.6 s. A member that acknowledges only older rounds counts as silent."""
 
 _PROBE = Flow.PROBE
 _REPLICATE = Flow.REPLICATE
@@ -27,10 +25,10 @@ _SNAPSHOT = Flow.SNAPSHOT
 
 
 class Replication:
-    """The progress of every member of the newest configuration, and the rounds sent to them.
+    """The progress of every member of the newest configuration.
 
-    A round is begun by each heartbeat and for each barrier. Whatever is sent carries the newest round, so an
-    answer to round r proves that its sender followed this leader after r began.
+    Each heartbeat or barrier begins a *round*. Every append carries the newest round, so a response to round r
+    proves that its sender followed this leader after r began.
     """
 
     __slots__ = (
@@ -57,10 +55,10 @@ class Replication:
         self._sent_whole_bytes = min(settings.message_bytes_max, settings.inflight_bytes_max)
         self.round = 1
         self._marks: deque[tuple[int, int]] = deque(((1, now_ns),), MARKS_MAX)
-        """Rounds with when they began, newest last; those that follow within `MARK_EVERY_NS` have none of their own."""
+        """(round, start time), oldest first, with at most one item per `MARK_EVERY_NS`."""
         self.members: dict[Member, Progress] = {}
         self.own = Progress(replica.me, EVERYTHING, now_ns)
-        # This leader has always heard itself; its match is its last index.
+        # The leader always counts as responsive, and its match is its last index.
         self.own.heard_ns = self.own.acked_round = EVERYTHING
         self._peers: list[Progress] = []
         self._voters: list[Progress] = []
@@ -73,13 +71,13 @@ class Replication:
         self.adopt_configuration(now_ns)
 
     def begin_round(self, now_ns: int) -> None:
-        """The next round: whatever is sent from now on carries it."""
+        """Begin the next round."""
         self.round += 1
         if now_ns - self._marks[-1][1] >= MARK_EVERY_NS:
             self._marks.append((self.round, now_ns))
 
     def _began_ns(self, round_: int) -> int:
-        """When that round began, or up to `MARK_EVERY_NS` before; 0 for one that began long ago."""
+        """Return when a round began, up to `MARK_EVERY_NS` early, or 0 if it is too old."""
         for marked, began_ns in reversed(self._marks):
             if marked <= round_:
                 return began_ns
@@ -88,7 +86,7 @@ class Replication:
     # --- members and majorities
 
     def adopt_configuration(self, now_ns: int) -> None:
-        """Follows the newest configuration: new members are probed from the log's end, others forgotten."""
+        """Track the newest configuration's members. New ones are probed from the end of the log."""
         configuration = self._replica.configurations.newest
         me = self._replica.me
         known = self.members
@@ -105,20 +103,20 @@ class Replication:
         self._outgoing = [self.members[member] for member in configuration.outgoing]
 
     def majority_match(self) -> int:
-        """The greatest index that (both) majorities have. A rolled-back member counts with nothing."""
+        """Return the highest index that a quorum has. A rolled-back member counts as having none."""
         self.own.match = self._replica.log.last_index
         return reached_by_both([p.match for p in self._voters], [p.match for p in self._outgoing])
 
     def majority_round(self) -> int:
-        """The newest round that (both) majorities have answered."""
+        """Return the newest round that a quorum has acknowledged."""
         return reached_by_both([p.acked_round for p in self._voters], [p.acked_round for p in self._outgoing])
 
     def majority_heard_ns(self) -> int:
-        """A majority (both) has been heard at this time or later."""
+        """Return the latest time since which a quorum has responded."""
         return reached_by_both([p.heard_ns for p in self._voters], [p.heard_ns for p in self._outgoing])
 
     def view(self, member: Member) -> ProgressView | None:
-        """A reading of one member's progress."""
+        """Return a copy of a member's progress."""
         progress = self.members.get(member)
         if progress is None:
             return None
@@ -140,7 +138,7 @@ class Replication:
         )
 
     def report(self, wanted: list[Member], given_up: list[Member], rolled_back: list[Member]) -> None:
-        """Moves what the node has to know to an output's lists."""
+        """Move pending notifications into the lists of an `Output`."""
         if self.snapshots_wanted:
             wanted += self.snapshots_wanted
             self.snapshots_wanted.clear()
@@ -151,31 +149,31 @@ class Replication:
             rolled_back += self.rolled_back
             self.rolled_back.clear()
 
-    # --- what members answer
+    # --- responses
 
     def on_reply(self, progress: Progress, message: AppendReply, now_ns: int) -> bool:
-        """The member agrees up to an index; True where it agrees further than was known."""
+        """Handle an acknowledgement and return whether the member's match advanced."""
         if not self._heard(progress, message.round, message.last_index, now_ns):
             return False
         match = message.match
         assert match <= self._replica.log.last_index, (progress.member, match, self._replica.log.last_index)
-        news = progress.acknowledge(match, self.round)
+        advanced = progress.acknowledge(match, self.round)
         if progress.flow is _PROBE:
-            # An answer to something older than the present guess says nothing about the guess.
+            # A response to an older probe says nothing about the current one.
             if match >= progress.next - 1:
                 progress.flow = _REPLICATE
                 progress.waiting = False
         elif progress.flow is _SNAPSHOT:
             self._leave_snapshot(progress, match)
-        return news
+        return advanced
 
     def on_refusal(self, progress: Progress, message: AppendRefusal, now_ns: int) -> None:
-        """The member lacks the entry before what was sent."""
+        """Move `next` back after a failed consistency check."""
         if not self._heard(progress, message.round, message.last_index, now_ns):
             return
         previous = message.prev_index
         if previous <= progress.match or progress.flow is _SNAPSHOT:
-            return  # overtaken by a later answer
+            return  # superseded by a later response
         if progress.flow is _PROBE and previous != progress.next - 1:
             return
         agreeing = message.hint_index
@@ -185,12 +183,11 @@ class Replication:
         progress.probe(min(previous, agreeing + 1))
 
     def _heard(self, progress: Progress, round_: int, last_index: int, now_ns: int) -> bool:
-        """Notes a sign of life; False where the member has shown itself rolled back and counts no more (spec
-        9).
+        """Record a response. Return False if the member has rolled back and no longer counts.
 
-        An answer to a round begun after an acknowledgement had arrived was written after that
-        acknowledgement, however the network reorders. Within a term nobody but this leader shortens its log,
-        and not below what was acknowledged: showing less means that the process went back in time.
+        If a round began after an acknowledgement arrived, the response to it is newer than that acknowledgement,
+        however the network reorders. Within a term only this leader truncates the member's log, and never below an
+        acknowledged index. A shorter log therefore proves a rollback.
         """
         if progress.rolled_back:
             return False
@@ -201,10 +198,11 @@ class Replication:
                 progress.pin = -1
                 self.rolled_back.append(progress.member)
                 return False
-            # Shown on another link: no verdict (spec 9), but what it lacks is not counted either.
+            # The match came from another link, so this proves no rollback. Still, stop counting the missing
+            # entries.
             progress.match = 0
             progress.probe(min(progress.next, last_index + 1))
-        # Its answer may have been under way, or have lain unread here, for longer than it has lived.
+        # A delayed response can outlive its sender, so it proves liveness only at the start of its round.
         began_ns = self._began_ns(round_)
         if began_ns > progress.answered_ns:
             progress.answered_ns = began_ns
@@ -217,20 +215,20 @@ class Replication:
     # --- snapshots and links
 
     def renew_link(self, member: Member) -> None:
-        """The member's link ended or is new."""
+        """Handle a new or closed link to a member."""
         progress = self.members.get(member)
         if progress is not None and progress is not self.own:
             progress.renew_link()
 
     def _leave_snapshot(self, progress: Progress, match: int) -> None:
-        """A member that needed a snapshot may be far enough for the log now, by one or without."""
+        """Resume replication if the member has reached the log, with or without the snapshot."""
         if match >= self._replica.log.base_index and match >= progress.snapshot_index:
             progress.flow = _REPLICATE
             progress.next = match + 1
             progress.snapshot_index = 0
 
     def snapshot_begun(self, member: Member, base: Base) -> bool:
-        """A snapshot is on its way: the log after it is kept. False if the log begins later."""
+        """Retain the log after a snapshot in flight. Return False if it is already compacted."""
         progress = self.members.get(member)
         if progress is None or progress is self.own or base.index < self._replica.log.base_index:
             return False
@@ -240,13 +238,13 @@ class Replication:
         return True
 
     def snapshot_done(self, member: Member) -> None:
-        """The member has it, as far as the stream's own end tells."""
+        """Probe a member whose snapshot stream has completed."""
         progress = self.members.get(member)
         if progress is not None and progress.flow is _SNAPSHOT and progress.snapshot_index:
             progress.probe(progress.snapshot_index + 1)
 
     def snapshot_failed(self, member: Member) -> None:
-        """The stream broke. The next round asks for a snapshot again if the member still needs one."""
+        """Release the retained log. The next round requests another snapshot if one is still needed."""
         progress = self.members.get(member)
         if progress is None or progress.flow is not _SNAPSHOT:
             return
@@ -257,7 +255,7 @@ class Replication:
             progress.want_snapshot()
 
     def keep_from(self, base: int, upto: int) -> int:
-        """How far the log may be compacted, at most to `base`, for the sake of who is catching up."""
+        """Return the highest index, up to `base`, that can be compacted without hurting members that catch up."""
         settings = self._replica.settings
         log = self._replica.log
         for progress in self._peers:
@@ -281,7 +279,7 @@ class Replication:
 
     @property
     def has_output(self) -> bool:
-        """Whether `send` or `report` may have something: not where everybody follows and was sent all there is."""
+        """False if every member is replicating and has been sent everything, and there is nothing to report."""
         last_index, round_ = self._replica.log.last_index, self.round
         for progress in self._peers:
             if (
@@ -294,7 +292,7 @@ class Replication:
         return bool(self.snapshots_wanted or self.given_up or self.rolled_back)
 
     def send(self, now_ns: int) -> None:
-        """Sends what flow control allows, and an empty append to whom this round sent nothing yet."""
+        """Send what flow control allows, and a heartbeat to each member that has had nothing in this round."""
         log = self._replica.log
         round_ = self.round
         self._built = None
@@ -315,7 +313,7 @@ class Replication:
                 if progress.snapshot_index == 0:
                     self._want_snapshot(progress, now_ns)
                 progress.sent_round = round_
-                # What it has may lie before our base: an append that fits every log.
+                # The member's log may end before our base, so send an append that matches every log.
                 self._replica.send(
                     progress.member,
                     AppendEntries(self._replica.term, round_, 0, 0, self._replica.commit_index, []),
@@ -325,9 +323,9 @@ class Replication:
         settings = self._replica.settings
         log = self._replica.log
         if progress.match < log.base_index:
-            return  # the log moved on past what is under way, so that is a full window
+            return  # the entries in flight were compacted, which counts as a full window
         if log.bytes_between(progress.match, log.last_index) <= self._sent_whole_bytes:
-            # All that is under way and all that is to go fit the window, and so one message.
+            # Fast path: everything unacknowledged fits both the window and one message.
             self._send_append(progress, progress.next, log.last_index, now_ns)
             progress.next = log.last_index + 1
             return
@@ -337,8 +335,8 @@ class Replication:
             window = settings.inflight_bytes_max - inflight
             last = log.last_fitting(first, min(settings.message_bytes_max, window))
             if last < first:
-                # An entry above the size of a message goes alone, one above the window when nothing is under
-                # way.
+                # An entry larger than a message is sent alone. One larger than the window waits until nothing is in
+                # flight.
                 if inflight and log.last_fitting(first, window) < first:
                     return
                 last = first
@@ -355,17 +353,17 @@ class Replication:
             self._send_append(progress, first, min(last, log.last_index), now_ns)
             progress.waiting = True
         elif progress.sent_round < self.round:
-            # Perhaps nobody is there: the question is repeated without its load.
+            # The member may be down, so repeat the probe without its entries.
             self._send_append(progress, first, first - 1, now_ns)
 
     def _send_append(self, progress: Progress, first: int, last: int, now_ns: int) -> None:
-        """Sends entries first..last; members that are equally far are sent one and the same message."""
+        """Send entries first..last. Members that need the same range share one message object."""
         progress.sent_round = self.round
         message = self._built
         if message is None or first != self._built_first or last != self._built_last:
             replica = self._replica
             log = replica.log
-            # A stamp may be newer than this reading of the clock: no age is always safe (spec 7).
+            # A timestamp can be later than `now_ns`. Age 0 is always safe, since it can only lengthen a lease.
             entries = [
                 WireEntry(
                     entry.term,
@@ -384,6 +382,6 @@ class Replication:
         self._replica.send(progress.member, message)
 
     def _want_snapshot(self, progress: Progress, now_ns: int) -> None:
-        """Only who answers can take one."""
+        """Request a snapshot, but only for a responsive member."""
         if progress.acked_round and now_ns - progress.heard_ns <= self._replica.settings.quorum_check_ns:
             self.snapshots_wanted.append(progress.member)

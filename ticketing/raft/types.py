@@ -1,4 +1,4 @@
-"""The values that the consensus core deals in: members, entries, configurations, settings."""
+"""Raft's value types: members, entries, configurations and settings."""
 
 from __future__ import annotations
 
@@ -12,8 +12,12 @@ from ticketing.units import MS
 MIB = 1 << 20
 
 
+class InvalidMessageError(Exception):
+    """A member sent an impossible message. It has no effect, except for entries before an invalid configuration."""
+
+
 class Member(NamedTuple):
-    """One process life: its number and the random incarnation it drew when it started (spec 9)."""
+    """The identity of one process: its node id and the random incarnation that it drew at startup."""
 
     node_id: int
     incarnation: int
@@ -23,22 +27,22 @@ class Member(NamedTuple):
 
 
 class EntryKind(IntEnum):
-    """What the data of a log entry is."""
+    """The type of a log entry's data."""
 
     EMPTY = 0
     """A new leader's first entry of its term."""
     COMMANDS = 1
-    """Opaque to Raft: what the node proposed in one turn of its loop."""
+    """The node's commands, opaque to Raft."""
     CONFIGURATION = 2
-    """An encoded `ConfigurationChange`; in force from when it is appended (spec 9)."""
+    """An encoded `ConfigurationChange`, which takes effect when appended."""
 
 
 class Entry:
-    """One log entry, with two facts of this process beside it that are not replicated.
+    """A log entry, with two local fields that are not replicated.
 
-    `stamp_ns` is this node's elapsed clock when it received the entry, less 0.998 of the age that came with
-    it (spec 7). `decoded` is the proposer's own object for `data`, so that the leader need not decode what it
-    encoded; in a CONFIGURATION entry it is the `ConfigurationChange`, everywhere.
+    `stamp_ns` is this node's elapsed time at receipt, minus 0.998 of the age that the entry arrived with. `decoded`
+    is the proposer's object for `data`, which saves the leader a decode. In a CONFIGURATION entry it is the
+    `ConfigurationChange` on every node.
     """
 
     __slots__ = ("data", "decoded", "index", "kind", "stamp_ns", "term")
@@ -58,7 +62,7 @@ class Entry:
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """Who votes and who only follows. Joint while `outgoing` is not empty (Raft thesis, section 4.3)."""
+    """Voters and learners. The configuration is joint while `outgoing` is not empty (thesis 4.3)."""
 
     voters: tuple[Member, ...]
     outgoing: tuple[Member, ...] = ()
@@ -70,7 +74,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.outgoing)
 
     def members(self) -> tuple[Member, ...]:
-        """Everybody entries are sent to, each once, in a fixed order."""
+        """Return every member once, in a fixed order."""
         return tuple(dict.fromkeys((*self.voters, *self.outgoing, *self.learners)))
 
     def is_voter(self, member: Member) -> bool:
@@ -83,11 +87,11 @@ class ConfigurationChange(msgspec.Struct, frozen=True, array_like=True):
 
     configuration: Configuration
     context: bytes = b""
-    """Opaque to Raft: the state machine's part (places, addresses), applied when the entry is committed."""
+    """Node names and addresses, opaque to Raft. The state machine applies them on commit."""
 
 
 class Base(msgspec.Struct, frozen=True, array_like=True):
-    """Where a log begins: the last index that a snapshot (or the forming of the domain) covers."""
+    """The start of a log: the last index covered by a snapshot or by the domain's initial state."""
 
     index: int
     term: int
@@ -95,39 +99,40 @@ class Base(msgspec.Struct, frozen=True, array_like=True):
 
 
 BLANK = Base(0, 0, Configuration(()))
-"""A process that has its number but no log yet: it votes when asked, takes a snapshot, and never campaigns.
-"""
+"""The base of a joining process without a log. It votes when asked and accepts a snapshot, but never campaigns."""
 
 
 def first_base(configuration: Configuration) -> Base:
-    """The base of a newly formed domain. Its index is 1: nothing but a snapshot brings a blank process behind
-    it, for the forming's own state (domain id, first token) is in no entry.
+    """Return the base of a new domain.
+
+    The initial state (domain id, first fencing token) is in no entry. Index 1 forces a blank process to get it from
+    a snapshot.
     """
     return Base(1, 1, configuration)
 
 
 class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Times in nanoseconds, sizes in bytes. Defaults are those of spec 9."""
+    """Raft settings. Times are nanoseconds and sizes are bytes."""
 
     heartbeat_ns: int = 50 * MS
     election_timeout_min_ns: int = 400 * MS
     election_timeout_max_ns: int = 800 * MS
-    """A timeout is drawn anew for each wait from (min, max]."""
+    """Each election timeout is drawn from (min, max]."""
     leader_lease_ns: int = 400 * MS
-    """A vote is refused to others for this long after the leader was heard."""
+    """A member refuses votes for this long after hearing from the leader."""
     quorum_check_ns: int = 800 * MS
     """A leader that has not heard a majority for this long steps down."""
     quorum_check_every_ns: int = 50 * MS
     orphan_campaign_max_ns: int = 100 * MS
-    """A follower whose leader's process is gone campaigns after a wait drawn from (0, this]."""
+    """The longest wait before campaigning once the leader's process is known to have exited."""
     transfer_timeout_ns: int = 800 * MS
     uncommitted_bytes_max: int = 16 * MIB
     uncommitted_bytes_reserved: int = 1 * MIB
-    """Part of `uncommitted_bytes_max` kept for releases, cancels and expiries."""
+    """The part of `uncommitted_bytes_max` reserved for releases, cancels and expiries."""
     inflight_bytes_max: int = 1 * MIB
-    """Entries sent to one follower and not acknowledged."""
+    """The limit on unacknowledged entries per follower."""
     message_bytes_max: int = 256 * 1024
     log_keep_bytes: int = 16 * MIB
     """Applied entries kept for followers that lag a little."""
     learner_log_bytes_max: int = 256 * MIB
-    """Applied entries kept for a member that is receiving a snapshot; past it the member is given up."""
+    """The limit on applied entries retained for a member that is receiving a snapshot."""

@@ -1,38 +1,33 @@
-"""What a member may truthfully say to this one: looked at before anything is changed.
+"""Rejects messages that no correct member could have sent, before they change any state.
 
-A process that has proved itself can still be broken, or lie. Raft does not bear that (thesis 2.1: faults are those of
-Byzantium to it), and nothing here makes it safe. What it does is keep the fault where it is: a message that no member
-could have sent ends its sender's link and stays without effect, where it would otherwise break an invariant and end
-this process as well, and with it perhaps the domain.
+Raft does not tolerate Byzantine members, and these checks do not change that. They contain the damage: an
+impossible message closes its sender's link, instead of breaking an invariant and crashing this process too.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from ticketing.raft.membership import check_configuration
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, Message
-from ticketing.raft.types import Base, Configuration
+from ticketing.raft.replica import Replica
+from ticketing.raft.replication import Replication
+from ticketing.raft.types import Base, InvalidMessageError
 
-if TYPE_CHECKING:
-    from ticketing.raft.replica import Replica
-    from ticketing.raft.replication import Replication
+__all__ = ["InvalidMessageError", "check_base", "check_message"]
 
 TERMS_AHEAD_MAX = 1 << 32
-"""How far another's term may lie above our own: more elections than 50 years hold. Without a bound one message would
-take all members to the last term that can be written, and no election could follow."""
+"""The largest accepted jump in term, more than 50 years of elections.
+
+Without a limit, one message could push every member to the highest encodable term and prevent all further
+elections.
+"""
 NUMBER_MAX = 1 << 62
-"""Indexes and rounds end here, terms a little above: their successors can always be written."""
-
-
-class InvalidMessageError(Exception):
-    """A member says what cannot be true. Nothing has changed, but for entries before a wrong configuration."""
+"""The limit for indexes and rounds, which leaves room to encode their successors."""
 
 
 def check_message(replica: Replica, replication: Replication | None, message: Message) -> None:
-    """Raises `InvalidMessageError` for a message that no working member sends to one that stands as this does.
+    """Raise `InvalidMessageError` for an impossible message. `replication` is given only on the leader.
 
-    `replication`: of this member's own lead, where it leads. Two that lead one term are no matter of this: each may be
-    right about its votes, so whoever sees both stops.
+    Two leaders in one term are not handled here. Either could be right, so a member that sees both stops.
     """
     if message.term > replica.term:
         _check_term(replica.term, message.term)
@@ -41,31 +36,20 @@ def check_message(replica: Replica, replication: Replication | None, message: Me
     elif replication is None or message.term != replica.term:
         return
     elif type(message) is AppendReply or type(message) is AppendRefusal:
-        _check_answer(replica.log.last_index, replication.round, message)
+        _check_response(replica.log.last_index, replication.round, message)
 
 
 def check_base(term: int, base: Base) -> None:
-    """Raises `InvalidMessageError` for a snapshot's base that none has, at a member in `term`."""
+    """Raise `InvalidMessageError` for an impossible snapshot base. `term` is the receiver's term."""
     _check_term(term, base.term)
     if not 0 < base.index < NUMBER_MAX:
         raise InvalidMessageError(f"a snapshot at index {base.index}")
     check_configuration(base.configuration)
 
 
-def check_configuration(configuration: Configuration) -> None:
-    """Raises `InvalidMessageError` for a configuration that no leader proposes
-    (`ticketing.raft.membership.problem`).
-    """
-    members = configuration.members()
-    if not configuration.voters:
-        raise InvalidMessageError("a configuration without voters")
-    if len({member.node_id for member in members}) != len(members):
-        raise InvalidMessageError("a configuration in which two members share a NodeId")
-
-
-def _check_term(own: int, said: int) -> None:
-    if said > own + TERMS_AHEAD_MAX:
-        raise InvalidMessageError(f"term {said}, where this member is in term {own}")
+def _check_term(own: int, received: int) -> None:
+    if received > own + TERMS_AHEAD_MAX:
+        raise InvalidMessageError(f"term {received} is too far ahead of this member's term {own}")
 
 
 def _check_append(replica: Replica, message: AppendEntries) -> None:
@@ -81,8 +65,8 @@ def _check_append(replica: Replica, message: AppendEntries) -> None:
         raise InvalidMessageError(f"an entry of term {term}, in term {message.term}")
     commit = replica.commit_index
     if message.term >= replica.term and message.prev_index < commit < last:
-        # The part up to our commit index is not compared: it is the same in every later leader's log. It need not be
-        # in that of a leader whose term is over: what such a one sends late is no lie, and answered by our term.
+        # Entries through our commit index are skipped, so check the one after them. A deposed leader's log may
+        # legitimately differ here, and gets StaleTerm instead.
         following = message.entries[commit - message.prev_index]
         known = replica.log.term_at(commit)
         if following.term < known:
@@ -91,9 +75,9 @@ def _check_append(replica: Replica, message: AppendEntries) -> None:
             )
 
 
-def _check_answer(last_index: int, round_: int, message: AppendReply | AppendRefusal) -> None:
+def _check_response(last_index: int, round_: int, message: AppendReply | AppendRefusal) -> None:
     if message.round > round_:
-        raise InvalidMessageError(f"answers round {message.round}, where round {round_} is the newest")
+        raise InvalidMessageError(f"a response to round {message.round}, but the newest round is {round_}")
     reached = message.match if isinstance(message, AppendReply) else message.prev_index
     if reached > last_index:
-        raise InvalidMessageError(f"answers for index {reached}, where the log ends at {last_index}")
+        raise InvalidMessageError(f"a response for index {reached}, but the log ends at {last_index}")

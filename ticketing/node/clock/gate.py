@@ -1,17 +1,12 @@
-"""Whether this node's clocks agree with those of a majority (spec 8): the gate of every grant.
+"""The clock gate: grants are allowed only while this node's clocks agree with a majority.
 
-Every node, leader or not, probes each peer about once a second. Nothing is decided when a sample arrives:
-each question is answered at the moment it is asked, from samples of the last 3 s and this node's clocks
-now. The caller hands in the two clocks read together (`read_together`), once per turn of its loop, after
-the turn's gap check. An open gate is not reckoned anew for each pair of readings that cannot have closed it (`_Open`).
+Every node probes each peer about once a second. Decisions are made on use, from samples of the last 3 s and this
+node's current clocks. The caller samples those with `read_together` once per iteration, after its stall check.
+Peers are keyed by incarnation, so samples from before a process became a member remain valid.
 
-A peer is named by its incarnation: clocks belong to a process life, and it has that number before and after
-it is given a NodeId, so what was measured while a domain forms or a learner catches up still counts
-afterwards.
-
-Fail-closed for the wall clock: unknown is outside. For the rate of elapsed clocks unknown is *not* outside:
-the gate closes only on proof. Two rates are compared with each other, and differ too much when they differ
-by more than rho.
+A peer is *inside* if its wall clock is provably within Δ/2 of ours, so an unknown offset counts as outside. An
+unknown clock rate does not: the gate closes only when two rates provably differ by more than rho. See
+docs/internals/specification.md#clocks.
 """
 
 from __future__ import annotations
@@ -23,59 +18,58 @@ import msgspec
 
 from ticketing.node.clock.messages import ClockProbe, ClockReply
 from ticketing.node.clock.samples import READING_ERROR_NS, SAMPLE_VALID_NS, PeerClock
+from ticketing.raft.quorum import majority
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
 
 PROBE_EVERY_NS = 1 * SECOND
 PROBE_AGAIN_NS = 250 * MS
-"""Wait after a sample that was thrown away or did not come, while there is no valid one."""
+"""The retry interval while there is no valid sample."""
 
 PEERS_MAX = 32
-"""Process lives remembered; past it the one sampled longest ago is dropped."""
+"""The number of incarnations remembered. The least recently sampled one is evicted."""
 
 STEP_MIN_NS = 1 * MS
-"""A move of our wall clock against our elapsed clock by more than this, between two turns, is counted as a
-step."""
+"""The smallest jump of our wall clock between iterations that counts as a step."""
 
 _READ_TOGETHER_TRIES = 10_000
-"""At least a second of trying, as with the elapsed clock itself: a machine that is interrupted in each of them cannot
-say how late it is."""
+"""At least a second of attempts. A machine that is interrupted in every one cannot tell the time."""
 _FAR = 1 << 62
 
 
 class ClocksApartError(RuntimeError):
-    """Both clocks could not be read in one moment, so nothing is known of the wall clock."""
+    """The wall and elapsed clocks could not be read close enough together."""
 
 
 class ClockView(msgspec.Struct, frozen=True, kw_only=True):
-    """One peer's clocks for status, metrics and logs. Differences are peer less own; `None` is unknown."""
+    """A peer's clock status. Differences are the peer's value minus ours, and None means unknown."""
 
     verdict: str
-    """`inside`, `outside` (wholly beyond Δ/2), `unclear` (the interval crosses Δ/2), `rate` (rates differ
-    by more than rho, proved), `unknown` (no sample of the last 3 s)."""
+    """One of `inside`, `outside` (provably beyond Δ/2), `unclear` (the error interval crosses Δ/2), `rate` (rates
+    provably differ by more than rho) and `unknown` (no sample in the last 3 s).
+    """
     difference_ns: int | None = None
     error_ns: int | None = None
     age_ns: int | None = None
     round_trip_ns: int | None = None
     rate_ppb: int | None = None
-    """Middle of the interval of the relative rate; positive: the peer's elapsed clock runs faster."""
+    """The estimated relative rate. Positive means that the peer's elapsed clock is faster."""
     rate_error_ppb: int | None = None
     reports_inside: bool | None = None
-    """What the peer said of itself within the last 3 s."""
+    """The peer's own gate state, if reported in the last 3 s."""
     steps: int = 0
-    """Times the peer's wall clock was seen to be set."""
+    """The number of observed steps of the peer's wall clock."""
     last_step_ns: int = 0
     thrown_away: int = 0
-    """Samples refused: slow round trip, or a clock moved meanwhile."""
+    """Samples discarded because the round trip was slow or a clock stepped."""
 
 
-class _Open(NamedTuple):
-    """An open gate, and for which readings of our clocks that is certain.
+class _CachedOpen(NamedTuple):
+    """A cached "open" result and the range in which it is valid. A closed gate is never cached.
 
-    Invariant: with the samples, the source's word and Δ as they are, the gate is open for `me` among these voters at
-    every pair of readings made no later than `until_ns` between which lies (wall less elapsed clock) what is within
-    `low_ns` and `high_ns`. So a step of the wall clock, and the age of a sample, show as soon as without it. Whatever
-    changes one of those drops it. A closed gate is never kept.
+    Invariant: for this member, these voters and this Δ, the gate is open at every reading up to `until_ns` whose
+    wall time minus elapsed time is within `low_ns`..`high_ns`. The cache therefore never hides a step or an expired
+    sample. Any change to the samples or the external source clears it.
     """
 
     me: Member
@@ -88,9 +82,7 @@ class _Open(NamedTuple):
 
 
 class ClockHealth:
-    """Samples of all peers, and the questions asked of them. Times are nanoseconds; `wall_ns` is Unix
-    time.
-    """
+    """Clock samples of all peers and the decisions based on them. Times are nanoseconds; `wall_ns` is Unix time."""
 
     __slots__ = (
         "_last_now_ns",
@@ -106,14 +98,14 @@ class ClockHealth:
 
     def __init__(self, delta_ns: int) -> None:
         self.delta_ns = delta_ns
-        """Δ, a setting of the whole domain: may be set anew when this process is told the domain's."""
+        """Δ, the allowed clock difference. It is replaced by the domain's value when this process joins."""
         self._peers: dict[int, PeerClock] = {}
-        self._open: _Open | None = None
+        self._open: _CachedOpen | None = None
         self.source_synchronised: bool | None = None
-        """A further source's word (chrony); `None` where none is named or it has not answered."""
+        """The status from chrony, or None if it is not configured or has not answered."""
         self.source_detail = ""
         self.steps = 0
-        """Times our own wall clock was seen to be set."""
+        """The number of observed steps of our wall clock."""
         self.last_step_ns = 0
         self._last_now_ns: int | None = None
         self._last_wall_ns = 0
@@ -121,7 +113,7 @@ class ClockHealth:
     # --- peers and probes
 
     def watch(self, peer: int, now_ns: int) -> None:
-        """A link with `peer` has come up: it is probed at once unless a valid sample of it is at hand."""
+        """Start probing a newly linked peer, at once unless a valid sample exists."""
         clock = self._peers.get(peer)
         if clock is None:
             self._open = None
@@ -132,27 +124,25 @@ class ClockHealth:
             clock.probe_due_ns = now_ns
 
     def forget(self, peer: int) -> None:
-        """The process life is over, or no concern of ours any more."""
+        """Stop probing a peer and drop its samples."""
         self._open = None
         self._peers.pop(peer, None)
 
     def due(self, now_ns: int) -> list[int]:
-        """Peers to be probed now."""
+        """Return the peers to probe now."""
         return [peer for peer, clock in self._peers.items() if clock.probe_due_ns <= now_ns]
 
     def next_due_ns(self) -> int | None:
-        """When the next probe is due, `None` without peers."""
+        """Return the time of the next probe, or None if there are no peers."""
         return min((clock.probe_due_ns for clock in self._peers.values()), default=None)
 
     def probe(self, peer: int, now_ns: int, wall_ns: int, inside: bool | None) -> ClockProbe:
-        """The probe to be sent to a watched peer, with our clocks read now; `inside` is our own verdict on
-        ourselves.
-        """
+        """Build a probe from current clock readings. `inside` is our own gate state."""
         clock = self._peers[peer]
         clock.probe_sent_ns = now_ns
         clock.probe_wall_ns = wall_ns
-        # No sooner than the slowest reply that would be taken: a probe must not overtake the answer to the one before.
-        # The first one often comes before the peer has a link to answer on: it is soon repeated.
+        # Wait at least as long as the slowest acceptable reply, or this probe's reply could be superseded. Repeat
+        # the first probe soon, because it often arrives before the peer has a link to reply on.
         every_ns = PROBE_AGAIN_NS if clock.sampled_ns is None else PROBE_EVERY_NS
         clock.probe_due_ns = now_ns + max(every_ns, self._round_trip_max_ns)
         return ClockProbe(now_ns, inside)
@@ -160,16 +150,15 @@ class ClockHealth:
     def answer(
         self, peer: int, probe: ClockProbe, received_ns: int, received_wall_ns: int, now_ns: int, wall_ns: int
     ) -> ClockReply:
-        """The reply to a peer's probe, from our clocks after it was read and our clocks now.
+        """Build the reply to a probe from our clocks at its receipt and now.
 
-        One pair of readings may be given twice: what passes between reading and sending then counts as
-        travel.
+        The same readings may be passed for both. The processing time then counts as network delay.
         """
         self.peer_reported(peer, probe.inside, received_ns)
         return ClockReply(probe.sent_ns, received_ns, received_wall_ns, now_ns, wall_ns)
 
     def reply(self, peer: int, reply: ClockReply, now_ns: int, wall_ns: int) -> str | None:
-        """Takes the reply read at these clocks; returns why it is no sample (for counting), or `None`."""
+        """Record a reply received at these clock readings. Return why it was discarded, or None."""
         clock = self._peers.get(peer)
         if clock is None:
             return "not_awaited"
@@ -183,13 +172,11 @@ class ClockHealth:
 
     @property
     def _round_trip_max_ns(self) -> int:
-        """Of a reply that makes a sample: Δ/2, but however great Δ is, the next sample must come while this one
-        counts.
-        """
+        """The slowest acceptable round trip: Δ/2, capped so that the next sample arrives before this one expires."""
         return min(self.delta_ns // 2, PROBE_EVERY_NS)
 
     def peer_reported(self, peer: int, inside: bool | None, now_ns: int) -> None:
-        """A peer said whether it finds itself inside; counts for 3 s."""
+        """Record a peer's own gate state, which stays valid for 3 s."""
         clock = self._peers.get(peer)
         if clock is not None:
             clock.reported_inside = inside
@@ -198,16 +185,16 @@ class ClockHealth:
     # --- our own clocks
 
     def source_says(self, synchronised: bool | None, detail: str = "") -> None:
-        """What a further source (chrony) says of our wall clock; not synchronised means outside."""
+        """Record chrony's status. An unsynchronised clock closes the gate."""
         self._open = None
         self.source_synchronised = synchronised
         self.source_detail = detail
 
     def observe(self, now_ns: int, wall_ns: int) -> int:
-        """Notes our clocks once a turn; returns the size of a step of our wall clock since the last call, 0
-        for none.
+        """Return the size of our wall clock's step since the last call, or 0. Call this once per iteration.
 
-        Only for reports: the gate sees a step by itself. A slew of less than 1 ms a second is none.
+        This is only for reporting, since the gate notices steps itself. Slewing below 1 ms per second is not a
+        step.
         """
         last_ns = self._last_now_ns
         self._last_now_ns = now_ns
@@ -223,16 +210,14 @@ class ClockHealth:
         self.last_step_ns = step_ns
         return step_ns
 
-    # --- questions
+    # --- decisions
 
     def gate(
         self, now_ns: int, wall_ns: int, me: Member, voters: Sequence[Member], outgoing: Sequence[Member] = ()
     ) -> bool:
-        """Whether grants may be proposed: a majority of the voters, `me` among them where it votes, is
-        inside.
+        """Return whether a majority of the voters is inside, counting `me` if it is a voter.
 
-        In a joint configuration a majority of `voters` and one of `outgoing`. On a node that does not lead
-        the same answer is what it reports of itself.
+        A joint configuration needs both majorities. A follower reports this result to its peers.
         """
         known = self._open
         if (
@@ -254,12 +239,12 @@ class ClockHealth:
             return False
         slack_ns = min((clock.slack_ns(now_ns, wall_ns, self.delta_ns // 2) for clock in counted), default=0)
         if counted and slack_ns > 0:
-            self._open = _Open(
+            self._open = _CachedOpen(
                 me,
                 tuple(voters),
                 tuple(outgoing),
                 self.delta_ns,
-                min(clock.counts_until_ns for clock in counted),
+                min(clock.valid_until_ns for clock in counted),
                 wall_ns - now_ns - slack_ns,
                 wall_ns - now_ns + slack_ns,
             )
@@ -268,8 +253,8 @@ class ClockHealth:
     def _majority_inside(
         self, now_ns: int, wall_ns: int, me: Member, voters: Sequence[Member], counted: list[PeerClock]
     ) -> bool:
-        """`counted` gets the clocks that made it so."""
-        missing = len(voters) // 2 + 1
+        """Check one voter set, and append the clocks that were counted to `counted`."""
+        missing = majority(len(voters))
         for voter in voters:
             if voter != me:
                 clock = self._peers.get(voter.incarnation)
@@ -289,9 +274,9 @@ class ClockHealth:
         return abs(difference_ns) + error_ns <= self.delta_ns // 2 and clock.rate_outside(now_ns) is not True
 
     def within_delta(self, peer: int, now_ns: int, wall_ns: int) -> bool | None:
-        """Whether a peer's wall clock is within Δ (not Δ/2) of ours, its whole interval; for forming.
+        """Return whether a peer's wall clock is provably within Δ (not Δ/2) of ours, for bootstrap.
 
-        `None` where it cannot be told: no valid sample, or the interval crosses Δ.
+        Return None if there is no valid sample or its error interval crosses Δ.
         """
         clock = self._peers.get(peer)
         measured = None if clock is None else clock.difference(now_ns, wall_ns)
@@ -305,45 +290,39 @@ class ClockHealth:
     def rate_proved_wrong(
         self, now_ns: int, me: Member, voters: Sequence[Member], outgoing: Sequence[Member] = ()
     ) -> bool:
-        """Whether our own elapsed clock is the wrong one: proved to differ by more than rho from a majority
-        of voters.
+        """Return whether our clock rate provably differs by more than rho from a majority of the voters.
 
-        In a joint configuration a majority of either half is proof. While it holds a leader proposes no
-        expiry.
+        In a joint configuration either majority suffices. A leader expires no lease while this is true.
         """
         return self._rate_against(now_ns, me, voters) or self._rate_against(now_ns, me, outgoing)
 
     def _rate_against(self, now_ns: int, me: Member, voters: Sequence[Member]) -> bool:
-        if not voters:
-            return False
         against = 0
         for voter in voters:
             clock = self._peers.get(voter.incarnation)
             if clock is not None and voter != me and clock.rate_outside(now_ns) is True:
                 against += 1
-        return against > len(voters) // 2
+        return against >= majority(len(voters))
 
     def odd_one_out(
         self, now_ns: int, wall_ns: int, me: Member, voters: Sequence[Member], outgoing: Sequence[Member] = ()
     ) -> tuple[Member, ...]:
-        """Voters that the lead should go to because it is we who are outside, the best first; empty where that is not
-        shown.
+        """If our own clock is the outlier, return the voters that could take over leadership, best first.
 
-        Shown means: our gate is closed, and a majority of the voters without us (of both halves, where
-        joint) report themselves inside and each of them is freshly measured (or our own source says that we are not
-        synchronised). Some of them may be inside as seen from here: we are at the end of a row. Without a fresh sample
-        we do not know, and unknown moves no lead.
+        That requires our gate to be closed while a majority without us (both majorities, if joint) reports open
+        gates. Each of them needs a fresh sample, unless chrony says that we are unsynchronised, because missing
+        data must not move leadership. Some of them may still be inside from our point of view.
         """
         if self.gate(now_ns, wall_ns, me, voters, outgoing):
             return ()
         agreeing = [voter for voter in voters if self._agrees_without_us(voter, now_ns, wall_ns, me)]
-        if len(agreeing) <= len(voters) // 2:
+        if len(agreeing) < majority(len(voters)):
             return ()
         if outgoing:
             others = sum(self._agrees_without_us(voter, now_ns, wall_ns, me) for voter in outgoing)
-            if others <= len(outgoing) // 2:
+            if others < majority(len(outgoing)):
                 return ()
-        # Whoever is near to us would soon be where we are, and the lead would wander.
+        # Prefer distant voters. One close to us could be the next outlier, and leadership would move again.
         agreeing.sort(key=lambda voter: self._inside(self._peers[voter.incarnation], now_ns, wall_ns))
         return tuple(agreeing)
 
@@ -356,7 +335,7 @@ class ClockHealth:
     # --- reports
 
     def verdicts(self, now_ns: int, wall_ns: int) -> dict[int, ClockView]:
-        """Every watched peer's clocks as they are to be shown, by incarnation."""
+        """Return the status of every watched peer, by incarnation."""
         return {peer: self._view(clock, now_ns, wall_ns) for peer, clock in self._peers.items()}
 
     def _view(self, clock: PeerClock, now_ns: int, wall_ns: int) -> ClockView:
@@ -398,12 +377,13 @@ class ClockHealth:
 def read_together(
     elapsed_ns: Callable[[], int], wall_ns: Callable[[], int], before_ns: int | None = None
 ) -> tuple[int, int]:
-    """Both clocks of one moment: the wall clock read between two readings of the elapsed clock that lie less than
-    `READING_ERROR_NS` apart.
+    """Return (elapsed, wall) readings that are less than READING_ERROR_NS apart.
 
-    `before_ns` is such a reading that is at hand already: it serves as the first one unless it was made too long ago.
-    Every difference rests on that bound, so a pair beyond it is never returned: raises `ClocksApartError` where none
-    came about.
+    `before_ns` is an existing elapsed reading, which is reused if it is recent enough.
+
+    Raises:
+        ClocksApartError: No attempt met the bound, on which every clock comparison depends.
+
     """
     for _ in range(_READ_TOGETHER_TRIES):
         if before_ns is None:

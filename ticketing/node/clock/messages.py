@@ -1,4 +1,4 @@
-"""What two nodes say to each other about their clocks (spec 8). All times in nanoseconds."""
+"""Peer messages for clock comparison. All times are nanoseconds."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ import msgspec
 
 
 class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Asks a peer for its clocks. Sent about once a second over the authenticated link."""
+    """Requests a peer's clock readings, about once a second."""
 
     sent_ns: int
-    """The prober's elapsed clock just before sending; echoed by the reply, which it is matched by."""
+    """The sender's elapsed time just before sending. The reply echoes it as an id."""
     inside: bool | None = None
-    """Whether the prober finds itself within Δ/2 of a majority of the voters; `None` where it cannot tell
-    yet."""
+    """Whether the sender's clock gate is open, or None if it does not know yet."""
 
 
 class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The peer's clocks at two moments: after the probe was read, and before this reply leaves."""
+    """The peer's clock readings after it read the probe and before it sent this reply."""
 
     sent_ns: int
     received_ns: int
@@ -34,10 +33,10 @@ _decoder: msgspec.msgpack.Decoder[ClockMessage] = msgspec.msgpack.Decoder(ClockM
 
 
 def encode(message: ClockMessage) -> bytes:
-    """The payload of one clock frame."""
+    """Return the payload of a clock frame."""
     return _encoder.encode(message)
 
 
 def decode(payload: bytes | memoryview) -> ClockMessage:
-    """The message in a clock frame's payload; anything else raises `msgspec.DecodeError`."""
+    """Decode the payload of a clock frame. Raises `msgspec.DecodeError` if it is invalid."""
     return _decoder.decode(payload)

@@ -1,13 +1,10 @@
-"""What this node knows of one peer's clocks: the newest sample of its wall clock, and the rate of its
-elapsed clock.
+"""Measurements of one peer's wall-clock offset and elapsed-clock rate.
 
-A sample holds the peer's wall clock against our *elapsed* clock. Our own wall clock enters only when the
-sample is used, so a step of it shows at the very next use (spec 8).
+A sample relates the peer's wall clock to our *elapsed* clock. Our wall clock enters only when the sample is used,
+so a local step shows at the next use.
 
-The arithmetic, in integer nanoseconds: we send at `sent`, the peer reads at its `received` and answers at
-its `replied`, we read at `now`. On our elapsed clock the peer's answer happened not before `sent` plus the
-time that the peer took, and not after `now`; the middle of the two is the estimate, half their distance the
-error.
+On our elapsed clock, the peer replied no earlier than our send time plus its processing time, and no later than our
+receive time. The midpoint of that interval is the estimate, and half its width is the error.
 """
 
 from __future__ import annotations
@@ -22,22 +19,20 @@ PPB = 1_000_000_000
 """Rates are relative and in parts per billion."""
 
 RHO_PPB = 1_000_000
-"""rho = 0.1 %: the greatest rate error of an elapsed clock (spec, Words)."""
+"""rho = 0.1 %, the largest assumed rate error of an elapsed clock."""
 
 SAMPLE_VALID_NS = 3 * SECOND
 DRIFT_PPB = 1_000_000
-"""A sample widens by 1 ms a second."""
+"""A sample's error grows by 1 ms per second."""
 
 DISAGREEMENT_MAX_NS = 1 * MS
-"""A sample during which wall and elapsed clock of one side moved further apart than this is thrown away."""
+"""A sample is discarded if either side's wall and elapsed clocks diverged by more than this during it."""
 
 READING_ERROR_NS = 100_000
-"""One reading of an elapsed clock is at most this far from the truth (spec, Words), and at most so much older than the
-reading of the wall clock that goes with it (`ticketing.node.clock.gate.read_together`).
+"""Bounds both the error of an elapsed reading and its distance from the paired wall reading.
 
-One such allowance covers both. An elapsed clock is only ever behind, and by less and less (time suspended is found
-late, never taken back), so a difference is reckoned too great by what was found since the sample; and too small by what
-the wall clock was read later. Either is less than this, and they lie on opposite sides.
+One allowance covers both because they have opposite signs. An elapsed reading can only lag, since suspend time is
+discovered late and never taken back, which overstates a difference. The later wall reading understates it.
 """
 
 RATE_WINDOW_NS = 60 * SECOND
@@ -45,8 +40,8 @@ _RATE_SAMPLES_MAX = 64
 _TIME_MAX = 1 << 63
 
 
-class _Beat(NamedTuple):
-    """The peer's elapsed clock at a moment that lies between two readings of ours."""
+class _RateSample(NamedTuple):
+    """The peer's elapsed time at some moment between `low_ns` and `high_ns` on our elapsed clock."""
 
     peer_ns: int
     low_ns: int
@@ -54,12 +49,12 @@ class _Beat(NamedTuple):
 
 
 class PeerClock:
-    """One peer's clocks as seen from here. Differences are peer less own: positive is ahead of us."""
+    """One peer's clock measurements. A positive difference means that the peer is ahead."""
 
     __slots__ = (
-        "_beats",
         "_error_ns",
         "_offset_ns",
+        "_rate_samples",
         "probe_due_ns",
         "probe_sent_ns",
         "probe_wall_ns",
@@ -77,33 +72,31 @@ class PeerClock:
     def __init__(self, now_ns: int) -> None:
         self.probe_due_ns = now_ns
         self.probe_sent_ns: int | None = None
-        """The probe whose reply is awaited; a reply to any other is not taken."""
+        """Identifies the outstanding probe. Replies to other probes are ignored."""
         self.probe_wall_ns = 0
         self.sampled_ns: int | None = None
-        """Our elapsed clock when the newest sample's probe left; its age counts from here."""
+        """When the newest sample's probe was sent, which is where the sample's age starts."""
         self._offset_ns = 0
-        """Peer's wall clock less our elapsed clock."""
+        """The peer's wall time minus our elapsed time."""
         self._error_ns = 0
         self.round_trip_ns = 0
-        self._beats: deque[_Beat] = deque(maxlen=_RATE_SAMPLES_MAX)
+        self._rate_samples: deque[_RateSample] = deque(maxlen=_RATE_SAMPLES_MAX)
         self.rate_low_ppb: int | None = None
-        """The peer's rate relative to ours lies between these two; `None` until two samples are far enough
-        apart."""
+        """Bounds on the peer's relative rate; None until two samples are far enough apart."""
         self.rate_high_ppb: int | None = None
         self.reported_inside: bool | None = None
-        """What the peer last said of itself, at `reported_ns`."""
+        """The gate state that the peer reported at `reported_ns`."""
         self.reported_ns = 0
         self.steps = 0
-        """How often a sample could not be brought together with the one before: the peer's wall clock was
-        set."""
+        """The number of samples that contradicted their predecessor, which means that the wall clock stepped."""
         self.step_ns = 0
-        """The size of the newest step, positive forwards."""
+        """The size of the latest step; positive is forwards."""
         self.thrown_away = 0
 
     # --- measuring
 
     def take(self, reply: ClockReply, now_ns: int, wall_ns: int, round_trip_max_ns: int) -> str | None:
-        """Makes a sample of the reply to the awaited probe, read at `now_ns`; returns why not, or `None`."""
+        """Turn a reply received at `now_ns` into a sample. Return why it was discarded, or None."""
         sent_ns = self.probe_sent_ns
         if sent_ns is None or reply.sent_ns != sent_ns:
             return "not_awaited"
@@ -113,8 +106,7 @@ class PeerClock:
             self.thrown_away += 1
             return refusal
         took_ns = reply.replied_ns - reply.received_ns
-        # The peer's clock may run faster than ours by twice rho; its own span counts for no more than is
-        # certain.
+        # The peer's clock may be faster than ours by twice rho, so count only the time that certainly passed.
         took_ns -= took_ns // 500
         low_ns = min(sent_ns + took_ns, now_ns)
         wall_moved_ns = reply.replied_wall_ns - reply.received_wall_ns
@@ -126,8 +118,9 @@ class PeerClock:
         self._error_ns = error_ns
         self.sampled_ns = sent_ns
         self.round_trip_ns = now_ns - low_ns
-        self._judge_rate(
-            _Beat(reply.replied_ns, low_ns - 2 * READING_ERROR_NS, now_ns + 2 * READING_ERROR_NS), now_ns
+        self._update_rate(
+            _RateSample(reply.replied_ns, low_ns - 2 * READING_ERROR_NS, now_ns + 2 * READING_ERROR_NS),
+            now_ns,
         )
         return None
 
@@ -136,7 +129,7 @@ class PeerClock:
     ) -> str | None:
         took_ns = reply.replied_ns - reply.received_ns
         total_ns = now_ns - sent_ns
-        # Times beyond 63 bits, or more time spent by the peer than passed here: no honest clock.
+        # No working clock reports more than 63 bits, or a processing time longer than the round trip.
         if not (0 <= reply.replied_wall_ns < _TIME_MAX and -_TIME_MAX < reply.replied_ns < _TIME_MAX):
             return "malformed"
         if took_ns < 0 or took_ns - took_ns // 500 > total_ns + 2 * READING_ERROR_NS:
@@ -153,32 +146,33 @@ class PeerClock:
         if self.sampled_ns is None:
             return
         moved_ns = offset_ns - self._offset_ns
-        room_ns = error_ns + self._error_ns + _drift(sent_ns - self.sampled_ns)
-        if abs(moved_ns) > room_ns:
+        tolerance_ns = error_ns + self._error_ns + _drift(sent_ns - self.sampled_ns)
+        if abs(moved_ns) > tolerance_ns:
             self.steps += 1
             self.step_ns = moved_ns
-            # What it said of itself was about the clock that it had: two clocks that are set in the same second must
-            # not have the leader between them give its lead to one of them.
+            # The peer's report predates its step. If two peers step in the same second, their stale reports must
+            # not make the leader transfer leadership to one of them.
             self.reported_inside = None
 
     # --- the wall clock
 
     def difference(self, now_ns: int, wall_ns: int) -> tuple[int, int] | None:
-        """(peer's wall clock less ours now, ± error), both ns; `None` without a sample of the last 3 s."""
+        """Return (peer's wall time minus ours, error), or None if there is no sample from the last 3 s."""
         sampled_ns = self.sampled_ns
         if sampled_ns is None or now_ns - sampled_ns > SAMPLE_VALID_NS:
             return None
         return self._offset_ns + now_ns - wall_ns, self._error_ns + _drift(now_ns - sampled_ns)
 
     @property
-    def counts_until_ns(self) -> int:
-        """Until when the newest sample counts."""
+    def valid_until_ns(self) -> int:
+        """When the newest sample expires."""
         assert self.sampled_ns is not None
         return self.sampled_ns + SAMPLE_VALID_NS
 
     def slack_ns(self, now_ns: int, wall_ns: int, limit_ns: int) -> int:
-        """By how much our wall clock may yet move against our elapsed clock, either way, before difference and error
-        together could pass `limit_ns`, as long as this sample counts; below zero: they may pass it by themselves.
+        """Return how far our wall clock can move before difference plus error might exceed `limit_ns`.
+
+        The result holds until the sample expires. It is negative if ageing alone can exceed the limit.
         """
         assert self.sampled_ns is not None
         difference_ns = abs(self._offset_ns + now_ns - wall_ns)
@@ -186,15 +180,15 @@ class PeerClock:
 
     # --- the elapsed clock's rate
 
-    def _judge_rate(self, beat: _Beat, now_ns: int) -> None:
-        beats = self._beats
-        beats.append(beat)
-        while len(beats) > 1 and beats[0].low_ns < now_ns - RATE_WINDOW_NS:
-            beats.popleft()
-        third_ns = (beats[-1].low_ns - beats[0].low_ns) // 3
-        early_until_ns, late_from_ns = beats[0].low_ns + third_ns, beats[-1].low_ns - third_ns
-        early = min((b for b in beats if b.low_ns <= early_until_ns), key=_width)
-        late = min((b for b in beats if b.low_ns >= late_from_ns), key=_width)
+    def _update_rate(self, sample: _RateSample, now_ns: int) -> None:
+        samples = self._rate_samples
+        samples.append(sample)
+        while len(samples) > 1 and samples[0].low_ns < now_ns - RATE_WINDOW_NS:
+            samples.popleft()
+        third_ns = (samples[-1].low_ns - samples[0].low_ns) // 3
+        early_until_ns, late_from_ns = samples[0].low_ns + third_ns, samples[-1].low_ns - third_ns
+        early = min((b for b in samples if b.low_ns <= early_until_ns), key=_width)
+        late = min((b for b in samples if b.low_ns >= late_from_ns), key=_width)
         least_ns, most_ns = late.low_ns - early.high_ns, late.high_ns - early.low_ns
         if least_ns <= 0:
             self.rate_low_ppb = self.rate_high_ppb = None
@@ -204,9 +198,7 @@ class PeerClock:
         self.rate_high_ppb = -(-passed_ns * PPB // least_ns) - PPB
 
     def rate(self, now_ns: int) -> tuple[int, int] | None:
-        """The peer's rate less ours lies in (low, high), ppb; `None` where nothing was measured in the last
-        60 s.
-        """
+        """Return (low, high) bounds on the peer's relative rate in ppb, or None without a sample in 60 s."""
         if self.rate_low_ppb is None or self.rate_high_ppb is None or self.sampled_ns is None:
             return None
         if now_ns - self.sampled_ns > RATE_WINDOW_NS:
@@ -214,9 +206,7 @@ class PeerClock:
         return self.rate_low_ppb, self.rate_high_ppb
 
     def rate_outside(self, now_ns: int) -> bool | None:
-        """Whether the two rates differ by more than rho: proved (`True`), disproved (`False`), unknown
-        (`None`).
-        """
+        """Return whether the rates differ by more than rho, or None if the samples cannot tell."""
         rate = self.rate(now_ns)
         if rate is None:
             return None
@@ -232,5 +222,5 @@ def _drift(age_ns: int) -> int:
     return age_ns // (PPB // DRIFT_PPB) + 1
 
 
-def _width(beat: _Beat) -> int:
-    return beat.high_ns - beat.low_ns
+def _width(sample: _RateSample) -> int:
+    return sample.high_ns - sample.low_ns

@@ -1,7 +1,6 @@
-"""Framing of the peer link (spec 9, Peer link): u32 big-endian length, one kind byte, payload.
+"""Peer link framing: a big-endian u32 length, one kind byte, and the payload.
 
-A link carries frames one way. Its dialler speaks; the acceptor only answers the handshake
-(`ticketing.node.peers.handshake`), and what it has to say travels on the link that it dialled itself.
+After the handshake a link carries frames in one direction only, from the dialler to the acceptor.
 """
 
 from __future__ import annotations
@@ -10,26 +9,26 @@ import struct
 from enum import IntEnum
 
 HANDSHAKE_BYTES_MAX = 4 * 1024
-"""Bound of a frame's length field before both ends have proved themselves."""
+"""The largest frame length before authentication."""
 
 FRAME_BYTES_MAX = 4 * 1024 * 1024
-"""Bound of a frame's length field after the handshake, where nothing else is said."""
+"""The default largest frame length after authentication."""
 
 PARTS_MAX = 256
-"""Pieces of a frame kept apart: many small ones would take many times their bytes."""
+"""Buffered chunks are joined at this count, because tiny chunks cost many times their size in memory."""
 
 HEADER = struct.Struct(">IB")
-"""Length of kind and payload together, then the kind."""
+"""The combined length of kind and payload, then the kind."""
 
 _HEADER_BYTES = HEADER.size
 _unpack_header = HEADER.unpack_from
 
 
 class PeerKind(IntEnum):
-    """What the payload of a frame is."""
+    """The payload type of a frame. The numbers are a released format."""
 
     HANDSHAKE = 0
-    """Never after the handshake."""
+    """Invalid once the handshake has finished."""
     RAFT = 1
     FORMING = 2
     CLOCK = 3
@@ -40,39 +39,38 @@ class PeerKind(IntEnum):
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:
-    """One whole frame; the payload, in one piece or several, is copied once."""
+    """Return one frame, copying each payload part once."""
     return b"".join((HEADER.pack(sum(map(len, payload)) + 1, kind), *payload))
 
 
 class FrameDecoder:
-    """Cuts a stream of chunks, in any pieces, into frames.
+    """Splits a byte stream into frames.
 
-    Memory is bounded by `limit` plus the chunk at hand: a frame above the limit is refused by its header,
-    before anything is kept of it. A payload is copied once, out of the chunks that it came in, or twice where they were
-    many and small. After a failure nothing more is decoded: the stream has lost its place and the link must be closed.
+    Memory use is at most `limit` plus the current chunk, because an oversized frame is refused at its header. A
+    payload is copied once, or twice if it arrives in many small chunks. After a failure the link must be closed.
     """
 
     __slots__ = ("_head", "_joined", "_kind", "_missing", "_parts", "failure", "limit")
 
     def __init__(self, limit: int = FRAME_BYTES_MAX) -> None:
         self.limit = limit
-        """Greatest accepted value of a frame's length field: kind byte and payload."""
+        """The largest accepted length field."""
         self.failure = ""
-        """Why the stream cannot be read on, for the log; empty while all is well."""
+        """Why decoding stopped, for the log; empty until then."""
         self._head = b""
         self._kind = 0
         self._missing = 0
         self._parts: list[bytes | memoryview] = []
         self._joined: list[bytes] = []
-        """What came before `_parts`, in longer pieces."""
+        """Already joined chunks that precede `_parts`."""
 
     @property
     def partial(self) -> bool:
-        """Whether part of a frame has arrived and its rest has not."""
+        """Whether an incomplete frame is buffered."""
         return bool(self._missing or self._head)
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """The frames that `data` completes, each as (kind, payload), in order."""
+        """Return (kind, payload) for each frame that `data` completes."""
         frames: list[tuple[int, bytes]] = []
         if self.failure:
             return frames
@@ -100,7 +98,7 @@ class FrameDecoder:
             length, kind = _unpack_header(data, offset)
             end = offset + _HEADER_BYTES - 1 + length
             if 0 < length <= self.limit and end <= size:
-                # Whole and in one piece, as nearly all are.
+                # Fast path: the whole frame is in this chunk.
                 frames.append((kind, data[offset + _HEADER_BYTES : end]))
                 offset = end
             else:
@@ -112,9 +110,7 @@ class FrameDecoder:
     def _frame(
         self, head: bytes, head_at: int, data: bytes, offset: int, frames: list[tuple[int, bytes]]
     ) -> int:
-        """Takes one frame whose header stands in `head` and whose payload begins in `data`; the offset
-        behind it.
-        """
+        """Consume a frame with its header in `head` and its payload starting in `data`. Return the next offset."""
         length, kind = HEADER.unpack_from(head, head_at)
         if not 0 < length <= self.limit:
             self.failure = oversize(length, self.limit)
@@ -138,10 +134,10 @@ class FrameDecoder:
 
 
 def oversize(length: int, limit: int) -> str:
-    """What to log about a length field outside 1..`limit`."""
+    """Describe a length field outside 1..`limit`, for the log."""
     if length == 0:
         return "an empty frame"
-    return f"a frame of {length} bytes where at most {limit} are taken"
+    return f"a frame of {length} bytes exceeds the limit of {limit}"
 
 
 _FOREIGN = (
@@ -149,7 +145,7 @@ _FOREIGN = (
         b"TICKETING/",
         "the banner of a Ticketing client port: the address names a client port, not a peer port",
     ),
-    (b"HTTP/", "an HTTP server's answer"),
+    (b"HTTP/", "an HTTP response"),
     (b"SSH-", "SSH"),
     (b"\x16\x03", "a TLS handshake: this end has no TLS on its peer port"),
     (b"\x15\x03", "a TLS alert: the other end has TLS on its peer port"),
@@ -168,7 +164,7 @@ _HTTP_METHODS = (
 
 
 def describe_foreign(head: bytes) -> str:
-    """What speaks here, judged by its first bytes, or empty where they tell nothing."""
+    """Guess the protocol from a connection's first bytes. Return an empty string if it is not recognised."""
     for prefix, name in _FOREIGN:
         if head.startswith(prefix):
             return name

@@ -1,19 +1,16 @@
-"""The handshake of a peer link: who is there, proved with the peer secret (spec 9, Peer link and Identity).
+"""Mutual authentication of a peer link with the peer secret. See docs/internals/specification.md#cluster.
 
-    dialler                          acceptor
-    Hello    facts, nonce       ->
-                                <-   Welcome  facts, nonce, shows, mac
-    Proof    shows, mac         ->
-                                <-   Verdict  accepted or a reason, mac
+    dialler                            acceptor
+    Hello    identity, nonce    ->
+                                <-     Welcome  identity, nonce, Raft state, MAC
+    Proof    Raft state, MAC    ->
+                                <-     Verdict  refusal reason or none, MAC
 
-Each `mac` is an HMAC-SHA-256 (RFC 2104) over its sender's role and everything said so far, both ways, as the
-bytes that travelled: both nonces, members, domains, the purpose. A message can therefore be neither reflected
-(the role differs), replayed (the nonce differs) nor changed. A dialler that refuses sends its Verdict where
-its Proof would stand. `shows` covers the other end's nonce: it states what its sender was after that nonce
-was sent.
+Each MAC is an HMAC-SHA-256 over the sender's role and every byte exchanged so far. A message therefore cannot be
+reflected (the role differs), replayed (the nonce differs) or altered. A dialler that refuses sends a Verdict
+instead of its Proof. The Raft state is signed together with the other side's nonce, so it is newer than that nonce.
 
-What the handshake protects is the opening of a link. Beyond loopback the link itself is protected by mutual
-TLS.
+This protects only the opening of a link. Beyond loopback, mutual TLS protects the traffic.
 """
 
 from __future__ import annotations
@@ -38,13 +35,13 @@ from ticketing.node.peers.rollback_detection import Mark, Shows
 from ticketing.raft.types import Member
 
 FORMAT = 2
-"""Version of what travels on a link. Fields are only ever added at the end of a message.
+"""The link format version. New fields may only be appended to a message.
 
-1: the first. 2: `JoinAnswer` names the leader's peer address; `DialMe`.
+Version 2 has the leader's peer address in the join response, and the dial-back request. Version 1 has neither.
 """
 
 FORMAT_OLDEST = 1
-"""The oldest version that this program still speaks: the previous one, where there is one."""
+"""The oldest supported link format, which is the previous one."""
 
 NONCE_BYTES = 32
 
@@ -54,11 +51,11 @@ ACCEPTOR = "acceptor"
 PURPOSES = ("peer", "snapshot")
 
 _MAGIC = b"TKTPEER\x01"
-"""Opens every handshake payload; its last byte is the layout of the handshake itself."""
+"""Starts every handshake payload. The last byte is the version of the handshake itself."""
 _MAC_BYTES = 32
 
 U64 = Annotated[int, msgspec.Meta(ge=0)]
-"""MessagePack itself ends at 64 bits."""
+"""MessagePack enforces the upper bound."""
 
 Text = Annotated[str, msgspec.Meta(max_length=64)]
 DomainId = Annotated[str, msgspec.Meta(pattern=r"^(?:[0-9a-f]{16})?\Z")]
@@ -66,63 +63,63 @@ Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_B
 
 
 class Refusal(StrEnum):
-    """Why one end turns the other away; travels authenticated. A newer program may know more of them."""
+    """An authenticated reason for refusing a link. Newer versions may send other values."""
 
     OTHER_DOMAIN = "other_domain"
     OTHER_INCARNATION = "other_incarnation"
     REMOVED = "removed"
     ROLLED_BACK = "rolled_back"
     OWN_PROCESS = "own_process"
-    """The address leads back to the process that dialled it."""
+    """The process dialled itself."""
     OTHER_PLACE = "other_place"
-    """The address leads to another place than the one it is configured for."""
+    """A different node than the configured one answered at this address."""
     OTHER_CERTIFICATE = "other_certificate"
-    """The dialler's certificate is for no host of the place that it says it is."""
+    """The dialler's certificate does not name a host of the node it claims to be."""
     CHANGED = "changed"
-    """The refusing end's own membership changed during the handshake; dialling again will do."""
+    """The sender's membership changed during the handshake. Dialling again resolves this."""
 
 
 class LinkFacts(msgspec.Struct, frozen=True, array_like=True):
-    """What a process says about itself. Without membership `node_id` is 0 and `domain` empty."""
+    """The identity that a process claims. For a non-member, `node_id` is 0 and `domain` is empty."""
 
     place: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
     node_id: U64
     incarnation: U64
     domain: DomainId
     cluster: Annotated[str, msgspec.Meta(max_length=128)]
-    """Digest of the configuration that all places share."""
+    """A digest of the configuration that all nodes share."""
     permit: Text
     version: Text
 
 
 class LinkPeer(msgspec.Struct, frozen=True, kw_only=True):
-    """The other end of a link, proved."""
+    """The authenticated process at the other end of a link."""
 
     facts: LinkFacts
     purpose: str
     """`peer` or `snapshot`, chosen by the dialler."""
     format: int
-    """The newest version that both ends speak: what may travel on this link."""
+    """The newest link format that both ends support."""
     shows: Shows
 
     @property
     def place(self) -> str:
-        """The configured name."""
+        """The node name."""
         return self.facts.place
 
     @property
     def domain(self) -> str:
-        """Id of the domain it is a member of, or empty."""
+        """The peer's domain id, or an empty string for a non-member."""
         return self.facts.domain
 
     @property
     def member(self) -> Member:
-        """Its process life; NodeId 0 without membership."""
+        """The peer's Raft identity. A non-member has node id 0."""
         return Member(self.facts.node_id, self.facts.incarnation)
 
 
 class LinkFailure(NamedTuple):
-    """Why there is no link. `by_peer` with a `reason` is the other end's own, proved, word."""
+    """A failed handshake. `by_peer` marks an authenticated refusal from the other end."""
 
     reason: str
     """A `Refusal`, or `foreign`, `malformed`, `format`, `wrong_secret`."""
@@ -130,45 +127,43 @@ class LinkFailure(NamedTuple):
     """For the log."""
     by_peer: bool = False
     peer: LinkPeer | None = None
-    """Who it is, where it had proved itself before the link failed."""
+    """The peer, if it had authenticated before the failure."""
 
 
 class LinkHost(Protocol):
-    """What the handshake asks of its node. Answers are taken when the message that carries them is made."""
+    """What the handshake needs from the node. Each value is read just before the message that carries it."""
 
     def facts(self) -> LinkFacts:
-        """What this process is now."""
+        """Return this process's current identity."""
         ...
 
     def shows(self) -> Shows:
-        """The Raft state of this process now."""
+        """Return this process's current Raft state."""
         ...
 
     def mark(self) -> Mark:
-        """An own nonce is about to be sent; see `ShownRecord.mark`."""
+        """Return the baseline for rollback detection. This is called just before the nonce is sent."""
         ...
 
     def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
-        """Why this proved peer gets no link (a `Refusal`), or None. `mark` was taken for this handshake's
-        nonce.
-        """
+        """Return a `Refusal` for an authenticated peer, or None to accept it."""
         ...
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The dialler's opening; proves nothing yet."""
+    """The dialler's first message, which is not yet authenticated."""
 
     format: U64
     format_oldest: U64
     purpose: Text
     to: Text
-    """The place it means to reach, empty for whoever is there."""
+    """The expected node name, or empty to accept any node."""
     facts: LinkFacts
     nonce: Nonce
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The acceptor, and its proof."""
+    """The acceptor's signed reply."""
 
     format: U64
     facts: LinkFacts
@@ -177,13 +172,13 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The dialler's proof."""
+    """The dialler's signed reply."""
 
     shows: Shows
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Whether the sender takes the link: an empty reason does."""
+    """The sender's decision. An empty reason accepts the link."""
 
     reason: Text = ""
 
@@ -194,12 +189,11 @@ _decode = msgspec.msgpack.Decoder(_Message).decode
 
 
 class PeerHandshake:
-    """One end of one handshake. The deadline (5 s) and the connection are the caller's.
+    """One end of a handshake. The caller owns the connection and the deadline.
 
-    The dialler begins with `start`. Each chunk goes into `feed`, whose result is to be sent; then `outcome`
-    says whether there is a link (`LinkPeer`, with what arrived behind the handshake in `rest`), none
-    (`LinkFailure`: send what `feed` returned, close), or nothing yet (None). `secrets`: the first proves,
-    each is accepted.
+    The dialler first sends `start()`. Both ends then send whatever `feed` returns until `outcome` is set. On a
+    `LinkPeer`, `rest` holds the bytes that followed the handshake. On a `LinkFailure`, the caller closes the link.
+    The first of `secrets` signs, and all of them are accepted.
     """
 
     def __init__(
@@ -213,8 +207,9 @@ class PeerHandshake:
         to: str = "",
         uncertified: Callable[[str], str | None] | None = None,
     ) -> None:
-        """`uncertified`: why the connection's certificate is not one for a place, or None where it is. An acceptor
-        asks it; a dialler has had the certificate compared with the host that it dialled.
+        """`uncertified` returns why the connection's certificate does not match a node name, or None if it does.
+
+        Only an acceptor needs it, because TLS has already checked the host that a dialler dialled.
         """
         assert role in (DIALLER, ACCEPTOR), role
         assert (purpose in PURPOSES) == (role == DIALLER), (role, purpose)
@@ -239,28 +234,26 @@ class PeerHandshake:
         self._buffer = b""
 
     def start(self) -> bytes:
-        """The dialler's first frame."""
+        """Return the dialler's first frame."""
         assert self._role == DIALLER
         assert self._facts is None, "started twice"
         self._facts = self._host.facts()
         self._mark = self._host.mark()
         hello = Hello(FORMAT, FORMAT_OLDEST, self._purpose, self._to, self._facts, self._nonce)
-        return self._say(_MAGIC + _encode(hello))
+        return self._emit(_MAGIC + _encode(hello))
 
     def feed(self, data: bytes) -> bytes:
-        """Takes a chunk; returns what is to be sent, maybe nothing. Not to be called once there is an
-        outcome.
-        """
+        """Process received bytes and return the bytes to send. Do not call this once `outcome` is set."""
         assert self.outcome is None, "the handshake is over"
         assert self._role == ACCEPTOR or self._facts is not None, "the dialler starts"
         self._buffer += data
-        answer = b""
+        response = b""
         while (payload := self._payload()) is not None:
-            answer += self._take(payload)
-        return answer
+            response += self._on_message(payload)
+        return response
 
     def _payload(self) -> bytes | None:
-        """Cuts the next frame off the buffer. None: not all there, none of ours, or there is an outcome."""
+        """Take the next frame's payload. Return None if it is incomplete or invalid, or the handshake has ended."""
         if self.outcome is not None or len(self._buffer) < HEADER.size:
             return None
         length, kind = HEADER.unpack_from(self._buffer)
@@ -269,7 +262,7 @@ class PeerHandshake:
             if foreign:
                 self._fail("foreign", f"not a peer: {foreign}")
             elif kind != PeerKind.HANDSHAKE and 0 < length <= HANDSHAKE_BYTES_MAX:
-                self._fail("malformed", f"a frame of kind {kind} before the handshake was over")
+                self._fail("malformed", f"a frame of kind {kind} arrived during the handshake")
             else:
                 self._fail("malformed", oversize(length, HANDSHAKE_BYTES_MAX))
             return None
@@ -280,98 +273,100 @@ class PeerHandshake:
         self._buffer = self._buffer[end:]
         return payload
 
-    def _take(self, payload: bytes) -> bytes:
-        """One message of the other end."""
+    def _on_message(self, payload: bytes) -> bytes:
+        """Handle one message and return the response."""
         if not payload.startswith(_MAGIC):
-            return self._fail("foreign", "not a peer, or one whose handshake has another layout")
+            return self._fail("foreign", "not a peer, or an unsupported handshake version")
         signed = self._role == DIALLER or self._hello is not None
         end = len(payload) - _MAC_BYTES if signed else len(payload)
         try:
             message = _decode(memoryview(payload)[len(_MAGIC) : max(end, len(_MAGIC))])
         except (msgspec.DecodeError, RecursionError) as error:
-            return self._fail("malformed", f"a handshake message that cannot be read: {error}")
+            return self._fail("malformed", f"cannot decode a handshake message: {error}")
         if not signed:
-            return self._take_hello(message, payload)
-        if not self._proved(payload[:end], payload[end:]):
+            return self._on_hello(message, payload)
+        if not self._verify(payload[:end], payload[end:]):
             return self._fail("wrong_secret", "the other end does not know the peer secret")
-        self._note(payload)
+        self._record(payload)
         if self._role == ACCEPTOR:
-            return self._take_proof(message)
+            return self._on_proof(message)
         if self._peer is None:
-            return self._take_welcome(message)
-        return self._take_verdict(message)
+            return self._on_welcome(message)
+        return self._on_verdict(message)
 
-    def _take_hello(self, message: _Message, payload: bytes) -> bytes:
+    def _on_hello(self, message: _Message, payload: bytes) -> bytes:
         if not isinstance(message, Hello) or message.purpose not in PURPOSES:
-            return self._fail("malformed", "an opening that is none")
+            return self._fail("malformed", "expected a Hello message")
         if message.format < FORMAT_OLDEST or message.format_oldest > FORMAT:
             return self._fail(
                 "format",
-                f"speaks formats {message.format_oldest} to {message.format}, "
+                f"the peer supports link formats {message.format_oldest} to {message.format}, "
                 f"this node {FORMAT_OLDEST} to {FORMAT}",
             )
-        self._note(payload)
+        self._record(payload)
         self._hello = message
         self._format = min(FORMAT, message.format)
         self._facts = self._host.facts()
         self._mark = self._host.mark()
         return self._sign(Welcome(self._format, self._facts, self._nonce, self._host.shows()))
 
-    def _take_welcome(self, message: _Message) -> bytes:
+    def _on_welcome(self, message: _Message) -> bytes:
         if not isinstance(message, Welcome):
-            return self._fail("malformed", "an answer that is no welcome")
+            return self._fail("malformed", "expected a Welcome message")
         if not FORMAT_OLDEST <= message.format <= FORMAT:
-            return self._fail("format", f"answers in format {message.format}, this node has {FORMAT}")
+            return self._fail(
+                "format", f"the peer chose link format {message.format}, this node supports {FORMAT}"
+            )
         self._format = message.format
         self._peer = LinkPeer(
             facts=message.facts, purpose=self._purpose, format=self._format, shows=message.shows
         )
-        reason = self._judged(self._peer, self._to, message.facts.place)
+        reason = self._check_peer(self._peer, self._to, message.facts.place)
         if reason:
             return self._sign(Verdict(reason)) + self._refuse(reason)
         return self._sign(Proof(self._host.shows()))
 
-    def _take_proof(self, message: _Message) -> bytes:
+    def _on_proof(self, message: _Message) -> bytes:
         hello = self._hello
         assert hello is not None
         if isinstance(message, Verdict) and message.reason:
             return self._refused(message.reason)
         if not isinstance(message, Proof):
-            return self._fail("malformed", "an answer that is no proof")
+            return self._fail("malformed", "expected a Proof message")
         self._peer = LinkPeer(
             facts=hello.facts, purpose=hello.purpose, format=self._format, shows=message.shows
         )
         foreign = self._uncertified(hello.facts.place) if self._uncertified is not None else None
         if foreign is not None:
-            answer = self._sign(Verdict(Refusal.OTHER_CERTIFICATE))
-            return answer + self._fail(Refusal.OTHER_CERTIFICATE, foreign)
-        reason = self._judged(self._peer, hello.to, self._own().place)
-        answer = self._sign(Verdict(reason or ""))
+            response = self._sign(Verdict(Refusal.OTHER_CERTIFICATE))
+            return response + self._fail(Refusal.OTHER_CERTIFICATE, foreign)
+        reason = self._check_peer(self._peer, hello.to, self._own().place)
+        response = self._sign(Verdict(reason or ""))
         if reason:
-            return answer + self._refuse(reason)
+            return response + self._refuse(reason)
         self._accept(self._peer)
-        return answer
+        return response
 
-    def _take_verdict(self, message: _Message) -> bytes:
+    def _on_verdict(self, message: _Message) -> bytes:
         assert self._peer is not None
         if not isinstance(message, Verdict):
-            return self._fail("malformed", "an answer that is no verdict")
+            return self._fail("malformed", "expected a Verdict message")
         if message.reason:
             return self._refused(message.reason)
         if self._host.facts() != self._own():
-            return self._fail(Refusal.CHANGED, "this process's membership changed meanwhile")
+            return self._fail(Refusal.CHANGED, "this process's membership changed during the handshake")
         self._accept(self._peer)
         return b""
 
-    def _judged(self, peer: LinkPeer, wanted: str, found: str) -> str | None:
-        """Why this end refuses, or None. Whoever was dialled for `wanted` is at `found`."""
+    def _check_peer(self, peer: LinkPeer, wanted: str, found: str) -> str | None:
+        """Return this end's refusal, if any. `wanted` is the dialled node name and `found` the acceptor's."""
         own = self._own()
         if peer.facts.incarnation == own.incarnation:
             return Refusal.OWN_PROCESS
         if wanted and wanted != found:
             return Refusal.OTHER_PLACE
         if self._host.facts() != own:
-            # The other end holds facts that are out of date; a link must begin with true ones.
+            # The identity that we sent is out of date, and a link must start with a correct one.
             return Refusal.CHANGED
         return self._host.judge(peer, self._mark)
 
@@ -390,34 +385,34 @@ class PeerHandshake:
         return b""
 
     def _refuse(self, reason: str) -> bytes:
-        return self._fail(reason, f"refused: {reason}")
+        return self._fail(reason, f"this node refused: {reason}")
 
     def _refused(self, reason: str) -> bytes:
-        return self._fail(reason, f"refuses: {reason}", by_peer=True)
+        return self._fail(reason, f"the peer refused: {reason}", by_peer=True)
 
-    # --- proof
+    # --- signatures
 
-    def _note(self, payload: bytes) -> None:
-        """Adds a message to the transcript. Its length comes first, so that no two transcripts read alike."""
+    def _record(self, payload: bytes) -> None:
+        """Add a message to the transcript, with a length prefix so that different transcripts cannot collide."""
         self._transcript.update(len(payload).to_bytes(4, "big"))
         self._transcript.update(payload)
 
-    def _say(self, payload: bytes) -> bytes:
-        self._note(payload)
+    def _emit(self, payload: bytes) -> bytes:
+        self._record(payload)
         return encode_frame(PeerKind.HANDSHAKE, payload)
 
     def _sign(self, message: _Message) -> bytes:
         body = _MAGIC + _encode(message)
-        return self._say(body + self._mac(self._secrets[0], self._role, body))
+        return self._emit(body + self._mac(self._secrets[0], self._role, body))
 
     def _mac(self, secret: bytes, role: str, body: bytes) -> bytes:
         covered = b"ticketing peer link\0" + role.encode() + b"\0" + self._transcript.digest() + body
         return hmac.digest(secret, covered, "sha256")
 
-    def _proved(self, body: bytes, mac: bytes) -> bool:
+    def _verify(self, body: bytes, mac: bytes) -> bool:
         role = ACCEPTOR if self._role == DIALLER else DIALLER
         found = False
         for secret in self._secrets:
-            # Each is compared, found or not: the time tells nothing about which one it was.
+            # Compare with every secret, so that timing does not reveal which one matched.
             found |= hmac.compare_digest(self._mac(secret, role, body), mac)
         return found

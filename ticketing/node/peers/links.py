@@ -1,8 +1,7 @@
-"""All peer links of one node: who is dialled, who is there, and which way a message goes (spec 9, Peer link).
+"""Dials, accepts and monitors a node's peer links.
 
-Every process dials every address where a peer may be; its own messages travel on the link that it dialled, those
-of the other end on the one that the other end dialled. A process life is named by its incarnation: that it has
-from its start, before it is given a NodeId.
+Every process dials every peer address. It sends on the links that it dialled (outbound) and receives on those that
+it accepted (inbound). Peers are keyed by incarnation, which a process has even before it gets a node id.
 """
 
 from __future__ import annotations
@@ -31,70 +30,75 @@ HANDSHAKE_NS = 5 * SECOND
 REDIAL_MIN_NS = 100 * MS
 REDIAL_MAX_NS = 1 * SECOND
 SILENT_NS = 3 * SECOND
-"""A link whose other end was not heard for this long is dialled anew: after a cut, TCP itself would wait longer."""
+"""A link to a peer that is silent for this long is redialled. After a partition, TCP would take longer to recover."""
 ONE_WAY_NS = 1 * SECOND
-"""A peer that we have reached for so long and that has no link to us may not know where we are."""
-DESERTED_NS = 12 * SECOND
-"""A snapshot's link on which nothing came for this long is closed, any other accepted one after `SILENT_NS`
-(every process probes clocks once a second). This end never speaks on it, so TCP would never
-find out that the other end is gone, and a process that ended would count as linked for ever."""
+"""A peer that has not dialled back within this time may not know our address."""
+SNAPSHOT_IDLE_NS = 12 * SECOND
+"""The idle limit of an inbound snapshot link.
+
+Other inbound links close after SILENT_NS, since every peer probes clocks once a second. An acceptor never writes,
+so without these limits TCP would not notice a dead peer.
+"""
 INBOUND_MAX = 64
-"""Accepted links whose diallers have proved themselves; past it a newcomer is hung up on."""
-UNPROVED_MAX = 128
-"""Accepted links whose diallers have not. Counted apart, and above what the shell's door lets in, so that strangers
-keep no peer out."""
+"""The limit on authenticated inbound links."""
+UNAUTHENTICATED_MAX = 128
+"""The limit on unauthenticated inbound links.
+
+It is separate, and above the listener's own admission limit, so that unauthenticated connections cannot keep a peer
+out.
+"""
 BUFFERED_MAX = 8 << 20
-"""Bytes that may wait for one peer's kernel; past it messages are lost, as on any bad link."""
+"""The send buffer limit per peer. Messages beyond it are dropped, as on a lossy link."""
 
 PEER = "peer"
 
 
 class PeerHost(LinkHost, Protocol):
-    """What the links ask of, and tell, their node."""
+    """The node's callbacks for link events."""
 
     def peer_up(self, peer: LinkPeer) -> None:
-        """An own link to this process is up: messages can be sent to it."""
+        """The outbound link is up, so messages can be sent to this peer."""
         ...
 
     def peer_down(self, peer: LinkPeer) -> None:
-        """The own link to this process is over; it is being dialled again."""
+        """The outbound link has closed and is being redialled."""
         ...
 
     def peer_joined(self, peer: LinkPeer) -> None:
-        """Links with this process are up both ways."""
+        """Both links with this peer are up."""
         ...
 
     def peer_parted(self, peer: LinkPeer) -> None:
-        """One of the links with this process is over, after both were up."""
+        """One of the two links with this peer has closed."""
         ...
 
     def peer_gone(self, incarnation: int) -> None:
-        """This process life has ended: its address refuses connections, or another process answers there."""
+        """The process has exited: its address refuses connections, or another process answers there."""
         ...
 
     def peer_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
-        """A frame of a proved peer. `now_ns` was read after its bytes."""
+        """Handle a frame from an authenticated peer. `now_ns` was sampled after its bytes were read."""
         ...
 
     def turned_away(self, place: str, failure: LinkFailure) -> None:
-        """A link failed in its handshake; `failure.by_peer` is the other end's own proved word."""
+        """A handshake has failed."""
         ...
 
     def addresses_of(self, place: str) -> list[str]:
-        """The peer addresses by which this process knows a place, none of them by the place's own word."""
+        """Return a node's known peer addresses, excluding any that only the node itself has claimed."""
         ...
 
     def snapshot_link_up(self, peer: LinkPeer, link: Link) -> None:
-        """A link dialled for a snapshot is up."""
+        """An outbound snapshot link is up."""
         ...
 
     def snapshot_link_down(self, link: Link) -> None:
-        """A link that carries a snapshot, either way, is over."""
+        """An inbound or outbound snapshot link has closed."""
         ...
 
 
 class Target:
-    """An address where a peer may be, and our own link to it."""
+    """A peer address and the outbound link to it."""
 
     __slots__ = ("address", "backoff_ns", "dialled_ns", "expected", "link", "next_dial_ns", "peer", "place")
 
@@ -103,18 +107,18 @@ class Target:
         self.place = place
         self.link: Link | None = None
         self.peer: LinkPeer | None = None
-        """Who is at the other end, while the link is up."""
+        """The authenticated peer, while the link is up."""
         self.expected: int | None = None
-        """The incarnation that was there when the last link ended; None once its fate is known."""
+        """The incarnation on the last link, until we know whether that process is still alive."""
         self.dialled_ns = now_ns
         self.next_dial_ns = now_ns
         self.backoff_ns = REDIAL_MIN_NS
 
 
 class LinkState:
-    """The node's side of one link, kept in `Link.logic`."""
+    """The state of one link, stored in `Link.logic`."""
 
-    __slots__ = ("decoder", "handshake", "heard_ns", "peer", "since_ns", "target", "told")
+    __slots__ = ("decoder", "handshake", "has_message", "heard_ns", "peer", "since_ns", "target")
 
     def __init__(self, target: Target | None, since_ns: int) -> None:
         self.target = target
@@ -123,14 +127,12 @@ class LinkState:
         self.peer: LinkPeer | None = None
         self.since_ns = since_ns
         self.heard_ns = since_ns
-        self.told = False
-        """A whole message has come."""
+        self.has_message = False
+        """At least one complete message has arrived."""
 
 
 class Peers:
-    """Dialled and accepted links. Bounded: one link a target address and purpose, `INBOUND_MAX` and `UNPROVED_MAX`
-    accepted.
-    """
+    """All peer links: one outbound link per address and purpose, and a bounded number of inbound links."""
 
     def __init__(self, host: PeerHost | None, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
         if host is not None:
@@ -140,27 +142,26 @@ class Peers:
         self.secrets = tuple(secrets)
         self._targets: dict[str, Target] = {}
         self._own: dict[int, Target] = {}
-        """By incarnation: the target whose link is up and leads there."""
+        """The target with a working outbound link, by incarnation."""
         self._inbound: dict[Link, None] = {}
-        self._speaking: dict[int, int] = {}
-        """By incarnation: how many proved links it has dialled to us."""
+        self._inbound_counts: dict[int, int] = {}
+        """The number of authenticated inbound links, by incarnation."""
         self._snapshots: dict[Link, None] = {}
-        """Links dialled for a snapshot."""
+        """Outbound snapshot links."""
         self.heard_ns: dict[int, int] = {}
-        """By incarnation, for those with a link either way: when something came from it last."""
+        """The last time that each linked incarnation sent anything."""
         self.counters: dict[str, int] = {"links_refused": 0, "frames_lost": 0, "handshakes_failed": 0}
 
     def attach(self, host: PeerHost) -> None:
         """Set the receiver of link events. Call this before any other method."""
         self._host = host
 
-    # --- who is dialled
+    # --- dialling
 
     def set_targets(self, targets: Iterable[tuple[str, str]], now_ns: int) -> None:
-        """(address, place) of everybody who is to be dialled; links to others are hung up.
+        """Dial these (address, node name) pairs and close all other outbound links.
 
-        A host that one place has left may come to have another: an address whose place has changed is dialled anew,
-        as that of the place that is there now.
+        An address can pass from one node to another. It is then redialled under the new name.
         """
         wanted = dict(targets)
         expected: dict[str, int | None] = {}
@@ -186,28 +187,29 @@ class Peers:
         link.logic = LinkState(target, now_ns)
 
     def redial(self, now_ns: int) -> None:
-        """Hangs up all own links and dials anew, so that what their hellos say is true again."""
+        """Reopen all outbound links, so that peers learn this process's new identity."""
         for target in list(self._targets.values()):
             if target.peer is not None and target.link is not None:
-                self._close(target.link, now_ns)
+                self.close(target.link, now_ns)
 
     def close(self, link: Link, now_ns: int) -> None:
-        """Hangs up; whoever is concerned is told as if the other end had."""
-        self._close(link, now_ns)
+        """Close a link, with the same callbacks as if the peer had closed it."""
+        self._shell.hang_up(link)
+        self.link_down(link, refused=False, now_ns=now_ns)
 
     def dial_snapshot(self, address: str) -> Link:
-        """A link of its own for a snapshot; `PeerHost.snapshot_link_up` or `snapshot_link_down` follows."""
+        """Open a separate link for a snapshot. `snapshot_link_up` or `snapshot_link_down` follows."""
         link = self._shell.dial(address, "snapshot")
         link.logic = LinkState(None, self._shell.elapsed_ns())
         self._snapshots[link] = None
         return link
 
-    # --- a link's life
+    # --- link events
 
     def link_up(self, link: Link, now_ns: int) -> None:
-        """Connected, or accepted."""
+        """Start the handshake on a new connection."""
         if link.inbound:
-            if len(self._inbound) - self._proved_count() >= UNPROVED_MAX:
+            if len(self._inbound) - self._authenticated_count() >= UNAUTHENTICATED_MAX:
                 self._refuse_link(link)
                 return
             self._inbound[link] = None
@@ -225,20 +227,24 @@ class Peers:
         if not link.inbound:
             self._shell.send(link, state.handshake.start())
 
-    def _proved_count(self) -> int:
+    def _authenticated_count(self) -> int:
         return sum(link.logic.peer is not None for link in self._inbound)
 
     def _refuse_link(self, link: Link) -> None:
         self.counters["links_refused"] += 1
-        self._shell.log("warning", "too many peer links", remote=link.address)
+        self._shell.log(
+            "warning",
+            "too many peer links",
+            message="Refused a peer connection: too many are open.",
+            remote=link.address,
+        )
         self._shell.hang_up(link)
 
     def _uncertified(self, link: Link, place: str) -> str | None:
-        """Why the dialler of a link cannot be this place, None where it may be.
+        """Return why the dialler's certificate does not match this node name, or None if it does.
 
-        Only what this process knows without the dialler counts (a place's configured host, those of its members, the
-        one that another member named), never an address that the dialler itself brings, or each host's certificate
-        would be one for every place.
+        Only independently known addresses count. If the dialler could supply the address, any host's certificate
+        would be valid for every node.
         """
         known = self._host.addresses_of(place)
         if any(link.certifies(address) for address in known):
@@ -246,10 +252,10 @@ class Peers:
         return f"its certificate is not for {place}, which is at {', '.join(known) or 'no known address'}"
 
     def link_data(self, link: Link, data: bytes, now_ns: int) -> None:
-        """Bytes from the other end."""
+        """Process bytes received on a link."""
         state: LinkState | None = link.logic
         if state is None:
-            return  # refused when it came, or left unread
+            return  # refused on arrival, or discarded after a stall
         if state.handshake is not None:
             data = self._handshake(link, state, state.handshake, data, now_ns)
             if not data:
@@ -258,42 +264,42 @@ class Peers:
         if peer is None or decoder is None:
             return
         if not link.inbound:
-            self._fail(link, state, "the acceptor of a link spoke on it", now_ns)
+            self._fail(link, state, "the peer sent data on a send-only link", now_ns)
             return
         self.heard_ns[peer.facts.incarnation] = state.heard_ns = now_ns
         for kind, payload in decoder.feed(data):
-            state.told = True
+            state.has_message = True
             self._host.peer_message(peer, link, kind, payload, now_ns)
             if link not in self._inbound:
-                return  # closed because of what it said: nothing more of it counts
+                return  # that message closed the link, so ignore the rest
         if decoder.failure:
             self._fail(link, state, decoder.failure, now_ns)
 
     def _handshake(
         self, link: Link, state: LinkState, handshake: PeerHandshake, data: bytes, now_ns: int
     ) -> bytes:
-        answer = handshake.feed(data)
-        if answer:
-            self._shell.send(link, answer)
+        response = handshake.feed(data)
+        if response:
+            self._shell.send(link, response)
         outcome = handshake.outcome
         if outcome is None:
             return b""
         state.handshake = None
         if isinstance(outcome, LinkFailure):
-            self._turned_away(link, state, outcome, now_ns)
+            self._handshake_failed(link, state, outcome, now_ns)
             return b""
         state.peer = outcome
         state.decoder = FrameDecoder()
         self.heard_ns[outcome.facts.incarnation] = now_ns
         link.purpose = outcome.purpose
         if link.inbound:
-            if self._proved_count() > INBOUND_MAX:
+            if self._authenticated_count() > INBOUND_MAX:
                 self._inbound.pop(link)
                 self._refuse_link(link)
                 return b""
             if outcome.purpose == PEER:
                 self._supersede(link, outcome)
-                self._spoken(outcome, +1)
+                self._count_inbound(outcome, +1)
                 self._dial_back(outcome.place, now_ns)
         elif state.target is None:
             self._host.snapshot_link_up(outcome, link)
@@ -302,8 +308,9 @@ class Peers:
         return handshake.rest
 
     def _dial_back(self, place: str, now_ns: int) -> None:
-        """Somebody is at a place again: no need to sit a back-off out. No more often than the shortest one, since
-        two that refuse each other would otherwise dial without a pause.
+        """Cut the back-off short, because the node has just dialled us.
+
+        The minimum interval still applies. Otherwise two nodes that refuse each other would dial in a tight loop.
         """
         for target in list(self._targets.values()):
             if target.place != place or target.link is not None:
@@ -313,9 +320,7 @@ class Peers:
                 self._dial(target, now_ns)
 
     def _supersede(self, link: Link, peer: LinkPeer) -> None:
-        """A process that dials anew has left its former link: what still lies in it must not come after what it
-        says on the new one.
-        """
+        """Close a peer's older inbound links, so that their unread messages cannot arrive after newer ones."""
         for other in list(self._inbound):
             known: LinkPeer | None = other.logic.peer
             if other is link or known is None or known.purpose != PEER:
@@ -323,7 +328,7 @@ class Peers:
             if known.facts.incarnation == peer.facts.incarnation:
                 self._shell.hang_up(other)
                 del self._inbound[other]
-                self._spoken(known, -1)
+                self._count_inbound(known, -1)
 
     def _up(self, target: Target, peer: LinkPeer) -> None:
         target.peer = peer
@@ -334,29 +339,29 @@ class Peers:
             self._gone(former)
         self._own[incarnation] = target
         self._host.peer_up(peer)
-        if incarnation in self._speaking:
+        if incarnation in self._inbound_counts:
             self._host.peer_joined(peer)
 
     def _gone(self, incarnation: int) -> None:
-        """A process is not where it was: its end, unless it is reached at another address."""
+        """Report a process that has left its address as gone, unless it is reachable at another one."""
         if incarnation not in self._own:
             self._host.peer_gone(incarnation)
 
-    def _spoken(self, peer: LinkPeer, change: int) -> None:
-        """One more, or one less, accepted link of this process."""
+    def _count_inbound(self, peer: LinkPeer, change: int) -> None:
+        """Adjust a peer's inbound link count by `change`."""
         incarnation = peer.facts.incarnation
-        count = self._speaking.get(incarnation, 0) + change
+        count = self._inbound_counts.get(incarnation, 0) + change
         if count > 0:
-            self._speaking[incarnation] = count
+            self._inbound_counts[incarnation] = count
         else:
-            del self._speaking[incarnation]
+            del self._inbound_counts[incarnation]
         if incarnation in self._own and (count == 0 or (count == 1 and change > 0)):
             if count:
                 self._host.peer_joined(peer)
             else:
                 self._host.peer_parted(peer)
 
-    def _turned_away(self, link: Link, state: LinkState, failure: LinkFailure, now_ns: int) -> None:
+    def _handshake_failed(self, link: Link, state: LinkState, failure: LinkFailure, now_ns: int) -> None:
         self.counters["handshakes_failed"] += 1
         target = state.target
         place = target.place if target is not None else ""
@@ -364,6 +369,7 @@ class Peers:
             self._shell.log(
                 "info" if failure.by_peer else "warning",
                 "peer link refused",
+                message="A peer handshake failed. If this repeats, run `ticketing doctor`.",
                 remote=link.address,
                 place=place,
                 reason=failure.reason,
@@ -375,7 +381,7 @@ class Peers:
                 former, target.expected = target.expected, None
                 self._gone(former)
         self._host.turned_away(place, failure)
-        self._close(link, now_ns)
+        self.close(link, now_ns)
         if (
             target is not None
             and failure.reason == Refusal.CHANGED
@@ -387,22 +393,25 @@ class Peers:
 
     def _fail(self, link: Link, state: LinkState, text: str, now_ns: int) -> None:
         name = state.peer.place if state.peer is not None else ""
-        self._shell.log("warning", "peer link closed", remote=link.address, place=name, reason=text)
-        self._close(link, now_ns)
-
-    def _close(self, link: Link, now_ns: int) -> None:
-        self._shell.hang_up(link)
-        self.link_down(link, refused=False, now_ns=now_ns)
+        self._shell.log(
+            "warning",
+            "peer link closed",
+            message="Closed a peer link after invalid data.",
+            remote=link.address,
+            place=name,
+            reason=text,
+        )
+        self.close(link, now_ns)
 
     def link_down(self, link: Link, *, refused: bool, now_ns: int) -> None:
-        """A link is over, or never came to be. `refused`: nobody listens at its address."""
+        """Handle a closed link or a failed dial. `refused` means that nothing listens at the address."""
         state: LinkState | None = link.logic
         if link.inbound:
             if self._inbound.pop(link, False) is False:
                 return
             if state is not None and state.peer is not None:
                 if state.peer.purpose == PEER:
-                    self._spoken(state.peer, -1)
+                    self._count_inbound(state.peer, -1)
                     self._suspect(state.peer.facts.incarnation, now_ns)
                 else:
                     self._host.snapshot_link_down(link)
@@ -419,7 +428,7 @@ class Peers:
         self._lost(target, now_ns)
 
     def _lost(self, target: Target, now_ns: int) -> None:
-        """Our link to a target is over: dialled again at once if it had been up, else after the back-off."""
+        """Redial a target: at once if its link had been up, otherwise after a back-off."""
         target.link = None
         peer, target.peer = target.peer, None
         if peer is None:
@@ -431,16 +440,16 @@ class Peers:
         target.expected = incarnation
         target.next_dial_ns = now_ns
         if self._own.get(incarnation) is not target:
-            return  # it is reached at another address as well, and keeps one link of ours
+            return  # the peer still has an outbound link at another address
         del self._own[incarnation]
         self._host.peer_down(peer)
-        if incarnation in self._speaking:
+        if incarnation in self._inbound_counts:
             self._host.peer_parted(peer)
         if target.address in self._targets:
             self._dial(target, now_ns)
 
     def _suspect(self, incarnation: int, now_ns: int) -> None:
-        """A peer's own link to us ended: whether its process lives shows a link of ours, dialled at once."""
+        """Redial a peer whose inbound link has closed, to find out quickly whether its process is alive."""
         target = self._own.get(incarnation)
         if target is not None and target.link is not None:
             self._shell.hang_up(target.link)
@@ -449,11 +458,11 @@ class Peers:
     # --- sending
 
     def send(self, incarnation: int, kind: int, payload: bytes) -> bool:
-        """Sends one message to a process; False where no own link to it is up or its buffer is full: lost."""
+        """Send a message. Return False if it was dropped because the link is down or its buffer is full."""
         return self.send_frame(incarnation, encode_frame(kind, payload))
 
     def send_frame(self, incarnation: int, frame: bytes) -> bool:
-        """As `send`, for a frame that goes to several."""
+        """Like `send`, for a frame that is encoded once for several peers."""
         target = self._own.get(incarnation)
         if target is None or target.link is None:
             return False
@@ -463,77 +472,76 @@ class Peers:
         self._shell.send(target.link, frame)
         return True
 
-    # --- facts
+    # --- status
 
     def is_up(self, incarnation: int) -> bool:
-        """Whether an own link to this process is up."""
+        """Return whether the outbound link to a process is up."""
         return incarnation in self._own
 
     def linked(self, incarnation: int) -> bool:
-        """Whether any link with this process is up, dialled or accepted."""
-        return incarnation in self._own or incarnation in self._speaking
+        """Return whether any link with a process is up."""
+        return incarnation in self._own or incarnation in self._inbound_counts
 
     def reaches(self, address: str) -> bool:
-        """Whether an own link to this address is up."""
+        """Return whether the outbound link to an address is up."""
         target = self._targets.get(address)
         return target is not None and target.peer is not None
 
     def may_be_at(self, place: str, address: str, incarnation: int) -> bool:
-        """Whether a process of a place can be at an address as far as links tell: not where another place's has proved
-        itself and nothing tells that it has left.
-        """
+        """Return False if a different node has authenticated at this address and may still be there."""
         target = self._targets.get(address)
         if target is None or target.place == place:
             return True
         return target.peer is None and target.expected in (None, incarnation)
 
     def reachable(self) -> list[LinkPeer]:
-        """Everybody to whom an own link is up, in the order of their coming."""
+        """Return the peers with a working outbound link, in connection order."""
         return [target.peer for target in self._own.values() if target.peer is not None]
 
     def one_way(self, now_ns: int) -> list[LinkPeer]:
-        """Whom we have reached for a while, and who has not reached us."""
+        """Return the peers that have been reachable for a while but have not dialled back."""
         return [
             target.peer
             for incarnation, target in self._own.items()
-            if incarnation not in self._speaking
+            if incarnation not in self._inbound_counts
             and target.peer is not None
             and now_ns - target.dialled_ns >= ONE_WAY_NS
         ]
 
     def format_to(self, incarnation: int) -> int:
-        """The format of our own link to this process; the oldest that is spoken where none is up."""
+        """Return the outbound link's format, or the oldest supported format if the link is down."""
         target = self._own.get(incarnation)
         return target.peer.format if target is not None and target.peer is not None else FORMAT_OLDEST
 
     def formats(self) -> dict[str, int]:
-        """By place: the format that our own link there speaks, for each that is up."""
+        """Return the format of each working outbound link, by node name."""
         return {peer.place: peer.format for peer in self.reachable()}
 
     def missing(self) -> list[str]:
-        """Places that are dialled and reached at none of their addresses."""
+        """Return the nodes that are unreachable at all of their addresses."""
         reached = {target.place for target in self._targets.values() if target.peer is not None}
         dialled = dict.fromkeys(target.place for target in self._targets.values())
         return [place for place in dialled if place not in reached]
 
     # --- time
 
-    def after_gap(self, gap_ns: int, now_ns: int) -> None:
-        """The own loop stood still. If that was for long, whoever was linked to us has hung up, but what it said before
-        still lies in the kernel, and nobody knows since when. Its entries would count as new, and all leases that were
-        granted meanwhile with them. Unread, they come again, with their ages.
+    def after_gap(self, stall_ns: int, now_ns: int) -> None:
+        """Discard unread input after a long event-loop stall.
+
+        Peers have closed their links by now, but their data of unknown age is still in the kernel. Reading it would
+        restart every lease granted during the stall. The leader resends those entries with their true ages.
         """
-        if gap_ns <= SILENT_NS:
+        if stall_ns <= SILENT_NS:
             return
         for link in list(self._inbound):
             state: LinkState = link.logic
-            if state.peer is not None and state.peer.purpose != PEER and state.told:
-                continue  # a snapshot's first message tells all ages
-            self._close(link, now_ns)
+            if state.peer is not None and state.peer.purpose != PEER and state.has_message:
+                continue  # a snapshot's first message has already fixed all ages
+            self.close(link, now_ns)
             link.logic = None
 
     def tick(self, now_ns: int) -> None:
-        """Dials what is due, ends handshakes that take too long and links whose other end is silent."""
+        """Dial targets that are due, and close stalled handshakes and silent links."""
         for target in list(self._targets.values()):
             link = target.link
             if link is None:
@@ -541,17 +549,17 @@ class Peers:
                     self._dial(target, now_ns)
             elif target.peer is None:
                 if now_ns - target.dialled_ns > HANDSHAKE_NS:
-                    self._close(link, now_ns)
+                    self.close(link, now_ns)
             elif now_ns - self.heard_ns.get(target.peer.facts.incarnation, target.dialled_ns) > SILENT_NS:
                 self._shell.log("debug", "peer is silent: dialling again", place=target.place)
-                self._close(link, now_ns)
+                self.close(link, now_ns)
         for link in list(self._inbound):
             state: LinkState = link.logic
             if state.peer is None:
                 if now_ns - state.since_ns > HANDSHAKE_NS:
-                    self._close(link, now_ns)
-            elif now_ns - state.heard_ns > (SILENT_NS if state.peer.purpose == PEER else DESERTED_NS):
-                self._close(link, now_ns)
+                    self.close(link, now_ns)
+            elif now_ns - state.heard_ns > (SILENT_NS if state.peer.purpose == PEER else SNAPSHOT_IDLE_NS):
+                self.close(link, now_ns)
         for incarnation in [known for known in self.heard_ns if not self.linked(known)]:
             if now_ns - self.heard_ns[incarnation] > 10 * SECOND:
                 del self.heard_ns[incarnation]

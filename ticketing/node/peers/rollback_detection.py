@@ -1,10 +1,8 @@
-"""What members have shown of their Raft state, and whether a member now shows itself rolled back (spec 9,
-Identity).
+"""Detects a member whose Raft state has gone backwards. See docs/internals/specification.md#cluster.
 
-State is volatile, so a process that forgot its term or its vote (a restored machine image, a clone) could
-vote twice in one term. The hello of a new link states term, vote and last index, and covers the receiver's
-nonce: it was made after that nonce was sent, so it must not fall behind anything that its sender had shown
-before. What arrived later says nothing: it may be younger than the hello.
+A restored or cloned machine can forget its term or vote, and then vote twice in one term. A handshake reports the
+sender's Raft state as of some time after our nonce was sent. That state must not be behind anything observed before
+the nonce. Later observations prove nothing, because they may be newer than the report.
 """
 
 from __future__ import annotations
@@ -15,81 +13,71 @@ from typing import NamedTuple
 from ticketing.raft.types import Member
 
 MEMBERS_MAX = 64
-"""Members kept in a record. A domain has at most 6 at a time; what was heard of longest ago makes room."""
+"""The number of members remembered. A domain has at most 6 at a time, and the oldest record is evicted."""
 
 
 class Shows(NamedTuple):
-    """A process's own Raft state as it states it in a hello."""
+    """The Raft state that a process reports in a handshake."""
 
     term: int = 0
     vote: Member | None = None
-    """Whom it voted for in `term`; None states that it has not voted there."""
+    """None means that the process has not voted in `term`."""
     last_index: int = 0
 
 
-class Shown(NamedTuple):
-    """The greatest term a member has shown, and the vote it has shown in it (None: nothing known of a
-    vote).
-    """
+class Observation(NamedTuple):
+    """The highest term observed from a member, and its vote in that term if known."""
 
     term: int
     vote: Member | None
 
 
-Mark = Mapping[Member, Shown]
-"""What every member had shown at the moment an own nonce was sent. Records are immutable, so a shallow
-copy holds.
-"""
+Mark = Mapping[Member, Observation]
+"""The observations at the moment a nonce was sent. They are immutable, so a shallow copy is enough."""
 
 
 class ShownRecord:
-    """Keeps, for each member, the greatest term that it has shown and its vote there. Bounded by
-    `MEMBERS_MAX`.
-    """
+    """Remembers each member's highest observed term and its vote in that term."""
 
-    __slots__ = ("_shown",)
+    __slots__ = ("_observed",)
 
     def __init__(self) -> None:
-        self._shown: dict[Member, Shown] = {}
+        self._observed: dict[Member, Observation] = {}
 
     def seen(self, member: Member, term: int, vote: Member | None = None) -> None:
-        """`member` has shown that it is in `term` and, if `vote` is given, whom it voted for there.
+        """Record a member's real term (never a PreVote's prospective one) and, if known, its vote.
 
-        Real terms only, never the prospective one of a PreVote. A vote request or an AppendEntries shows a
-        vote for its own sender, a granted vote one for whoever asked, an accepted hello the one that it
-        states.
+        A vote request or an append implies a vote for the sender, and a granted vote one for the candidate.
         """
-        shown = self._shown.get(member)
-        if shown is None:
-            while len(self._shown) >= MEMBERS_MAX:
-                del self._shown[next(iter(self._shown))]
-        elif term < shown.term or (term == shown.term and (vote is None or vote == shown.vote)):
+        observed = self._observed.get(member)
+        if observed is None:
+            while len(self._observed) >= MEMBERS_MAX:
+                del self._observed[next(iter(self._observed))]
+        elif term < observed.term or (term == observed.term and (vote is None or vote == observed.vote)):
             return
-        elif term == shown.term and shown.vote is not None:
-            # Two votes in one term on running links: the first stays, so that the next hello is judged by it.
+        elif term == observed.term and observed.vote is not None:
+            # Keep the first of two votes in one term, so that the next handshake is checked against it.
             return
         else:
-            del self._shown[member]
-        self._shown[member] = Shown(term, vote)
+            del self._observed[member]
+        self._observed[member] = Observation(term, vote)
 
     def mark(self) -> Mark:
-        """To be taken at the moment an own nonce is sent, for the judgement of what covers that nonce."""
-        return self._shown.copy()
+        """Return the baseline for a handshake. Call this when the nonce is sent."""
+        return self._observed.copy()
 
     def rolled_back(self, member: Member, shows: Shows, mark: Mark) -> bool:
-        """Whether `shows` falls behind the mark: a lower term, or another vote in the same term.
+        """Return whether the report has a lower term than the baseline, or a changed or forgotten vote.
 
-        No vote where one had been shown is another vote. The last index is not judged here: logs may be cut.
+        The last index is not checked, because logs can be truncated legitimately.
         """
-        shown = mark.get(member)
-        if shown is None:
+        observed = mark.get(member)
+        if observed is None:
             return False
-        if shows.term != shown.term:
-            return shows.term < shown.term
-        return shown.vote is not None and shows.vote != shown.vote
+        if shows.term != observed.term:
+            return shows.term < observed.term
+        return observed.vote is not None and shows.vote != observed.vote
 
     def forget(self, member: Member) -> None:
-        """Drops a member that a committed configuration has removed: it is refused for that, whatever it
-        shows.
-        """
-        self._shown.pop(member, None)
+        """Drop a removed member, whose links are refused in any case."""
+        self._observed.pop(member, None)
