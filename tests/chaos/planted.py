@@ -26,7 +26,7 @@ SHARED = (
     "expires-early",
     "extension-not-counted",
     "second-in-queue",
-    "releases-for-anybody",
+    "stale-token-releases",
     "token-twice",
     "wait-too-short",
 )

@@ -192,7 +192,7 @@ def test_reflected_to_its_own_process_a_dialler_finds_itself() -> None:
     pair = Pair(dialler=victim, acceptor=victim, to="")
     pair.run()
     assert failure(pair.dialler).reason == Refusal.OWN_PROCESS
-    assert failure(pair.acceptor) == (Refusal.OWN_PROCESS, "refuses: own_process", True, None)
+    assert failure(pair.acceptor) == (Refusal.OWN_PROCESS, "the peer refused: own_process", True, None)
     assert not victim.judged
 
 
@@ -328,7 +328,7 @@ def test_a_refusing_dialler_says_why_and_is_believed() -> None:
     pair.run()
     assert failure(pair.dialler).reason == Refusal.REMOVED
     assert not failure(pair.dialler).by_peer
-    assert failure(pair.acceptor)[:3] == (Refusal.REMOVED, "refuses: removed", True)
+    assert failure(pair.acceptor)[:3] == (Refusal.REMOVED, "the peer refused: removed", True)
 
 
 def test_a_reason_of_a_newer_program_is_handed_on() -> None:

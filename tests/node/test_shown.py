@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.node.peers.rollback_detection import MEMBERS_MAX, Shown, ShownRecord, Shows
+from ticketing.node.peers.rollback_detection import MEMBERS_MAX, Observation, ShownRecord, Shows
 from ticketing.raft.types import Member
 
 A, B, C = Member(1, 11), Member(2, 22), Member(3, 33)
@@ -55,7 +55,7 @@ def test_a_late_message_of_a_lower_term_lowers_nothing() -> None:
     record = ShownRecord()
     record.seen(A, 5, B)
     record.seen(A, 4, C)
-    assert record.mark()[A] == Shown(5, B)
+    assert record.mark()[A] == Observation(5, B)
 
 
 def test_a_message_without_vote_does_not_wipe_the_vote() -> None:
@@ -69,7 +69,7 @@ def test_a_vote_shown_later_in_the_term_is_kept() -> None:
     record = ShownRecord()
     record.seen(A, 5)
     record.seen(A, 5, B)
-    assert record.mark()[A] == Shown(5, B)
+    assert record.mark()[A] == Observation(5, B)
 
 
 def test_a_second_vote_in_a_term_does_not_replace_the_first() -> None:

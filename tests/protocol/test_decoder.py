@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
-from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, U64_MAX, key_problem
+from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, key_problem
 
 Encode = Callable[[int, int, int, bytes], bytes]
 
@@ -23,8 +23,8 @@ keys = st.one_of(
     st.integers(120, 200).map(lambda length: b"k" * length),
 )
 good_keys = keys.filter(lambda key: key_problem(key) is None)
-owners = st.integers(0, U64_MAX) | st.just(0x0A0A0A0A0A0A0A0A)
-cancellable = st.integers(OWNER_TOP_BIT, U64_MAX)
+owners = st.integers(0, 2**64 - 1) | st.just(0x0A0A0A0A0A0A0A0A)
+cancellable = st.integers(OWNER_TOP_BIT, 2**64 - 1)
 tokens = st.integers(1, TOKEN_LIMIT - 1) | st.just(0x0A0A0A0A0A0A0A0A)
 seconds = st.integers(0, 0xFFFF)
 leases = st.integers(1, 250)
@@ -332,7 +332,7 @@ def test_numbers_that_do_not_fit_are_not_clipped() -> None:
     with pytest.raises(struct.error):
         frames.encode_q(0x10000, 30, OWNER, b"k")
     with pytest.raises(struct.error):
-        frames.encode_release(U64_MAX + 1, b"k")
+        frames.encode_release(2**64 - 1 + 1, b"k")
     with pytest.raises(struct.error):
         frames.encode_granted_waited(5, OWNER, -1, b"k")
 

@@ -9,7 +9,6 @@ from ticketing.protocol.fields import (
     HELLO_BYTES_MAX,
     KEY_BYTES_MAX,
     OWNER_TOP_BIT,
-    U64_MAX,
     address_problem,
     escaped,
     hello_text,
@@ -51,7 +50,7 @@ def test_what_is_wrong_with_a_key_is_said(key: bytes, words: str) -> None:
 @settings(max_examples=50)
 def test_an_owner_has_its_top_bit_set_and_63_bits_of_chance(random_bytes: bytes) -> None:
     owner = new_owner(random_bytes)
-    assert OWNER_TOP_BIT <= owner <= U64_MAX
+    assert OWNER_TOP_BIT <= owner <= 2**64 - 1
     assert owner % OWNER_TOP_BIT == int.from_bytes(random_bytes, "big") % OWNER_TOP_BIT
 
 

@@ -52,6 +52,16 @@ def change(term: int, configuration: Configuration) -> WireEntry:
     return WireEntry(term, EntryKind.CONFIGURATION, data, 0)
 
 
+def refusal_of(raft: Raft, size: int, *, reserved: bool = False) -> str | None:
+    """Return why `propose` should refuse `size` bytes, or None."""
+    if raft.role is not Role.LEADER:
+        return "not_leader"
+    if raft.transferring is not None:
+        return "transferring"
+    budget, reserve = raft.rooms()
+    return "full" if size > budget + reserve * reserved else None
+
+
 def output_of(raft: Raft, now_ns: int) -> Output:
     """Takes the output. Where `has_output` said that there is none, nothing may be in it."""
     expected = raft.has_output
@@ -196,7 +206,7 @@ class Hand:
     def propose(self, *datas: bytes) -> list[tuple[Member, Message]]:
         """Proposes in one turn."""
         for data in datas:
-            assert self.raft.propose(data, self.now), self.raft.refusal(len(data))
+            assert self.raft.propose(data, self.now), refusal_of(self.raft, len(data))
         return self.turn()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
+from tests.raft.hand import refusal_of
 from tests.raft.showing import show_configuration, show_entries, show_progress
 from tests.raft.stage import Letter, Player, Snapshot, Stage
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner
@@ -221,7 +222,7 @@ def _propose(stage: Stage, words: list[str], options: Options) -> None:
     size = int(options.pop("size", "0"))
     for text in words[1:]:
         data = text.encode().ljust(size, b".")
-        refusal = player.raft.refusal(len(data), reserved=reserved)
+        refusal = refusal_of(player.raft, len(data), reserved=reserved)
         index = player.raft.propose(data, stage.now, reserved=reserved)
         assert (refusal is None) == (index > 0)
         if refusal is not None:

@@ -1,6 +1,6 @@
 """The byte bound on what is not committed (spec 9; field report F078)."""
 
-from tests.raft.hand import B, C, Hand, commands, leader, only
+from tests.raft.hand import B, C, Hand, commands, leader, only, refusal_of
 from ticketing.raft.log import ENTRY_OVERHEAD
 from ticketing.raft.messages import AppendEntries, AppendReply, WireEntry
 from ticketing.raft.replica import APPLY_SLICE_BYTES
@@ -11,36 +11,36 @@ SETTINGS = RaftSettings(uncommitted_bytes_max=10_000, uncommitted_bytes_reserved
 
 def test_the_default_is_16_mib_of_which_1_mib_is_reserved() -> None:
     hand = leader()
-    assert hand.raft.room() == 15 * MIB - ENTRY_OVERHEAD
-    assert hand.raft.room(reserved=True) == 16 * MIB - ENTRY_OVERHEAD
+    assert hand.raft.rooms()[0] == 15 * MIB - ENTRY_OVERHEAD
+    assert sum(hand.raft.rooms()) == 16 * MIB - ENTRY_OVERHEAD
 
 
 def test_what_fits_the_room_is_taken_and_nothing_more() -> None:
     hand = leader(settings=SETTINGS)
-    room = hand.raft.room()
+    room = hand.raft.rooms()[0]
     last = hand.raft.last_index
-    assert hand.raft.refusal(room + 1) == "full"
+    assert refusal_of(hand.raft, room + 1) == "full"
     assert hand.raft.propose(b"x" * (room + 1), hand.now) == 0
     assert hand.raft.last_index == last, "a refusal changes nothing"
-    assert hand.raft.refusal(room) is None
+    assert refusal_of(hand.raft, room) is None
     assert hand.raft.propose(b"x" * room, hand.now) == last + 1
-    assert hand.raft.room() == 0
+    assert hand.raft.rooms()[0] == 0
 
 
 def test_what_frees_keys_has_a_reserve_of_its_own() -> None:
     hand = leader(settings=SETTINGS)
-    hand.propose(b"x" * hand.raft.room())
+    hand.propose(b"x" * hand.raft.rooms()[0])
     assert hand.raft.propose(b"grant", hand.now) == 0
     assert hand.raft.propose(b"release", hand.now, reserved=True)
-    assert 0 < hand.raft.room(reserved=True) < 2_000
+    assert 0 < sum(hand.raft.rooms()) < 2_000
 
 
 def test_commitment_makes_room() -> None:
     hand = leader(settings=SETTINGS)
-    full = hand.raft.room()
+    full = hand.raft.rooms()[0]
     hand.propose(b"x" * full)
     hand.acknowledge(B)
-    assert hand.raft.room() == full
+    assert hand.raft.rooms()[0] == full
 
 
 def test_f078_a_new_leader_counts_what_earlier_terms_left() -> None:
@@ -48,9 +48,9 @@ def test_f078_a_new_leader_counts_what_earlier_terms_left() -> None:
     hand.append(B, 2, (1, 1), commands(*[2] * 30))
     hand.lead()
     left = 30 * (len(b"term 2") + ENTRY_OVERHEAD) + ENTRY_OVERHEAD
-    assert hand.raft.room() == 8_000 - left - ENTRY_OVERHEAD
+    assert hand.raft.rooms()[0] == 8_000 - left - ENTRY_OVERHEAD
     hand.acknowledge(C)
-    assert hand.raft.room() == 8_000 - ENTRY_OVERHEAD
+    assert hand.raft.rooms()[0] == 8_000 - ENTRY_OVERHEAD
 
 
 def test_f078_flapping_leaders_cannot_amass_a_log() -> None:
@@ -77,7 +77,7 @@ def test_an_entry_s_own_weight_is_counted_so_that_empty_ones_are_bounded_too() -
 def test_nobody_but_a_leader_takes_proposals() -> None:
     hand = Hand()
     assert hand.raft.propose(b"x", hand.now) == 0
-    assert (hand.raft.refusal(1), hand.raft.room()) == ("not_leader", 0)
+    assert (refusal_of(hand.raft, 1), hand.raft.rooms()[0]) == ("not_leader", 0)
     assert only(AppendEntries, hand.turn()) == []
 
 

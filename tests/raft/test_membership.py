@@ -40,8 +40,8 @@ def test_other_learners_stay_through_a_swap() -> None:
         (Configuration((A, A, B)), "twice"),
         (Configuration((A, B, C), learners=(C,)), "as well"),
         (Configuration((A, B, C), learners=(Member(2, 99),)), "share a NodeId"),
-        (Configuration((A, B, D)), "joint configuration only"),
-        (Configuration((A, B, D), outgoing=(A, B, E)), "voters in force"),
+        (Configuration((A, B, D)), "needs a joint"),
+        (Configuration((A, B, D), outgoing=(A, B, E)), "current voters"),
     ],
 )
 def test_what_cannot_follow_is_refused_with_a_reason(wanted: Configuration, why: str) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.raft.hand import FIVE, THREE, A, B, C, D, E, Hand, commands, leader, only
+from tests.raft.hand import FIVE, THREE, A, B, C, D, E, Hand, commands, leader, only, refusal_of
 from ticketing.raft.election import Role
 from ticketing.raft.membership import with_learner
 from ticketing.raft.messages import AppendEntries, PreVoteRequest, StaleTerm, TimeoutNow, VoteRequest
@@ -30,8 +30,8 @@ def test_f073_a_target_that_lags_is_caught_up_first() -> None:
 def test_nothing_is_taken_meanwhile_so_that_the_target_can_arrive() -> None:
     hand = leader()
     hand.raft.transfer(B, hand.now)
-    assert hand.raft.refusal(1) == "transferring"
-    assert hand.raft.room() == hand.raft.room(reserved=True) == 0
+    assert refusal_of(hand.raft, 1) == "transferring"
+    assert hand.raft.rooms()[0] == sum(hand.raft.rooms()) == 0
     assert hand.raft.propose(b"x", hand.now, reserved=True) == 0
     assert hand.raft.last_index == 2
 

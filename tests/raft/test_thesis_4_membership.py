@@ -113,8 +113,8 @@ def test_a_change_is_refused_while_the_lead_is_given_away() -> None:
 
 def test_the_byte_bound_does_not_stand_against_a_change() -> None:
     hand = leader()
-    hand.propose(b"x" * hand.raft.room())
-    assert hand.raft.room() == 0
+    hand.propose(b"x" * hand.raft.rooms()[0])
+    assert hand.raft.rooms()[0] == 0
     assert propose(hand, LEARNING)
 
 

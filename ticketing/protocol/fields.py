@@ -30,8 +30,6 @@ OWNER_TOP_BIT: Final = 1 << 63
 """Distinguishes a cancellable owner from a fencing token in replies. Legacy clients may leave it clear."""
 TOKEN_MAX: Final = 1 << 62
 """The previous name of TOKEN_LIMIT."""
-U16_MAX: Final = 0xFFFF
-U64_MAX: Final = 0xFFFF_FFFF_FFFF_FFFF
 
 # Characters that Unicode calls printable but that display nothing: Hangul fillers, the Braille blank, the combining
 # grapheme joiner, Khmer inherent vowels and variation selectors.

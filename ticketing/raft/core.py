@@ -308,6 +308,10 @@ class Raft:
 
     # --- proposals
 
+    def room(self, *, reserved: bool = False) -> int:
+        """Return the size of the largest data that `propose` would accept."""
+        return sum(self.rooms()) if reserved else self.rooms()[0]
+
     def rooms(self) -> tuple[int, int]:
         """Return how many bytes `propose` accepts, and how many more it accepts with `reserved`."""
         lead = self._election.lead

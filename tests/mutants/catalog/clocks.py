@@ -8,7 +8,7 @@ MUTANTS = (
         "ticketing/node/clock/gate.py",
         "return abs(difference_ns) + error_ns <= self.delta_ns // 2 and",
         "return abs(difference_ns) - error_ns <= self.delta_ns and",
-        "a wall clock that may be anywhere within delta counts as near",
+        "the gate ignores the measurement error",
         "no grant while the clocks are unproven",
     ),
     Mutant(
@@ -16,7 +16,7 @@ MUTANTS = (
         "ticketing/node/clock/gate.py",
         "            and known.low_ns <= wall_ns - now_ns <= known.high_ns\n",
         "",
-        "an open gate is kept although the wall clock has moved",
+        "the cached gate stays open after a wall-clock step",
         "no grant while the clocks are unproven",
     ),
     Mutant(
@@ -24,14 +24,14 @@ MUTANTS = (
         "ticketing/node/clock/samples.py",
         "SAMPLE_VALID_NS = 3 * SECOND",
         "SAMPLE_VALID_NS = 300 * SECOND",
-        "a wall clock that was measured long ago still counts",
+        "an expired clock sample still counts",
         "no grant while the clocks are unproven",
     ),
     Mutant(
         "minority-opens-the-gate",
         "ticketing/node/clock/gate.py",
-        "missing = len(voters) // 2 + 1",
-        "missing = len(voters) // 2",
+        "missing = majority(len(voters))",
+        "missing = majority(len(voters)) - 1",
         "one clock fewer than a majority opens the gate",
         "no grant while the clocks are unproven",
     ),
@@ -40,7 +40,7 @@ MUTANTS = (
         "ticketing/node/clock/gate.py",
         " and clock.rate_outside(now_ns) is not True\n",
         "\n",
-        "the gate stays open although elapsed clocks are proved to run at other rates",
+        "the gate stays open although clock rates provably differ",
         "no grant while the clocks are unproven",
     ),
     Mutant(
@@ -48,7 +48,7 @@ MUTANTS = (
         "ticketing/node/clock/gate.py",
         "return self._rate_against(now_ns, me, voters) or self._rate_against(now_ns, me, outgoing)",
         "return False",
-        "a leader whose elapsed clock is proved wrong lets leases end by it",
+        "a leader expires leases although its clock rate is provably wrong",
         "no expiry by a wrong clock",
     ),
 )

@@ -300,7 +300,7 @@ class PeerHandshake:
         if message.format < FORMAT_OLDEST or message.format_oldest > FORMAT:
             return self._fail(
                 "format",
-                f"the peer supports link formats {message.format_oldest} to {message.format}, "
+                f"speaks formats {message.format_oldest} to {message.format}, "
                 f"this node {FORMAT_OLDEST} to {FORMAT}",
             )
         self._record(payload)
