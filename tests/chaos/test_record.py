@@ -109,7 +109,7 @@ def test_tokens_fall(one: Told, other: Told) -> None:
 def test_what_was_granted_is_lost(one: Told) -> None:
     one.holds(1, 1, 2, 100, 6)
     one.gives_back(1, 3, held=False)
-    breaks("N although held", one)
+    breaks("N while held", one)
 
 
 @pytest.mark.parametrize("changed", ["way", "time"])

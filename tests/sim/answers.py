@@ -1,7 +1,6 @@
-"""What members have really said to their leaders, and what these, and they themselves, may make of it.
+"""Checks votes, barriers and follower commits against the messages that members really sent.
 
-All of it is judged at the first step of a mistake: a round that counts as answered, a barrier that passes, an entry
-that a follower commits. What comes of such a mistake shows seldom and late.
+These checks catch a bug at its first step, because its visible consequences are rare and come late.
 """
 
 from __future__ import annotations
@@ -11,54 +10,54 @@ from collections.abc import Sequence
 from tests.sim.quorum import majority
 from tests.sim.world import Violation
 from ticketing.raft.core import Output, Raft
-from ticketing.raft.leader import Lead
+from ticketing.raft.leader import LeaderState
 from ticketing.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
 from ticketing.raft.types import Configuration, Member
 
 
-class Spoken:
-    """What one member has answered, by term."""
+class Acknowledged:
+    """One member's acknowledgements, by term."""
 
     __slots__ = ("matches", "rounds")
 
     def __init__(self) -> None:
         self.rounds: dict[int, int] = {}
-        """The newest round that it has answered."""
+        """The newest acknowledged round."""
         self.matches: dict[int, int] = {}
-        """Up to where its log equals its leader's."""
+        """The highest acknowledged index."""
 
 
-class Asked:
-    """The barriers of one lead."""
+class BarrierRounds:
+    """The barriers of one leader term."""
 
     __slots__ = ("before", "begun", "lead", "round")
 
-    def __init__(self, lead: Lead, begun: int) -> None:
+    def __init__(self, lead: LeaderState, begun: int) -> None:
         self.lead = lead
         self.begun = begun
-        """How many barriers the member had begun in its life when its last turn ended."""
+        """The member's barrier count at the end of its last iteration."""
         self.round = 0
         """The newest round at that time."""
         self.before: dict[int, int] = {}
-        """By barrier: the newest round when the turn began in which it was asked for."""
+        """By barrier id: the newest round before the iteration that began the barrier."""
 
 
 class Answers:
-    """Of all members of all domains."""
+    """The votes and acknowledgements of all members in all domains."""
 
     def __init__(self) -> None:
-        self._spoken: dict[Member, Spoken] = {}
-        self._asked: dict[Raft, Asked] = {}
+        self._acked: dict[Member, Acknowledged] = {}
+        self._barrier_rounds: dict[Raft, BarrierRounds] = {}
         self._voted: dict[tuple[Raft, int], Member] = {}
-        """By member and term: for whom it has voted, as it said itself, or showed by campaigning."""
+        """The vote of each (member, term), either granted or implied by campaigning."""
 
     def answered_round(self, member: Member, term: int) -> int:
-        """The newest round of this term's leader that the member has answered."""
-        spoken = self._spoken.get(member)
-        return 0 if spoken is None else spoken.rounds.get(term, 0)
+        """Return the newest round that the member has acknowledged in this term."""
+        acked = self._acked.get(member)
+        return 0 if acked is None else acked.rounds.get(term, 0)
 
     def carrying_out(self, name: str, raft: Raft, output: Output) -> None:
-        """Notes what the member is about to say, and judges the barriers that it takes for passed."""
+        """Record the member's outgoing messages, and check the barriers that it reports as passed."""
         for member, message in output.messages:
             if isinstance(message, VoteAnswer):
                 if message.granted:
@@ -66,32 +65,32 @@ class Answers:
             elif isinstance(message, VoteRequest):
                 self._vote(name, raft, message.term, raft.me)
             elif isinstance(message, AppendReply | AppendRefusal):
-                spoken = self._spoken.get(raft.me)
-                if spoken is None:
-                    spoken = self._spoken[raft.me] = Spoken()
+                acked = self._acked.get(raft.me)
+                if acked is None:
+                    acked = self._acked[raft.me] = Acknowledged()
                 term = message.term
-                spoken.rounds[term] = max(spoken.rounds.get(term, 0), message.round)
+                acked.rounds[term] = max(acked.rounds.get(term, 0), message.round)
                 if isinstance(message, AppendReply):
-                    spoken.matches[term] = max(spoken.matches.get(term, 0), message.match)
+                    acked.matches[term] = max(acked.matches.get(term, 0), message.match)
         if output.barriers:
             self._check_barriers(name, raft, output.barriers)
 
     def _vote(self, name: str, voter: Raft, term: int, candidate: Member) -> None:
-        """One vote a term and process life, also within one turn (thesis 3.4)."""
+        """A member votes once per term, even within one iteration (thesis 3.4)."""
         former = self._voted.setdefault((voter, term), candidate)
         if former != candidate:
             raise Violation("one vote a term", f"{name} votes for {former} and {candidate} in {term}")
 
     def _check_barriers(self, name: str, raft: Raft, passed: Sequence[int]) -> None:
-        """A majority has answered a round that began after the question (thesis 6.4)."""
+        """A majority must have acknowledged a round that began after the barrier (thesis 6.4)."""
         lead = raft._election.lead
-        asked = self._asked.get(raft)
+        rounds = self._barrier_rounds.get(raft)
         assert lead is not None
         for barrier in passed:
-            # One that was asked for in this very turn: nobody has answered any of its rounds yet.
+            # The default covers a barrier begun in this iteration, which no member can have acknowledged.
             before = lead.replication.round
-            if asked is not None and asked.lead is lead:
-                before = asked.before.pop(barrier, before)
+            if rounds is not None and rounds.lead is lead:
+                before = rounds.before.pop(barrier, before)
             configurations = (raft.configuration, raft.committed_configuration)
             if not any(self._majority_after(raft, configuration, before) for configuration in configurations):
                 raise Violation(
@@ -102,26 +101,26 @@ class Answers:
         me, term = raft.me, raft.term
         return majority(lambda voter: voter == me or self.answered_round(voter, term) > round_, configuration)
 
-    def after_leaders_turn(self, raft: Raft, lead: Lead) -> None:
-        """Remembers the rounds before which barriers were asked for."""
-        asked, begun = self._asked.get(raft), raft._barriers_begun
-        if asked is None or asked.lead is not lead:
-            asked = self._asked[raft] = Asked(lead, begun)
-        elif asked.begun != begun:
-            for barrier in range(asked.begun + 1, begun + 1):
-                asked.before[barrier] = asked.round
-            asked.begun = begun
-        asked.round = lead.replication.round
+    def after_leaders_turn(self, raft: Raft, lead: LeaderState) -> None:
+        """Record the round that preceded each new barrier."""
+        rounds, begun = self._barrier_rounds.get(raft), raft._barriers_begun
+        if rounds is None or rounds.lead is not lead:
+            rounds = self._barrier_rounds[raft] = BarrierRounds(lead, begun)
+        elif rounds.begun != begun:
+            for barrier in range(rounds.begun + 1, begun + 1):
+                rounds.before[barrier] = rounds.round
+            rounds.begun = begun
+        rounds.round = lead.replication.round
 
     def check_commit(self, name: str, raft: Raft) -> None:
-        """A follower commits what its leader has vouched for, no more (thesis 3.5, receiver rule 5).
+        """A follower commits only entries that it has matched with its leader (thesis 3.5, receiver rule 5).
 
-        To be called where the commit index rose in a turn that began and ended in the same term.
+        Call this when the commit index rose during an iteration in which the term did not change.
         """
-        spoken = self._spoken.get(raft.me)
-        vouched = 0 if spoken is None else spoken.matches.get(raft.term, 0)
-        if raft.commit_index > max(vouched, raft.log_base_index):
+        acked = self._acked.get(raft.me)
+        matched = 0 if acked is None else acked.matches.get(raft.term, 0)
+        if raft.commit_index > max(matched, raft._replica.log.base_index):
             raise Violation(
-                "no commit of what was not compared",
-                f"{name} commits {raft.commit_index}, its log is the leader's up to {vouched}",
+                "commit only matched entries",
+                f"{name} commits {raft.commit_index}, but its log matches only up to {matched}",
             )

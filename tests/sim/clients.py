@@ -1,4 +1,4 @@
-"""Clients that speak the wire, in good manners and bad, and write down what they saw in true time."""
+"""Simulated clients. They speak the wire protocol, sometimes incorrectly, and record a history in true time."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from ticketing.protocol import frames
 from ticketing.protocol.handshake import READY
 
 SILENT_NS = 10 * S
-LET_IN_NS = 3 * S
-"""From dialling to authentication; who is not let in by then goes on to the next address."""
+HANDSHAKE_NS = 3 * S
+"""The time allowed from dialling to authentication, before trying the next address."""
 LEADERLESS_MAX = 3
-"""Looks, a second apart. The library keeps a session to each address, so that it is not bound to such a node."""
-SESSIONS_REMEMBERED = 64
+"""Seconds spent on a node that knows no leader. The real library connects to all nodes, so it never gets stuck."""
+RETRIES_MAX = 64
 STAYS_NS = 1500 * MS
 CONNECT_WITHIN_NS = 300 * MS
 BACK_OFF_MAX_NS = 800 * MS
 
 
 class Client:
-    """One client process. `addresses` are those of all places, each with its machine."""
+    """One client process. `addresses` maps each node's client address to its machine."""
 
     def __init__(
         self,
@@ -59,18 +59,18 @@ class Client:
         self._to_resend: list[Request] = []
         self._former: str | None = None
         self._stays_until_ns = 0
-        self._thinking = False
+        self._act_scheduled = False
         world.after(world.between(0, CONNECT_WITHIN_NS), self._connect)
         world.after(S, self._watch)
 
     @property
     def ready(self) -> bool:
-        """Whether it has a session."""
+        """Whether the client has an authenticated session."""
         return self._session is not None and self._session.ready
 
     @property
     def machine(self) -> str | None:
-        """Where its session is, or would be."""
+        """The machine that the client is connected or connecting to."""
         return None if self._session is None else self._addresses[self._session.address]
 
     # --- connecting
@@ -91,46 +91,46 @@ class Client:
         session.end.io = session
 
     def accepted(self, end: End, purpose: str) -> None:
-        raise AssertionError("nobody dials a client")
+        raise AssertionError("clients accept no connections")
 
     def connected(self, end: End) -> None:
         pass
 
     def refused(self, end: End, *, by_host: bool) -> None:
-        self._over(end.io)
+        self._on_closed(end.io)
 
     def lost(self, end: End, *, by_timeout: bool) -> None:
-        self._over(end.io)
+        self._on_closed(end.io)
 
-    def _leave(self, session: Session, hint: str | None) -> None:
-        """Ends a session of our own accord."""
+    def _disconnect(self, session: Session, hint: str | None) -> None:
+        """Close the session from the client's side."""
         self._hint = hint
         self.network.hang_up(session.end)
-        self._over(session)
+        self._on_closed(session)
 
     def stop_listening(self) -> None:
-        """Reads nothing more on its session, and goes on sending."""
+        """Stop reading from the session, but keep sending."""
         session = self._session
         if self.alive and session is not None:
             self.world.say(self.name, "stops reading")
             self.network.stop_reading(session.end)
 
     def listen(self) -> None:
-        """Reads what has come meanwhile."""
+        """Resume reading."""
         session = self._session
         if self.alive and session is not None and not session.end.reads:
-            self.world.say(self.name, "reads on")
+            self.world.say(self.name, "resumes reading")
             self.network.read_on(session.end)
 
     def wander(self) -> None:
-        """Turns to any node, and waits there for a while for it to lead or to name another leader than now."""
+        """Switch to another node, and wait there briefly for it to lead or to name a new leader."""
         session = self._session
         if self.alive and session is not None and session.ready:
             self._former = session.leader
             self._stays_until_ns = self.world.now + STAYS_NS
-            self._leave(session, None)
+            self._disconnect(session, None)
 
-    def _over(self, session: object) -> None:
+    def _on_closed(self, session: object) -> None:
         if not isinstance(session, Session) or session is not self._session or not self.alive:
             return
         world = self.world
@@ -153,9 +153,9 @@ class Client:
                 elif world.chance(self.manners.cancel_lost):
                     self._to_cancel.append((request.ident, request.key))
         session.open.clear()
-        del self._to_cancel[:-SESSIONS_REMEMBERED]
-        del self._to_resend[:-SESSIONS_REMEMBERED]
-        del self._to_release[:-SESSIONS_REMEMBERED]
+        del self._to_cancel[:-RETRIES_MAX]
+        del self._to_resend[:-RETRIES_MAX]
+        del self._to_release[:-RETRIES_MAX]
         self._back_off_ns = 100 * MS if session.ready else min(2 * self._back_off_ns, BACK_OFF_MAX_NS)
         wait = 1 * MS if self._hint is not None and session.ready else self._back_off_ns
         world.after(world.between(wait // 2, wait), self._connect)
@@ -168,20 +168,20 @@ class Client:
         if session is None:
             return
         session.leaderless = session.leaderless + 1 if session.ready and session.leader is None else 0
-        silent_max_ns = SILENT_NS if session.ready else LET_IN_NS
+        silent_max_ns = SILENT_NS if session.ready else HANDSHAKE_NS
         if self.world.now - session.heard_ns > silent_max_ns or session.leaderless > LEADERLESS_MAX:
-            self._leave(session, None)
+            self._disconnect(session, None)
 
-    # --- asking
+    # --- requests
 
-    def _think_soon(self) -> None:
-        if not self._thinking:
-            self._thinking = True
-            self.world.after(self.world.between(*self.manners.think_ns), self._think)
+    def _act_soon(self) -> None:
+        if not self._act_scheduled:
+            self._act_scheduled = True
+            self.world.after(self.world.between(*self.manners.think_ns), self._act)
 
-    def _think(self) -> None:
-        """Asks for the next thing. It goes on with the next reply where nothing can be done before."""
-        self._thinking = False
+    def _act(self) -> None:
+        """Send the next request. If that is not possible, the next reply triggers another attempt."""
+        self._act_scheduled = False
         session = self._session
         if not self.alive or session is None or not session.ready:
             return
@@ -189,7 +189,7 @@ class Client:
         if world.chance(manners.garbage):
             self._send_raw(session, world.rng.randbytes(world.rng.randrange(1, 40)))
             session.garbled = True
-            self._think_soon()
+            self._act_soon()
             return
         if world.chance(manners.mistakes):
             self._make_mistake(session)
@@ -202,14 +202,14 @@ class Client:
         elif session.leader == self._former and world.now < self._stays_until_ns:
             pass
         elif session.leader is not None and session.leader != session.own:
-            self._leave(session, session.leader)
+            self._disconnect(session, session.leader)
             return
         elif not manners.stray:
             return
-        self._think_soon()
+        self._act_soon()
 
     def _catch_up(self, session: Session) -> None:
-        """What waited for a leader."""
+        """Send the requests that were waiting for a leader."""
         for owner, key in self._to_cancel:
             self._cancel(session, owner, key)
         self._to_cancel.clear()
@@ -221,7 +221,7 @@ class Client:
         self._to_resend.clear()
 
     def acquire(self, session: Session) -> None:
-        """One new request."""
+        """Send a new acquire."""
         world, manners = self.world, self.manners
         key = b"%b-%d" % (manners.prefix, world.rng.randrange(manners.keys))
         wait = world.rng.choice(manners.waits)
@@ -235,7 +235,7 @@ class Client:
             world.after(world.between(0, wait * S), lambda: self._cancel_if_open(session, request))
 
     def _resend(self, session: Session, lost: Request) -> None:
-        """The same request once more, as published clients do: its lease counts from the first time."""
+        """Repeat a request, as legacy clients do. Its lease counts from the first attempt."""
         left_ns = max(lost.sent_ns + lost.wait * S - self.world.now, 0)
         copy = Request(
             lost.op,
@@ -269,7 +269,7 @@ class Client:
         self._send(session, request, "release", frames.encode_release(hold.token, hold.key))
 
     def release_for_another(self, hold: Hold) -> bool:
-        """Releases what another client holds; whether there is a session for it."""
+        """Release another client's lock. Return False if there is no session."""
         session = self._session
         if not self.alive or session is None or not session.ready:
             return False
@@ -277,7 +277,7 @@ class Client:
         return True
 
     def extend_for_another(self, hold: Hold) -> None:
-        """Extends it; nobody counts on the answer."""
+        """Extend another client's lock."""
         session = self._session
         if self.alive and session is not None and session.ready and hold.released_ns is None:
             self._send_extend(session, hold)
@@ -309,13 +309,13 @@ class Client:
         session.open.setdefault((request.ident, request.key, kind), []).append(request)
         self.history.add(request)
         if self.world.log is not None:
-            self.world.say(self.name, "ask", repr(request))
+            self.world.say(self.name, "request", repr(request))
         self._send_raw(session, frame)
 
     def _send_raw(self, session: Session, data: bytes) -> None:
         self.network.send(session.end, data)
 
-    # --- hearing
+    # --- replies
 
     def arrived(self, end: End, data: bytes) -> None:
         session = end.io
@@ -330,13 +330,13 @@ class Client:
             if handshake.outcome is None:
                 return
             if handshake.outcome != READY:
-                self._leave(session, None)
+                self._disconnect(session, None)
                 return
             session.handshake = None
             session.leader = handshake.leader
             session.own = handshake.banner.node_address if handshake.banner is not None else None
             data = handshake.rest
-            self._think_soon()
+            self._act_soon()
         replies = session.decoder.feed(data)
         if session.decoder.problem is not None:
             raise Violation("malformed reply", f"{self.name}: {session.decoder.detail}")
@@ -348,20 +348,21 @@ class Client:
     def _reply(
         self, session: Session, opcode: str, token: int, owner: int, waited_ms: int, key: bytes
     ) -> None:
-        self._think_soon()
+        self._act_soon()
         if opcode == "L":
             session.leader = key.decode()
         elif opcode in "ME":
             if opcode == "E" and key == b"bad_frame" and not self.manners.garbage:
                 raise Violation("bad_frame", f"{self.name} sent none")
-            self._leave(session, key.decode() if opcode == "M" else None)
+            self._disconnect(session, key.decode() if opcode == "M" else None)
         elif opcode in "AGTBV":
             self._answered(session, opcode, token, owner, waited_ms, key, "acquire")
         elif token & TOP_BIT:
             waits = (token, key, "acquire") in session.open
             self._answered(session, opcode, 0, token, 0, key, "cancel")
             if waits and not (opcode == "N" and session.garbled):
-                # One answer for both: it was taken out of the queue. `N` may also say that it never stood there.
+                # One reply answers both the cancel and the dequeued acquire. After garbage, `N` may mean it was
+                # never queued.
                 self._answered(session, "R", 0, token, 0, key, "acquire")
         elif opcode == "X":
             self._answered(session, opcode, token, token, 0, key, "extend")
@@ -375,7 +376,7 @@ class Client:
     ) -> None:
         requests = session.open.get((ident, key, kind))
         if requests is None and self.manners.garbage:
-            self._leave(session, None)  # what it sent went together with the frame behind it
+            self._disconnect(session, None)  # the garbage merged with the next frame
             return
         if requests is None:
             raise Violation("uncorrelated reply", f"{self.name}: {opcode} {ident:x} {key!r}")
@@ -387,11 +388,13 @@ class Client:
         request.answered_ns = now
         request.token = token
         request.waited_ms = waited_ms
-        # An `N` to a token may be meant for an extension as well as for a release: what was sent first was read.
-        twins = session.open.get((ident, key, "extend"), []) if (opcode, kind) == ("N", "release") else []
-        self.history.was_read(min((request, *twins), key=lambda asked: asked.order), now)
+        # `N` could answer either a release or an extension, so only the earlier one is known to have been read.
+        extensions = (
+            session.open.get((ident, key, "extend"), []) if (opcode, kind) == ("N", "release") else []
+        )
+        self.history.was_read(min((request, *extensions), key=lambda asked: asked.order), now)
         if self.world.log is not None:
-            self.world.say(self.name, "answer", repr(request))
+            self.world.say(self.name, "reply", repr(request))
         if opcode in "AG":
             self._granted(request)
         elif kind == "cancel":
@@ -404,7 +407,7 @@ class Client:
             self._extended(session, request)
 
     def _send_late_copy(self, session: Session, cancel: Request) -> None:
-        """What was sent on a session that is over can still come: here it does, behind its cancel."""
+        """Simulate a request from a closed session that arrives after its cancel."""
         for former in reversed(self.history.requests):
             if former.op in "AQ" and former.ident == cancel.ident:
                 if former.session != session.number:
@@ -440,7 +443,7 @@ class Client:
             keep_ns = request.lease * S + world.between(-10 * MS, 200 * MS)
         if world.chance(manners.extend):
             if request.lease < 30 and world.chance(0.5):
-                # It relies on the extension.
+                # Hold beyond the original lease, relying on the extension.
                 keep_ns = request.lease * S + world.between(0, 2 * S)
             world.after(world.between(0, request.lease * S), lambda: self._extend(hold))
             for _ in range(manners.extend_times - 1):
@@ -478,10 +481,10 @@ class Client:
                 hold.until_ns = max(hold.until_ns, until_ns)
                 return
 
-    # --- the end
+    # --- shutdown
 
     def vanish(self, *, power: bool) -> None:
-        """The client is gone: its process, or its machine."""
+        """Kill the client's process, or with `power` its machine."""
         if self.alive:
             self.alive = False
             self.world.say(self.name, "power off" if power else "vanish")
@@ -492,7 +495,7 @@ class Client:
             self.network.drop_host(self)
 
     def unanswered(self, before_ns: int) -> Request | None:
-        """A request on the living session that should have had its answer by `before_ns`."""
+        """Return a request on the open session whose reply was due before `before_ns`."""
         session = self._session
         if session is None or not session.ready or not self.alive or session.garbled:
             return None

@@ -1,35 +1,34 @@
-"""What clients saw, and whether it can have been the service that was promised (spec 1).
+"""Checks a client history against the guarantees in docs/internals/specification.md#overview.
 
-The checker knows nothing of nodes, logs or leaders: only what was sent and received when, in true time, what a client
-may conclude from its own clock (spec 10, Conservative end), and what the rig says beside that (`history_facts`). Each
-rule is one function, so that a finding has a name. It judges the simulator's runs and, over hours and millions of
-requests, those of `tests/chaos`: no rule compares every request of a key with every other.
+The checker is a black box. It sees requests and replies in true time, each client's conservative lease end, and a
+few facts from the harness. Each rule is one function. Chaos runs record millions of requests, so no rule may be
+quadratic in the requests per key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.history_endings import endings_are_facts, not_held_is_a_fact
-from tests.sim.history_facts import LOST, SURE, Facts, Hold, Request, first_cancels
-from tests.sim.history_leases import leases_end, not_free_is_a_fact
-from tests.sim.history_queue import first_come_first_served, nobody_is_passed_over
+from tests.sim.history_endings import not_held_is_true, releases_are_true
+from tests.sim.history_facts import LOST, SURE, Hold, Observations, Request, first_cancels
+from tests.sim.history_leases import leases_expire, not_free_is_true
+from tests.sim.history_queue import first_come_first_served, no_waiter_is_skipped
 from tests.sim.world import MS, S, Violation
 
 __all__ = ["LOST", "History", "Hold", "Request"]
 
 
-class History(Facts):
-    """Everything that all clients of a run saw, and its judge."""
+class History(Observations):
+    """A recorded history that can check itself."""
 
     def check(self, *, rates_hold: bool = True) -> None:
-        """Raises `Violation` for the first rule that was broken. Beyond rho nothing is promised of time."""
+        """Raise `Violation` for the first broken rule. Timing rules apply only while clock rates are within rho."""
         for rule in (*TIMED_RULES, *RULES) if rates_hold else RULES:
             rule(self)
 
 
-def one_holder(history: Facts) -> None:
-    """No two overlapping valid holds of one key, and of those that follow each other the later has the higher token."""
+def one_holder(history: Observations) -> None:
+    """Valid holds of one key never overlap, and each has a higher fencing token than the one before."""
     for holds in history.of_key().values():
         domains: dict[int | None, list[Hold]] = {}
         for hold in holds:
@@ -37,10 +36,10 @@ def one_holder(history: Facts) -> None:
                 domain = history.formed_after(hold.token) if history.apart else None
                 domains.setdefault(domain, []).append(hold)
         for valid in domains.values():
-            _held_in_turn(history, sorted(valid, key=lambda hold: hold.from_ns))
+            _check_sequential(history, sorted(valid, key=lambda hold: hold.from_ns))
 
 
-def _held_in_turn(history: Facts, valid: list[Hold]) -> None:
+def _check_sequential(history: Observations, valid: list[Hold]) -> None:
     latest: Hold | None = None
     highest: Hold | None = None
     for hold in valid:
@@ -48,19 +47,19 @@ def _held_in_turn(history: Facts, valid: list[Hold]) -> None:
             raise Violation("one holder", f"{latest!r} and {hold!r}")
         if latest is None or history.end_ns(hold) > history.end_ns(latest):
             latest = hold
-        # Each held the key when its grant was read: what was read later had been granted later.
+        # Each grant was still valid when it was read, so the reading order is the granting order.
         if highest is not None and hold.token < highest.token:
             raise Violation("tokens rise", f"{highest!r}, then {hold!r}")
         highest = hold
 
 
-def tokens_rise(history: Facts) -> None:
-    """Tokens are given once, and rise with real time: whoever asked after one was seen has a higher one."""
+def tokens_rise(history: Observations) -> None:
+    """Fencing tokens are unique, and a request sent after a token was seen receives a higher one."""
     seen: dict[int, Hold] = {}
     for hold in history.holds:
         other = seen.get(hold.token)
         if other is not None and (other.key, other.request.ident) != (hold.key, hold.request.ident):
-            raise Violation("a token once", f"{other!r} and {hold!r}")
+            raise Violation("unique fencing tokens", f"{other!r} and {hold!r}")
         seen[hold.token] = hold
     read: list[tuple[int, int, Hold | Request]] = [(hold.from_ns, hold.token, hold) for hold in history.holds]
     read += [
@@ -80,8 +79,8 @@ def tokens_rise(history: Facts) -> None:
             raise Violation("tokens rise", f"{highest[2]!r}, then {hold!r}")
 
 
-def waited_is_possible(history: Facts) -> None:
-    """What `G` says of the wait cannot exceed what passed at the client (spec 10)."""
+def waited_is_possible(history: Observations) -> None:
+    """The wait reported in `G` cannot exceed the time that passed at the client."""
     for request in history.requests:
         if request.answer == "G":
             passed_ns = request.answered_ns - request.sent_ns
@@ -93,8 +92,8 @@ def _in_range(request: Request) -> bool:
     return request.wait <= 255 and 1 <= request.lease <= 250
 
 
-def waits_last(history: Facts) -> None:
-    """`T` of an acquire with a wait comes when its wait is over, not before, unless it was cancelled."""
+def no_early_timeout(history: Observations) -> None:
+    """An acquire does not time out before its wait is over, unless it was cancelled."""
     cancelled = first_cancels(history)
     for request in history.requests:
         if request.answer != "T" or request.op not in "AQ" or not request.wait or not _in_range(request):
@@ -109,8 +108,8 @@ def waits_last(history: Facts) -> None:
             raise Violation("T too early", f"{passed_ns / S:.3f} s: {request!r}")
 
 
-def refusals_have_a_reason(history: Facts) -> None:
-    """`B`: a bound is met; the clocks are unproven, for a request that cannot wait for them; for an `A`, no lead."""
+def refusals_have_a_reason(history: Observations) -> None:
+    """`B` needs a cause: a limit, a closed gate for a try-acquire, or a non-leader for a legacy acquire."""
     if not history.bounds_are_wide:
         return
     serving = history.serving
@@ -133,10 +132,10 @@ def refusals_have_a_reason(history: Facts) -> None:
             raise Violation("B without a bound", f"{request!r}")
 
 
-def cancelled_get_nothing(history: Facts) -> None:
-    """A late copy of a request is granted nothing once its owner's cancel was answered (spec 3, `C`).
+def cancelled_get_nothing(history: Observations) -> None:
+    """A late copy of a request is not granted after its cancel was answered.
 
-    Not where the cancel came on the session that carried the request: there is no other copy then.
+    A cancel on the request's own session is exempt, because no other copy can exist then.
     """
     carried: dict[int, int] = {}
     answered: dict[int, int] = {}
@@ -157,23 +156,23 @@ def cancelled_get_nothing(history: Facts) -> None:
             if cancelled_ns < max(
                 (formed for first, formed in history.domains if first <= request.token), default=0
             ):
-                continue  # in a former domain: the next one knows nothing of it
+                continue  # cancels do not carry over into a new domain
             raise Violation("a cancelled owner gets nothing", f"{request!r}")
 
 
-TIMED_RULES: tuple[Callable[[Facts], None], ...] = (
+TIMED_RULES: tuple[Callable[[Observations], None], ...] = (
     one_holder,
     waited_is_possible,
-    waits_last,
-    not_held_is_a_fact,
-    nobody_is_passed_over,
-    leases_end,
+    no_early_timeout,
+    not_held_is_true,
+    no_waiter_is_skipped,
+    leases_expire,
 )
-RULES: tuple[Callable[[Facts], None], ...] = (
+RULES: tuple[Callable[[Observations], None], ...] = (
     tokens_rise,
     refusals_have_a_reason,
-    endings_are_facts,
-    not_free_is_a_fact,
+    releases_are_true,
+    not_free_is_true,
     first_come_first_served,
     cancelled_get_nothing,
 )

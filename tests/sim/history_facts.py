@@ -1,4 +1,4 @@
-"""What clients saw: requests, holds, and what the rig can say beside them. The rules that judge it are in `history`."""
+"""The recorded history: requests, holds, and the facts that the harness adds."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from tests.sim.history_serving import Serving
 from tests.sim.world import S
 
 SURE = 998
-"""Per mille of a wait or lease that has passed at least where a node's clock shows all of it, within rho."""
+"""Thousandths of a duration that have certainly passed once a node's clock shows all of it."""
 
 LOST = "lost"
-"""In place of an answer: the session ended first."""
+"""Recorded as the answer when the session closed first."""
 
 
 class Request:
-    """One request of one client, and what became of it."""
+    """One client request and its outcome."""
 
     __slots__ = (
         "answer",
@@ -45,13 +45,13 @@ class Request:
         self.session = session
         self.sent_ns = sent_ns
         self.first_ns = sent_ns
-        """When it was sent for the first time, where this is a copy of one that got no answer."""
+        """The send time of the original, if this is a resend."""
         self.order = -1
-        """Its place among all requests of the history: on one session they were sent in this order."""
+        """The position in the history, which is the sending order within a session."""
         self.wait = wait
         self.lease = lease
         self.clock_ns = 0
-        """The client's own clock before its first byte could leave."""
+        """The client's own clock just before sending."""
         self.answer: str | None = None
         self.answered_ns = 0
         self.token = 0
@@ -71,7 +71,7 @@ class Request:
 
 
 class Hold:
-    """One ownership as its holder sees it."""
+    """One grant as its holder sees it."""
 
     __slots__ = ("from_ns", "key", "released_ns", "request", "token", "until_ns")
 
@@ -81,13 +81,13 @@ class Hold:
         self.token = token
         self.from_ns = from_ns
         self.until_ns = until_ns
-        """The conservative end, in true time; later where it was extended."""
+        """The conservative lease end in true time, including extensions."""
         self.released_ns: int | None = None
         """When its release, or the cancel of its owner, was invoked."""
 
     @property
     def end_ns(self) -> int:
-        """Until when the holder could rely on it."""
+        """The end of the time in which the holder could rely on the lock."""
         return self.until_ns if self.released_ns is None else min(self.until_ns, self.released_ns)
 
     def __repr__(self) -> str:
@@ -98,59 +98,58 @@ class Hold:
         )
 
 
-class Facts:
-    """Everything that all clients of a run saw."""
+class Observations:
+    """Everything that the clients of one run observed."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
         self.holds: list[Hold] = []
         self.ended_sessions: dict[int, int] = {}
-        """Session to when its client saw the end of it."""
+        """When the client saw each session close."""
         self.nodes: dict[int, str] = {}
-        """Session to the address of the node that it goes to, where that is known."""
+        """The node address of each session, if known."""
         self.read_upto: dict[int, list[tuple[int, int]]] = {}
-        """By session: (at, order): at that time it was clear that all up to this request had been read."""
+        """By session: (time, order) pairs. By that time the node had read all requests up to that order."""
         self.bounds_are_wide = True
-        """No limit of the nodes was so low that these clients could meet it."""
+        """The clients cannot reach any of the nodes' capacity limits."""
         self.stale_ns = 2 * S
-        """A leader that a majority has left may say so much later that a key is not free: `T` promises no more than
-        that nothing was acquired.
-        """
+        """How long a deposed leader can still report a key as taken. `T` promises only that nothing was acquired."""
         self.snapshot_ns = 0
-        """What a snapshot may take: a leader that has its stamps from one lets leases last so much longer."""
+        """The longest snapshot transfer. Leases restored from a snapshot can last this much longer."""
         self.underway_ns = 0
-        """What got no answer may still be read by a node so long after it was sent."""
+        """How long after sending an unanswered request can still reach a node."""
         self.serving: Serving | None = None
-        """Who served when, where that is known."""
+        """The periods in which each node was the serving leader, if known."""
         self.domains: list[tuple[int, int]] = []
-        """First token, and when it formed, of each domain, in order."""
+        """(first fencing token, bootstrap time) of each domain, in order."""
         self.apart = False
-        """Domains followed each other without the wait between them: only within each one is a key held once."""
+        """A new domain skipped the wait for old leases, so mutual exclusion holds only within each domain."""
         self.revoked: dict[int, int] = {}
-        """By token: when an operator began to end its ownership."""
+        """When an operator began to revoke each fencing token."""
         self.on_cancel_answered: Callable[[int, bytes], None] = lambda _owner, _key: None
         """Called when a client reads the answer to a `C`."""
 
     def add(self, request: Request) -> None:
-        """A request is sent; those of one session in the order in which they are written."""
+        """Record a request. Requests of one session must be added in sending order."""
         request.order = len(self.requests)
         self.requests.append(request)
 
     def was_read(self, request: Request, at_ns: int) -> None:
-        """Its answer was seen on its session. What is written behind it at the same moment may be read later."""
+        """Record that a reply proves the request was read. A later request in the same write may not have been."""
         self.read_upto.setdefault(request.session, []).append((at_ns, request.order))
 
     def end_ns(self, hold: Hold) -> int:
-        """Until when it was a hold for its holder and the operators."""
+        """Return the end of a hold, taking revocation into account."""
         return min(hold.end_ns, self.revoked.get(hold.token, hold.end_ns))
 
     def formed_after(self, token: int) -> int | None:
-        """When a domain after the one that this token is of had formed."""
+        """Return when the domain that followed this fencing token's domain was formed."""
         return next((formed_ns for first_token, formed_ns in self.domains if first_token > token), None)
 
     def may_have_held(self, request: Request, from_ns: int, to_ns: int) -> bool:
-        """Whether it can have been granted within that time, be it never told, and its lease run out: a grant that is
-        over before it could be answered is answered `T` (spec 4). Nobody else held the key for as long.
+        """Return whether the key was unheld long enough for this request's whole lease to pass unseen.
+
+        A grant that expires before its reply is written is answered with `T`.
         """
         lease_ns = request.lease * S * SURE // 1000
         free_ns = from_ns
@@ -176,7 +175,7 @@ class Facts:
         return keys
 
 
-def first_cancels(history: Facts) -> dict[tuple[int, bytes], int]:
+def first_cancels(history: Observations) -> dict[tuple[int, bytes], int]:
     """When each (owner, key) was first cancelled."""
     found: dict[tuple[int, bytes], int] = {}
     for request in history.requests:

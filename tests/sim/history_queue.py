@@ -1,28 +1,28 @@
-"""Whether who came first was served first."""
+"""Rules for FIFO order."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
-from tests.sim.history_facts import SURE, Facts, Hold, Request, first_cancels
+from tests.sim.history_facts import SURE, Hold, Observations, Request, first_cancels
 from tests.sim.world import S, Violation
 
 
-def first_come_first_served(history: Facts) -> None:
-    """Among granted requests for one key on sessions that lived until then the earlier was granted first.
+def first_come_first_served(history: Observations) -> None:
+    """Of two granted requests for one key, the earlier gets the lower fencing token.
 
-    Earlier is what a client can know: on the same session, or surely read before the other was sent.
+    A request is earlier if it came first on the same session, or was certainly read before the other was sent.
     """
     granted = _granted(history)
-    surely_read = _Reading(history)
+    surely_read = _ReadTimes(history)
     for holds in granted.values():
         last: dict[int, Hold] = {}
-        """By session: the grant with the highest token of what was sent there before."""
+        """By session: the highest grant among its earlier requests."""
         read = sorted(((surely_read.at(hold.request), hold) for hold in holds), key=lambda one: one[0])
         position = 0
         highest: Hold | None = None
-        """Of what was surely read before the request at hand was sent."""
+        """The highest grant among requests certainly read before the current one was sent."""
         for hold in holds:
             request = hold.request
             while read[position][0] < request.sent_ns:
@@ -38,10 +38,10 @@ def first_come_first_served(history: Facts) -> None:
                 last[request.session] = hold
 
 
-def _granted(history: Facts) -> dict[bytes, list[Hold]]:
-    """By key, as they were sent: what was asked once, on a session that lived until the grant.
+def _granted(history: Observations) -> dict[bytes, list[Hold]]:
+    """Return the holds by key in sending order, without resends and sessions that closed before the grant.
 
-    A leader that was followed by another one drops its queue, and tells so to every session that lives.
+    A leader change drops the queue, and only open sessions are told.
     """
     granted: dict[bytes, list[Hold]] = {}
     ended = history.ended_sessions
@@ -55,35 +55,35 @@ def _granted(history: Facts) -> dict[bytes, list[Hold]]:
     return granted
 
 
-class _Reading:
-    """When it was clear that what had been sent on a session was read."""
+class _ReadTimes:
+    """The times by which requests were certainly read."""
 
-    def __init__(self, history: Facts) -> None:
-        self._times = {session: [at for at, _order in told] for session, told in history.read_upto.items()}
+    def __init__(self, history: Observations) -> None:
+        self._times = {session: [at for at, _order in marks] for session, marks in history.read_upto.items()}
         self._upto = {
-            session: list(accumulate((order for _at, order in told), max))
-            for session, told in history.read_upto.items()
+            session: list(accumulate((order for _at, order in marks), max))
+            for session, marks in history.read_upto.items()
         }
 
     def at(self, request: Request) -> int:
-        """The time for this request, far in the future where it never was clear."""
+        """Return that time for a request, or a time far in the future if it is unknown."""
         upto = self._upto.get(request.session, [])
         found = bisect_left(upto, request.order)
         return self._times[request.session][found] if found < len(upto) else 1 << 62
 
 
-def nobody_is_passed_over(history: Facts) -> None:
-    """Nobody's wait runs out while a later request for the key is granted within it, by the same node.
+def no_waiter_is_skipped(history: Observations) -> None:
+    """No request times out while the same node grants the key to a later request within its wait.
 
-    A node that stands down says so to whoever waits: `T` comes of the lead in which the request was read. Another
-    node may have led meanwhile, so nothing is known of what was granted there.
+    A leader that steps down answers its waiters, so `T` comes from the term in which the request was read. Grants
+    by other nodes prove nothing.
     """
     if not history.nodes:
         return
     granted = _granted(history)
     sent = {key: [hold.request.sent_ns for hold in holds] for key, holds in granted.items()}
     cancels = first_cancels(history)
-    surely_read = _Reading(history)
+    surely_read = _ReadTimes(history)
     for request in history.requests:
         if request.answer != "T" or request.op not in "AQ" or not request.wait:
             continue
@@ -106,4 +106,4 @@ def nobody_is_passed_over(history: Facts) -> None:
                 and history.nodes.get(other.session) == node
                 and not history.may_have_held(request, request.sent_ns, hold.from_ns)
             ):
-                raise Violation("nobody is passed over", f"{request!r}, but {hold!r}")
+                raise Violation("no waiter is skipped", f"{request!r}, but {hold!r}")

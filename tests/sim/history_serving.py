@@ -1,4 +1,4 @@
-"""When which node served: what the rig knows of leaders and the history's rules of time rest on."""
+"""Records when each node was the serving leader. The timing rules depend on it."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
     from ticketing.node.leader.state import Lead
 
 NEVER_NS = 1 << 62
-GAP_NS = 200 * MS
-"""A leader has something to do every 50 ms: after a longer gap it stood still."""
+STALL_NS = 200 * MS
+"""A leader runs every 50 ms, so a longer pause than this is a stall."""
 
 
 class Stretch:
-    """A time in which one node served as the same leader, in the same state, without standing still."""
+    """A period in which a node served in one term, with unchanged abilities and no stall."""
 
     __slots__ = ("ends", "from_ns", "gate", "lead", "to_ns")
 
@@ -26,35 +26,34 @@ class Stretch:
         self.from_ns = from_ns
         self.to_ns = to_ns
         self.ends = ends
-        """Leases that are over could be ended: its clock's rate is not proved wrong, and there was room in the log."""
+        """The leader could expire leases: its clock rate was not in doubt, and it had proposal budget."""
         self.gate = gate
-        """Keys could be granted."""
+        """The clock gate was open."""
 
     def spans_ns(self, from_ns: int, to_ns: int) -> int:
-        """How much of it lies between."""
+        """Return the overlap with an interval."""
         return min(self.to_ns, to_ns) - max(self.from_ns, from_ns)
 
 
 class Serving:
-    """All stretches of a run, by the address of the node."""
+    """All serving periods of a run, by node address."""
 
     def __init__(self, within_ns: int) -> None:
         self.within_ns = within_ns
-        """Who leads on for so long has committed what it proposed before, or would have lost the lead."""
+        """A leader that keeps serving for this long must have committed its earlier proposals."""
         self.nodes: dict[str, list[Stretch]] = {}
         self._long: list[tuple[Stretch, int]] | None = None
-        """Those that were long enough, with when their leads began."""
+        """A cache of the periods of at least that length, each with the start of its term."""
 
     def add(self, node: str, stretch: Stretch) -> None:
-        """One more; those of a node in their order."""
+        """Add a node's next period."""
         self.nodes.setdefault(node, []).append(stretch)
         self._long = None
 
     def expired_by(self, granted_ns: int, lasts_ns: int, carried_ns: int) -> int:
-        """When a lease has surely been ended that was granted, or extended, at that time at the latest.
+        """Return a time by which a lease that started no later than `granted_ns` has certainly been expired.
 
-        A leader's stamp is no younger than its lead, nor than what brought it the entry, or the snapshot, was under
-        way after the grant.
+        A later leader's timestamp is no later than the start of its term, and at most `carried_ns` after the grant.
         """
         if self._long is None:
             began: dict[int, int] = {}
@@ -76,16 +75,16 @@ class Serving:
         return found
 
     def could_grant(self, node: str, from_ns: int, to_ns: int) -> bool:
-        """Whether the node could have granted a free key to a head of its queue between these times."""
+        """Return whether the node was able to grant a free key in this interval."""
         return any(
             stretch.ends and stretch.gate and stretch.spans_ns(from_ns, to_ns) >= self.within_ns
             for stretch in self.nodes.get(node, ())
         )
 
     def gate_was_open(self, node: str, from_ns: int, to_ns: int) -> bool:
-        """Whether it served with an open gate all the time.
+        """Return whether the node served with an open gate throughout.
 
-        Nobody sees which gate the first turn of a stretch began with, nor that of a lead's last turn.
+        The gate is not observed at the start of a period's first iteration, or in a term's last one.
         """
         return any(
             stretch.gate and stretch.from_ns <= from_ns and stretch.to_ns >= to_ns
@@ -93,14 +92,14 @@ class Serving:
         )
 
     def led_throughout(self, node: str, from_ns: int, to_ns: int) -> bool:
-        """Whether it served as the same leader all the time."""
+        """Return whether the node served in one term throughout."""
         stretches = self.nodes.get(node, ())
         before = {stretch.lead for stretch in stretches if stretch.from_ns <= from_ns}
         return any(stretch.lead in before for stretch in stretches if stretch.to_ns >= to_ns)
 
 
 class ServingNotes:
-    """Notes who serves."""
+    """Builds `Serving` by observing simulated processes."""
 
     def __init__(self, world: World, serving: Serving) -> None:
         self._world = world
@@ -109,7 +108,7 @@ class ServingNotes:
         self._leads = 0
 
     def after_turn(self, process: Process) -> None:
-        """To be called after every turn of a process."""
+        """Observe a process after each of its iterations."""
         lead = process.node.lead
         if lead is not None and lead.serving:
             self._note(process, lead)
@@ -117,13 +116,13 @@ class ServingNotes:
             del self._present[process]
 
     def _note(self, process: Process, lead: Lead) -> None:
-        now, desk = self._world.now, lead.lock_manager
-        ends, gate = desk.expiry.rate_ok and not is_starved(desk), desk.gate_open
+        now, manager = self._world.now, lead.lock_manager
+        ends, gate = manager.expiry.rate_ok and not is_starved(manager), manager.gate_open
         present = self._present.get(process)
         number = -1
         if present is not None and present[0] is lead:
             stretch = present[1]
-            if stretch.ends is ends and stretch.gate is gate and now - stretch.to_ns <= GAP_NS:
+            if stretch.ends is ends and stretch.gate is gate and now - stretch.to_ns <= STALL_NS:
                 stretch.to_ns = now
                 return
             number = stretch.lead

@@ -1,6 +1,6 @@
-"""What a serving leader owes: nobody is forgotten, a lease ends, and its bounds hold.
+"""Liveness and capacity invariants of the lock manager.
 
-A mistake here breaks no promise at once: somebody waits until something else happens to the key, or for ever.
+A bug here breaks no safety guarantee. It leaves a request waiting until something else touches its key.
 """
 
 from __future__ import annotations
@@ -18,28 +18,29 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 LATE_NS = 1 * S
-"""How long after its time the end of an ownership is proposed at most, where nothing stands against it."""
-STOOD_STILL_NS = 200 * MS
-"""Without a turn for so long the loop stood still: what came due meanwhile may take another turn."""
-LOOK_EVERY_NS = 100 * MS
-ROOM_BYTES = 512
-"""More than any one command takes."""
+"""The longest allowed delay in proposing an expiry or release that nothing blocks."""
+STALL_NS = 200 * MS
+"""A longer pause between iterations is a stall, after which overdue work may take another iteration."""
+CHECK_EVERY_NS = 100 * MS
+COMMAND_BYTES = 512
+"""More than the size of any command."""
 AMPLE_BYTES = 64 * 1024
-"""With so much room nobody takes it away from somebody else."""
-TURNS = 2
-"""What is owed at the end of so many turns in a row is forgotten: the first of them may have brought the reason why it
-is owed, and has left it to the next one. No key of a run is far enough back in the pump for more.
+"""With this much budget, keys do not compete for it."""
+ITERATIONS = 2
+"""Work that is pending after this many consecutive iterations is stuck.
+
+The first may have created it, and no run defers enough keys to need a third.
 """
-TURNS_CROWDED = 20
-"""The same where others may have taken the room."""
+ITERATIONS_CONGESTED = 20
+"""The same limit when keys compete for budget."""
 DROPPED_MAX = 500
-"""Waiters of ended sessions that leave in one turn."""
+"""The number of disconnected waiters removed per iteration."""
 
-Debt = Waiter | Request | int | ManagerSession
+Work = Waiter | Request | int | ManagerSession
 
 
-class _Unreceived:
-    """A grant that was on its way when the session ended that had asked for it."""
+class _Undelivered:
+    """A grant whose session ended while it was in flight."""
 
     __slots__ = ("since_ns", "token", "waiter")
 
@@ -51,85 +52,85 @@ class _Unreceived:
 
 
 class Owed:
-    """What one lead owed when its last turn ended in which anything was decided."""
+    """Tracks the work that a leader has left pending from one iteration to the next."""
 
     __slots__ = (
         "_able_ns",
-        "_debts",
+        "_checked_ns",
         "_lead",
-        "_looked_ns",
         "_overdue",
+        "_pending",
         "_rate_ns",
         "_seen_ns",
         "_taken_over",
-        "_unreceived",
+        "_undelivered",
     )
 
     def __init__(self) -> None:
         self._lead: Lead | None = None
-        self._debts: dict[KeyState | ManagerSession, tuple[Debt, int]] = {}
-        """What comes next for a key, or a session that is over, and at the ends of how many turns in a row."""
-        self._unreceived: dict[bytes, _Unreceived] = {}
+        self._pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
+        """For each key or ended session: its next piece of work, and for how many iterations it has been pending."""
+        self._undelivered: dict[bytes, _Undelivered] = {}
         self._able_ns: int | None = None
-        """Since when it could propose the end of an ownership, and below that of a lease that is over."""
+        """Since when the leader has been able to propose releases; `_rate_ns` is the same for expiries."""
         self._rate_ns: int | None = None
         self._seen_ns = 0
-        self._looked_ns = 0
+        self._checked_ns = 0
         self._overdue: set[tuple[int, int]] = set()
-        """Token and renewal of the leases that were long over at the last look, with nothing in flight."""
+        """(fencing token, renewal) of leases that were long overdue at the last check, with nothing in flight."""
         self._taken_over = 0
 
     def before_applying(self, lead: Lead) -> None:
-        """To be called before the lead's entries are applied."""
+        """Record undelivered grants before the leader applies entries."""
         if lead is self._lead:
             for state in lead.lock_manager.keys.states.values():
                 waiter = state.grantee
                 if waiter is not None and waiter.session.ended:
-                    self._unreceived[state.key] = _Unreceived(waiter)
+                    self._undelivered[state.key] = _Undelivered(waiter)
 
     def after_turn(self, process: Process, raft: Raft, lead: Lead) -> None:
-        """To be called after every turn of a process with a lead that had any work."""
+        """Check a leader after each iteration that did any work."""
         if lead is not self._lead:
             self._lead = lead
             self._taken_over = lead.lock_manager._stats.counters["taken_over"]
-            self._debts.clear()
-            self._unreceived.clear()
+            self._pending.clear()
+            self._undelivered.clear()
             self._overdue.clear()
             self._able_ns = self._rate_ns = None
         self._check_bounds(process, lead)
-        desk = lead.lock_manager
-        may_end = sum(budget_left(desk)) >= ROOM_BYTES
+        manager = lead.lock_manager
+        may_end = sum(budget_left(manager)) >= COMMAND_BYTES
         if not lead.serving or lead._entries or raft.transferring is not None or not may_end:
-            self._debts.clear()
+            self._pending.clear()
             self._able_ns = self._rate_ns = None
             return
         now_ns = process.clock.elapsed_ns()
-        if now_ns - self._seen_ns > STOOD_STILL_NS:
+        if now_ns - self._seen_ns > STALL_NS:
             self._able_ns = self._rate_ns = None
         self._seen_ns = now_ns
         if self._able_ns is None:
             self._able_ns = now_ns
-        if not desk.expiry.rate_ok:
+        if not manager.expiry.rate_ok:
             self._rate_ns = None
         elif self._rate_ns is None:
             self._rate_ns = now_ns
-        if desk.keys.states or self._debts or desk.waiting:
-            self._check_debts(process, lead, now_ns)
+        if manager.keys.states or self._pending or manager.waiting:
+            self._check_pending(process, lead, now_ns)
         if not process.node.settings.legacy_resend and not process.node.settings.standalone:
-            self._check_unreceived(process, lead, now_ns)
-        if now_ns - self._looked_ns >= LOOK_EVERY_NS:
-            self._looked_ns = now_ns
+            self._check_undelivered(process, lead, now_ns)
+        if now_ns - self._checked_ns >= CHECK_EVERY_NS:
+            self._checked_ns = now_ns
             if self._rate_ns is not None and now_ns - self._rate_ns > LATE_NS:
                 self._check_leases(process, lead, now_ns)
 
     # --- bounds
 
     def _check_bounds(self, process: Process, lead: Lead) -> None:
-        """Those of spec 4, counted anew, and the counts that refusals rest on."""
-        desk, limits, clients = lead.lock_manager, process.node.settings.limits, process.node.clients
+        """Recount everything that has a capacity limit, and compare with the limits and the manager's counts."""
+        manager, limits, clients = lead.lock_manager, process.node.settings.limits, process.node.clients
         most = max(
-            desk.waiting,
-            len(desk.keys.states) + len(desk._table.held),
+            manager.waiting,
+            len(manager.keys.states) + len(manager._table.held),
             len(clients._ready),
             len(clients._held),
         )
@@ -138,87 +139,91 @@ class Owed:
         ):
             return
         waiting, free, longest, free_states = 0, 0, 0, 0
-        held = desk._table.held
-        for key, state in desk.keys.states.items():
+        held = manager._table.held
+        for key, state in manager.keys.states.items():
             waiting += state.waiting + (state.try_waiter is not None)
-            # One that was only asked about, to release, extend or revoke it, is none that anybody wants to have.
+            # A key that is active only for a release, extension or revocation does not count.
             wanted = state.waiting or state.try_waiter is not None or state.grantee is not None
             free += bool(wanted) and key not in held
             free_states += state.free
             if state.waiting > longest:
                 longest = state.waiting
-        seats = [seat.count for seat in desk._waiters._sessions.values()]
+        per_session = [own.count for own in manager._waiters._sessions.values()]
         for what, count, limit in (
-            ("wait", waiting, limits.waiters),
-            ("wait for one key", longest, limits.waiters_per_key),
-            ("wait in one session", max(seats, default=0), limits.waiters_per_session),
+            ("waiters", waiting, limits.waiters),
+            ("waiters for one key", longest, limits.waiters_per_key),
+            ("waiters in one session", max(per_session, default=0), limits.waiters_per_session),
             ("keys", len(held) + free, limits.keys),
             ("sessions", len(clients._ready), limits.sessions),
             ("held back", len(clients._held), limits.held_back),
         ):
             if count > limit:
-                raise Violation("bounded queues", f"{process.name}: {count} {what}, {limit} may")
+                raise Violation("bounded queues", f"{process.name}: {count} {what}, the limit is {limit}")
         for what, count, counted in (
-            ("wait", waiting, desk.waiting),
-            ("wait in all sessions", sum(seats), desk.waiting),
-            ("free keys", free_states, desk.keys.free_count),
+            ("waiters", waiting, manager.waiting),
+            ("waiters in all sessions", sum(per_session), manager.waiting),
+            ("free keys", free_states, manager.keys.free_count),
         ):
             if count != counted:
                 raise Violation("bounded queues", f"{process.name}: {count} {what}, {counted} are counted")
 
-    # --- nobody is forgotten
+    # --- stuck requests
 
-    def _check_debts(self, process: Process, lead: Lead, now_ns: int) -> None:
-        desk = lead.lock_manager
-        former = self._debts
-        debts: dict[KeyState | ManagerSession, tuple[Debt, int]] = {}
-        limit = TURNS if budget_left(desk)[0] >= AMPLE_BYTES else TURNS_CROWDED
-        for state in desk.keys.states.values():
-            debt = None if state.in_flight else self._debt(lead, state, now_ns)
-            if debt is not None:
-                before, turns = former.get(state, (None, 0))
-                turns = turns + 1 if before is debt or before == debt else 1
-                if turns >= limit:
+    def _check_pending(self, process: Process, lead: Lead, now_ns: int) -> None:
+        manager = lead.lock_manager
+        former = self._pending
+        pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
+        limit = ITERATIONS if budget_left(manager)[0] >= AMPLE_BYTES else ITERATIONS_CONGESTED
+        for state in manager.keys.states.values():
+            work = None if state.in_flight else self._next_work(lead, state, now_ns)
+            if work is not None:
+                before, iterations = former.get(state, (None, 0))
+                iterations = iterations + 1 if before is work or before == work else 1
+                if iterations >= limit:
                     raise Violation(
-                        "nobody is forgotten",
-                        f"{process.name}: {state.key!r}, {_shown(debt)}, {turns} turns in a row",
+                        "no stuck request",
+                        f"{process.name}: {state.key!r}, {_describe(work)}, {iterations} iterations in a row",
                     )
-                debts[state] = debt, turns
-        for session, seat in desk._waiters._sessions.items():
-            if session.ended and seat.count < DROPPED_MAX:
-                _, turns = former.get(session, (None, 0))
-                if turns + 1 >= TURNS:
+                pending[state] = work, iterations
+        for session, own in manager._waiters._sessions.items():
+            if session.ended and own.count < DROPPED_MAX:
+                _, iterations = former.get(session, (None, 0))
+                if iterations + 1 >= ITERATIONS:
                     raise Violation(
-                        "nobody is forgotten", f"{process.name}: {seat.count} wait in a session that is over"
+                        "no stuck request", f"{process.name}: {own.count} wait in an ended session"
                     )
-                debts[session] = session, turns + 1
-        self._debts = debts
+                pending[session] = session, iterations + 1
+        self._pending = pending
 
-    def _debt(self, lead: Lead, state: KeyState, now_ns: int) -> Debt | None:
-        """What has to be decided next for a key with nothing in flight, where there is nothing to wait for."""
+    def _next_work(self, lead: Lead, state: KeyState, now_ns: int) -> Work | None:
+        """Return the work that a key with nothing in flight could do now."""
         if state.undelivered:
             return state.undelivered
         if state.backlog:
             return state.backlog[0]
-        desk = lead.lock_manager
-        if state.key in desk._table.held or not desk.gate_open or budget_left(desk)[0] < ROOM_BYTES:
+        manager = lead.lock_manager
+        if (
+            state.key in manager._table.held
+            or not manager.gate_open
+            or budget_left(manager)[0] < COMMAND_BYTES
+        ):
             return None
         waiter = state.try_waiter or state.first
         while waiter is not None:
             if (
                 not waiter.session.ended
                 and waiter.due_ns > now_ns
-                and waiter.owner not in desk.proposals.cancelling
-                and waiter.owner not in desk._table.cancelled
+                and waiter.owner not in manager.proposals.cancelling
+                and waiter.owner not in manager._table.cancelled
             ):
                 return waiter
             waiter = state.first if waiter is state.try_waiter else waiter.behind
         return None
 
-    # --- what ends
+    # --- expiry and undelivered grants
 
     def _check_leases(self, process: Process, lead: Lead, now_ns: int) -> None:
-        """At two looks in a row: what took long to commit may be over as it is applied, and ends in the next turn."""
+        """Fail only on the second check in a row, because a slow commit can apply a lease that is already overdue."""
         states = lead.lock_manager.keys.states
         former, self._overdue = self._overdue, set()
         for held in lead.lock_manager._table.held.values():
@@ -227,36 +232,34 @@ class Owed:
                 continue
             if (held.token, held.renewal) in former:
                 late_ms = (now_ns - held.due_ns) // MS
-                raise Violation("a lease ends", f"{process.name}: {held} is over for {late_ms} ms")
+                raise Violation("leases expire", f"{process.name}: {held} has been overdue for {late_ms} ms")
             self._overdue.add((held.token, held.renewal))
 
-    def _check_unreceived(self, process: Process, lead: Lead, now_ns: int) -> None:
-        """A grant whose session ended before its answer was written is released (spec 4), and no request of its owner
-        was there to take it over.
-        """
-        desk = lead.lock_manager
-        unreceived = self._unreceived
-        taken_over = desk._stats.counters["taken_over"]
+    def _check_undelivered(self, process: Process, lead: Lead, now_ns: int) -> None:
+        """An undelivered grant is released unless another request of its owner takes it over."""
+        manager = lead.lock_manager
+        undelivered = self._undelivered
+        taken_over = manager._stats.counters["taken_over"]
         if taken_over != self._taken_over:
             self._taken_over = taken_over
-            unreceived.clear()
-        for key, grant in list(unreceived.items()):
-            at_key, held = desk.keys.states.get(key), desk._table.held.get(key)
+            undelivered.clear()
+        for key, grant in list(undelivered.items()):
+            at_key, held = manager.keys.states.get(key), manager._table.held.get(key)
             if at_key is not None and at_key.in_flight == GRANTING and at_key.grantee is grant.waiter:
                 continue
             if held is None or held.owner != grant.waiter.owner or grant.token not in (0, held.token):
-                del unreceived[key]
+                del undelivered[key]
                 continue
             if (at_key is not None and at_key.in_flight) or not grant.token:
                 grant.token, grant.since_ns = held.token, now_ns
             assert self._able_ns is not None
             if now_ns - max(grant.since_ns, self._able_ns) > LATE_NS:
-                raise Violation("what nobody received is released", f"{process.name}: {held}")
+                raise Violation("undelivered grants are released", f"{process.name}: {held}")
 
 
-def _shown(debt: Debt) -> str:
-    if isinstance(debt, Waiter):
-        return f"{debt.owner:x} waits"
-    if isinstance(debt, Request):
-        return f"a request of kind {debt.kind} put aside"
-    return f"{debt} is to be released"
+def _describe(work: Work) -> str:
+    if isinstance(work, Waiter):
+        return f"{work.owner:x} waits"
+    if isinstance(work, Request):
+        return f"a request of kind {work.kind} is in the backlog"
+    return f"{work} is to be released"

@@ -1,4 +1,4 @@
-"""What clients do and how often: drawn once a run, for all of its clients."""
+"""The randomized behaviour of simulated clients."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.sim.world import MS, S, World
 
 
 class Manners:
-    """What clients do and how often; drawn once a run."""
+    """Ranges and probabilities, drawn once per run and shared by its clients."""
 
     __slots__ = (
         "abandon",
@@ -39,7 +39,7 @@ class Manners:
         self.keys = choice((1, 2, 5, 50, 1500))
         self.leases: Sequence[int] = choice(((1, 2, 2, 5, 10), (1,), (1, 2), (30, 250)))
         self.think_ns = (1 * MS, choice((20, 200, 1000)) * MS)
-        """From one request of a client to its next."""
+        """The pause between a client's requests."""
         self.outstanding = choice((1, 3, 10))
         self.hold_ns = (0, choice((5, 100, 1500)) * MS)
         self.waits: Sequence[int] = choice(((0,), (0, 1, 3), (1, 2, 5), (30,)))
@@ -58,16 +58,16 @@ class Manners:
         self.late_copies = choice((0.0, 0.3))
         """Requests that come again after their owner's cancel was answered."""
         self.mistakes = choice((0.0, 0.05))
-        """Releases, extensions and cancels of what the key is not held or waited for by."""
+        """Releases, extensions and cancels with a wrong fencing token or owner."""
         self.stray = choice((0.0, 0.1))
         """Acquires at a node that is known not to lead."""
         self.garbage = choice((0.0, 0.0, 0.002))
         self.resend = 0.0
-        """Requests without an answer that are asked once more on the next session, under the same owner."""
+        """Unanswered acquires that are repeated on the next session under the same owner."""
         self.prefix = b"key"
 
     def follow(self, theme: Theme, world: World) -> None:
-        """What the run's theme needs of its clients."""
+        """Adjust the behaviour to the run's theme."""
         if theme is Theme.EXTENSIONS:
             self._extend(world)
         elif theme is Theme.TWO_LEADERS:
@@ -76,7 +76,7 @@ class Manners:
             self._append(world)
 
     def _append(self, world: World) -> None:
-        """A new entry with nearly every request: many keys, asked for one by one."""
+        """Make nearly every request a separate log entry."""
         self.keys = world.rng.choice((50, 1500))
         self.outstanding = 30
         self.think_ns = (1 * MS, 100 * MS)
@@ -84,7 +84,7 @@ class Manners:
         self.waits = (0, 1, 3)
 
     def _extend(self, world: World) -> None:
-        """Of who holds many keys for long and extends each again and again."""
+        """Hold many keys for a long time and extend them repeatedly."""
         self.extend, self.extend_times = 1.0, 8
         self.keys = world.rng.choice((50, 1500))
         self.leases = (10, 30)
@@ -93,9 +93,7 @@ class Manners:
         self.hold_ns = (0, 8 * S)
 
     def _meet_two_leaders(self, world: World) -> None:
-        """Much of what is asked goes over others' sessions, at short holds of few keys with long leases: an overtaken
-        leader that answers from what it knows is wrong soon.
-        """
+        """Use few keys, long leases and other clients' sessions, so that a deposed leader's state is soon stale."""
         choice = world.rng.choice
         self.elsewhere = choice((0.3, 0.8))
         self.extend = choice((0.2, 0.6))
@@ -105,12 +103,12 @@ class Manners:
         self.think_ns = (1 * MS, choice((20, 100)) * MS)
 
     def calm_down(self) -> None:
-        """Fewer requests: what is demanded then needs no more."""
+        """Lower the request rate for the final liveness checks."""
         self.think_ns = (1 * MS, max(self.think_ns[1], 400 * MS))
 
     @classmethod
     def well_behaved(cls, world: World) -> Manners:
-        """Of a client with keys of its own that takes what it can get and gives it back at once."""
+        """Return the behaviour of a correct client that uses its own keys and releases promptly."""
         manners = cls(world)
         manners.prefix = b"calm"
         manners.keys, manners.leases, manners.waits, manners.outstanding = 5, (2,), (0, 1), 2

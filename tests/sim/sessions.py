@@ -1,4 +1,4 @@
-"""One connection of a simulated client, and what waits for an answer on it."""
+"""A simulated client's connection and its unanswered requests."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ class Session:
         self.decoder = ReplyDecoder()
         self.leader: str | None = None
         self.own: str | None = None
-        """The node's own name for its address."""
+        """The address in the node's banner."""
         self.open: dict[tuple[int, bytes, str], list[Request]] = {}
-        """What waits for an answer, by (id, key, kind)."""
+        """Unanswered requests by (id, key, kind)."""
         self.heard_ns = 0
         self.leaderless = 0
-        """How many looks in a row have found it at a node that names no leader."""
+        """The number of consecutive checks in which the node named no leader."""
         self.garbled = False
-        """What was sent after garbage may have been read as a part of it."""
+        """Garbage was sent, and may have swallowed later frames."""
 
     @property
     def ready(self) -> bool:
@@ -51,5 +51,5 @@ class Session:
 
     @property
     def leads(self) -> bool:
-        """As far as the node has said."""
+        """Whether the node has named itself as the leader."""
         return self.ready and self.own is not None and self.leader == self.own

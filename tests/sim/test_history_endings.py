@@ -1,4 +1,4 @@
-"""What the checker says of releases, extensions and cancels: good histories and bad ones."""
+"""Tests of the checker's rules for releases, extensions and cancels."""
 
 from __future__ import annotations
 
@@ -21,34 +21,34 @@ def test_the_token_of_another_key_ends_nothing(story: Story, op: str) -> None:
     story.forges(op, 7, 0.5, "N")
     story.history.check()
     story.forges(op, 7, 0.7, op)
-    story.breaks(f"{op} of what was never held")
+    story.breaks(f"{op} without a grant")
 
 
-def test_a_token_that_nobody_was_told_of_is_one_whose_answer_was_lost(story: Story) -> None:
+def test_unseen_token_requires_a_lost_reply(story: Story) -> None:
     lost = story.answered(story.asks(0), 0.1, LOST)
     story.forges("R", 7, 0.5, "R")
     story.granted(story.asks(1), 1.1, 8)
     story.history.check()
     lost.answer = "T"
     lost.answered_ns = ns_at(6)
-    story.breaks("R of what was never held")
+    story.breaks("R without a grant")
 
 
-def test_a_token_that_was_released_before_lower_ones_were_asked_for_is_found(story: Story) -> None:
+def test_detects_a_lower_token_after_a_release(story: Story) -> None:
     story.answered(story.asks(0), 0.1, LOST)
     story.forges("R", 1 << 61, 0.5, "R")
     story.granted(story.asks(1), 1.1, 8)
     story.breaks("tokens rise")
 
 
-def test_an_extension_of_what_was_released_is_found(story: Story) -> None:
+def test_detects_an_extension_after_release(story: Story) -> None:
     hold = story.granted(story.asks(0), 0.1, 7)
     story.says("R", hold, 0.5, "R")
     story.says("X", hold, 1.0, "X")
     story.breaks("X after its release")
 
 
-def test_endings_are_judged_beyond_the_promised_rates_as_well(story: Story) -> None:
+def test_release_rules_apply_at_any_clock_rate(story: Story) -> None:
     hold = story.granted(story.asks(0, lease=1), 0.1, 7)
     story.says("R", hold, 0.5, "R")
     story.says("R", hold, 0.7, "R")
@@ -56,24 +56,24 @@ def test_endings_are_judged_beyond_the_promised_rates_as_well(story: Story) -> N
         story.history.check(rates_hold=False)
 
 
-def test_whose_lease_has_not_ended_is_not_judged_beyond_the_promised_rates(story: Story) -> None:
+def test_not_held_rule_needs_correct_clock_rates(story: Story) -> None:
     story.says("R", story.granted(story.asks(0), 0.1, 7), 1.0, "N")
     story.history.check(rates_hold=False)
 
 
-def test_a_cancel_of_what_was_refused_finds_nothing(story: Story) -> None:
+def test_detects_a_successful_cancel_of_a_refused_acquire(story: Story) -> None:
     refused = story.answered(story.asks(0), 0.1, "V")
     story.cancels(refused, 0.5, "N")
     story.history.check()
     story.cancels(refused, 0.7, "R")
-    story.breaks("R of what was never held")
+    story.breaks("R without a grant")
 
 
-def test_a_cancel_that_finds_nothing_although_its_owner_holds_is_found(story: Story) -> None:
+def test_detects_a_failed_cancel_of_a_holder(story: Story) -> None:
     request = story.asks(0)
     story.granted(request, 0.1, 7)
     story.cancels(request, 0.5, "N", session=2)
-    story.breaks("N although held")
+    story.breaks("N while held")
 
 
 def test_a_cancel_after_the_release_finds_nothing(story: Story) -> None:
@@ -85,24 +85,24 @@ def test_a_cancel_after_the_release_finds_nothing(story: Story) -> None:
     story.breaks("R twice")
 
 
-def test_a_cancel_that_ends_what_was_over_before_the_next_grant_is_found(story: Story) -> None:
+def test_detects_a_successful_cancel_after_the_next_grant(story: Story) -> None:
     first = story.granted(story.asks(0, lease=1), 0.1, 7)
     story.granted(story.asks(0.2, session=2), 1.2, 8)
     story.cancels(first.request, 1.5, "R", session=3)
     story.breaks("R after the next grant")
 
 
-def test_two_cancels_of_one_owner_that_both_find_it_one_after_the_other_are_found(story: Story) -> None:
+def test_detects_a_double_cancel(story: Story) -> None:
     lost = story.answered(story.asks(0), 0.1, LOST)
     story.cancels(lost, 0.5, "R")
     story.cancels(lost, 0.7, "R")
     story.breaks("R twice")
 
 
-def test_a_cancel_that_takes_a_request_out_does_not_say_that_there_was_none(story: Story) -> None:
+def test_detects_a_failed_cancel_that_dequeued_a_request(story: Story) -> None:
     request = story.asks(0)
     cancel = story.cancels(request, 0.5, "R")
     story.answered(request, 0.6, "R")
     story.history.check()
     cancel.answer = "N"
-    story.breaks("N although it waits")
+    story.breaks("N while waiting")
