@@ -1,8 +1,7 @@
-//! Pairs of acquire and release, for `python -m benchmarks.rust`.
+//! Runs acquire/release pairs for `python -m benchmarks.rust`.
 //!
-//! Arguments: worker threads of the runtime, token, addresses. Each line of its input is `<tasks> <pairs a task>`; each
-//! line of its output what that took: CPU nanoseconds of this process, nanoseconds, pairs, the median of a pair in
-//! nanoseconds.
+//! Arguments: worker threads, client token, addresses. Each input line is `<tasks> <pairs per task>`. Each output
+//! line is `<CPU ns> <elapsed ns> <pairs> <median ns per pair>`.
 
 use std::io::BufRead as _;
 use std::time::{Duration, Instant};
@@ -30,7 +29,7 @@ async fn work(broker: TicketBroker, key: String, pairs: usize) -> Result<Vec<Dur
     Ok(took)
 }
 
-async fn turn(broker: &TicketBroker, tasks: usize, pairs: usize) -> Result<(), Box<dyn std::error::Error>> {
+async fn measure(broker: &TicketBroker, tasks: usize, pairs: usize) -> Result<(), Box<dyn std::error::Error>> {
     let (began, cpu_began) = (Instant::now(), cpu());
     let running: Vec<_> =
         (0..tasks).map(|task| tokio::spawn(work(broker.clone(), format!("rust-{task}"), pairs))).collect();
@@ -46,8 +45,8 @@ async fn turn(broker: &TicketBroker, tasks: usize, pairs: usize) -> Result<(), B
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let threads: usize = arguments.next().ok_or("worker threads, token and addresses are wanted")?.parse()?;
-    let token = arguments.next().ok_or("token and addresses are wanted")?;
+    let threads: usize = arguments.next().ok_or("usage: bench THREADS TOKEN ADDRESS...")?.parse()?;
+    let token = arguments.next().ok_or("usage: bench THREADS TOKEN ADDRESS...")?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     runtime.block_on(async {
         let broker = TicketBroker::builder().addrs(arguments).token(token).connect()?;
@@ -58,9 +57,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let line = line?;
             let mut words = line.split_whitespace().map(str::parse);
             let (Some(tasks), Some(pairs)) = (words.next(), words.next()) else {
-                return Err("a line is <tasks> <pairs a task>".into());
+                return Err("expected a line of the form <tasks> <pairs per task>".into());
             };
-            turn(&broker, tasks?, pairs?).await?;
+            measure(&broker, tasks?, pairs?).await?;
         }
         broker.close().await;
         Ok(())

@@ -1,6 +1,5 @@
-//! Plays the library to the scenarios of `tests/conformance`: calls in, answers out, one JSON object a line.
-//!
-//! The line protocol is that of `tests/conformance/README.md`. It decides nothing: no retry, no limit of its own.
+//! Exposes the library to the conformance scenarios, using the JSON line protocol in
+//! `tests/conformance/README.md`. The driver adds no retries or timeouts.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, Write as _};
@@ -19,7 +18,7 @@ type Work = Pin<Box<dyn Future<Output = Result<Value, Failure>> + Send>>;
 
 enum Failure {
     Library(TicketError),
-    /// The call cannot be understood.
+    /// The call is invalid.
     Driver(String),
 }
 
@@ -29,7 +28,7 @@ impl From<TicketError> for Failure {
     }
 }
 
-/// A call under way: its future, until it is done or dropped.
+/// A pending call.
 struct Call {
     work: Arc<Mutex<Option<Work>>>,
     task: AbortHandle,
@@ -46,14 +45,14 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn say(line: &Value) {
+fn send(line: &Value) {
     let mut output = std::io::stdout().lock();
-    // Nobody listens any more: the end of the input follows.
+    // If the reader has gone, stdin closes next.
     drop(writeln!(output, "{line}").and_then(|()| output.flush()));
 }
 
 fn answer(id: &Value, result: Result<Value, Failure>) {
-    say(&match result {
+    send(&match result {
         Ok(ok) => json!({"id": id, "ok": ok}),
         Err(Failure::Driver(message)) => json!({"id": id, "error": "driver", "message": message}),
         Err(Failure::Library(error)) => {
@@ -69,11 +68,11 @@ fn answer(id: &Value, result: Result<Value, Failure>) {
 }
 
 fn number(call: &Value, name: &str) -> Result<u64, Failure> {
-    call[name].as_u64().ok_or_else(|| Failure::Driver(format!("{name}: a whole number of 0 or more is wanted")))
+    call[name].as_u64().ok_or_else(|| Failure::Driver(format!("{name} must be a non-negative integer")))
 }
 
 fn text<'a>(call: &'a Value, name: &str) -> Result<&'a str, Failure> {
-    call[name].as_str().ok_or_else(|| Failure::Driver(format!("{name}: a text is wanted")))
+    call[name].as_str().ok_or_else(|| Failure::Driver(format!("{name} must be a string")))
 }
 
 fn time(call: &Value, name: &str) -> Result<Duration, Failure> {
@@ -118,20 +117,20 @@ impl Driver {
         Ok(ok)
     }
 
-    /// Drops the future of a call under way, which is answered as well.
+    /// Drops a pending call's future and reports that call as `dropped`.
     fn drop_call(&self, call: &Value) -> Result<Value, Failure> {
         let id = number(call, "call")?;
         if let Some(dropped) = locked(&self.calls).remove(&id) {
             let mut work = locked(&dropped.work);
             if work.take().is_some() {
-                say(&json!({"id": id, "error": "dropped", "message": "its future was dropped"}));
+                send(&json!({"id": id, "error": "dropped", "message": "its future was dropped"}));
             }
             dropped.task.abort();
         }
         Ok(json!({}))
     }
 
-    /// Tasks and threads of the process, those that serve calls not counted.
+    /// Counts tasks and threads, except those that run calls.
     fn tasks(&self) -> Value {
         let calls = locked(&self.calls).values().filter(|call| !call.task.is_finished()).count();
         let tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(calls);
@@ -177,11 +176,11 @@ impl Driver {
                 Ok(json!({}))
             }
             "tasks" => Ok(self.tasks()),
-            other => Err(Failure::Driver(format!("'{other}' is nothing that can be done"))),
+            other => Err(Failure::Driver(format!("unknown call '{other}'"))),
         }
     }
 
-    /// Begins a call: it gets as far as it can before the next one is read.
+    /// Polls a call once before the next one is read, so that calls start in order.
     fn begin(self: &Arc<Self>, call: Value) {
         let id = call["id"].clone();
         let mut work: Work = Box::pin(self.clone().do_call(call));
@@ -194,8 +193,8 @@ impl Driver {
         let task = tokio::spawn(async move {
             std::future::poll_fn(|context| {
                 let mut work = locked(&shared);
-                let Some(under_way) = work.as_mut() else { return Poll::Ready(()) };
-                match under_way.as_mut().poll(context) {
+                let Some(pending) = work.as_mut() else { return Poll::Ready(()) };
+                match pending.as_mut().poll(context) {
                     Poll::Pending => Poll::Pending,
                     Poll::Ready(result) => {
                         *work = None;
@@ -221,13 +220,13 @@ async fn main() {
             }
         }
     });
-    say(&json!({"ready": true, "library": "rust"}));
+    send(&json!({"ready": true, "library": "rust"}));
     let driver = Arc::new(Driver::default());
     while let Some(line) = calls.recv().await {
         match serde_json::from_str::<Value>(&line) {
             Ok(call) if call["do"] == "return" => return answer(&call["id"], Ok(json!({}))),
             Ok(call) => driver.begin(call),
-            Err(error) => answer(&Value::Null, Err(Failure::Driver(format!("no JSON: {error}")))),
+            Err(error) => answer(&Value::Null, Err(Failure::Driver(format!("invalid JSON: {error}")))),
         }
     }
     let brokers: Vec<TicketBroker> = locked(&driver.brokers).values().cloned().collect();

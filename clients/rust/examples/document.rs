@@ -1,4 +1,4 @@
-//! The example of the library's page, as printed there, against the address that is the first argument.
+//! The introductory example. The optional first argument replaces the address.
 
 use std::time::Duration;
 use ticketing::TicketBroker;
@@ -14,10 +14,10 @@ let ticket = broker.acquire(
     "key",
     Duration::from_secs(5),
     Duration::from_secs(30),
-    Duration::from_secs(2), // least work + pause + the end of the database transaction
+    Duration::from_secs(2), // minimum time for the work, pauses and the database commit
 ).await?;
 let token = ticket.token();
-// compare and advance the high-water mark, and write, in one database transaction
+// Check and advance the high-water mark in the same transaction as your write.
 println!("{token}");
 ticket.release().await?;
 Ok(())

@@ -1,7 +1,7 @@
-//! The life of one acquire: asked, perhaps asked again, granted, left.
+//! The `acquire` call: submits a request, retries after `V`, and turns the outcome into a ticket or an error.
 //!
-//! Asked again as a *new* request, under a new owner, only after a `V`: a fact that nothing was proposed. Asked again
-//! as the same request only where no byte can have left, which the core does by itself. Everything else ends the call.
+//! Only `V` proves that the server proposed nothing, so only `V` is retried, under a new owner. The core reroutes
+//! unsent requests itself. Every other outcome ends the call.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,17 +10,18 @@ use std::time::Duration;
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::core::UNSENT_MAX;
 use crate::core::requests::{Grant, Key, Outcome, RequestId};
-use crate::core::session::{End, EndKind};
+use crate::core::session::{CloseKind, CloseReason};
 use crate::error::TicketError;
+use crate::lease::LeaseState;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
-use crate::ticket::{Ticket, TicketState, closed};
+use crate::ticket::{Ticket, ensure_open};
 
 const RETRY_MIN: Nanos = 10 * MILLISECOND;
 const RETRY_MAX: Nanos = 200 * MILLISECOND;
 
-/// What was asked for, checked.
-pub(crate) struct Wish {
+/// Validated arguments.
+pub(crate) struct AcquireArgs {
     pub(crate) key: Key,
     pub(crate) wait: Nanos,
     /// Seconds.
@@ -28,142 +29,151 @@ pub(crate) struct Wish {
     pub(crate) budget: Nanos,
 }
 
-/// Until when a grant holds at least, by the elapsed clock of this machine.
+/// The earliest time at which the lease can expire, on this machine's elapsed clock.
 ///
-/// The leader stamped it no earlier than `waited_ms` after it read the request, which it did after the first byte left
-/// at `sent`; 0.998 is what two clocks of 0.1 % can be apart. `read`, when the answer was read, bounds what a wrong
-/// `waited_ms` could add.
-pub(crate) fn conservative_end(grant: &Grant, lease: u16) -> Nanos {
+/// The leader read the request after `sent` and started the lease at least `waited_ms` later. The factor 0.998
+/// allows for two clocks that each drift by 0.1 %. `read` caps the effect of a wrong `waited_ms`.
+pub(crate) fn conservative_expiry(grant: &Grant, lease: u16) -> Nanos {
     let lease = u64::from(lease) * SECOND;
     let by_request = grant.sent + (lease + u64::from(grant.waited_ms) * MILLISECOND) / 1000 * 998;
     let by_answer = grant.read + lease / 1000 * 998;
     by_request.min(by_answer)
 }
 
-/// The pause before the `number`th time that a request is asked again, before jitter: none for the first.
+/// The delay before retry `number`, without jitter. The first retry is immediate.
 fn retry_pause(number: u32) -> Nanos {
     if number < 2 { 0 } else { (RETRY_MIN << (number - 2).min(10)).min(RETRY_MAX) }
 }
 
-/// A request that is under way. Dropped before its outcome was taken, it is left: see `Core::leave`.
-struct Asking<'a> {
+/// Cancels the request if the future is dropped before it takes the outcome.
+struct PendingAcquire<'a> {
     handle: &'a Handle,
     id: Option<RequestId>,
 }
 
-impl Asking<'_> {
+impl PendingAcquire<'_> {
     async fn outcome(&mut self) -> Outcome {
-        let Some(id) = self.id else { return Outcome::Shut };
+        let Some(id) = self.id else { return Outcome::Closed };
         let outcome = poll_fn(|context| self.handle.with(|core| core.poll_acquire(id, context))).await;
         self.id = None;
         outcome
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for PendingAcquire<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             let now = self.handle.now();
-            self.handle.with(|core| core.leave(id, now));
+            self.handle.with(|core| core.cancel(id, now));
         }
     }
 }
 
-pub(crate) async fn acquire(handle: &Arc<Handle>, wish: Wish) -> Result<Ticket, TicketError> {
+pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
     let began = handle.now();
-    let wait_end = if wish.wait == 0 { 0 } else { began + wish.wait };
-    let mut again = 0;
+    let wait_end = if args.wait == 0 { 0 } else { began + args.wait };
+    let mut retries = 0;
     let grant = loop {
         handle.bind()?;
-        let asked = handle.with(|core| {
-            closed(core)?;
-            core.ask(wish.key.clone(), wait_end, wish.lease, again > 0).ok_or_else(|| TicketError::Busy {
-                detail: format!("{UNSENT_MAX} acquires of this broker are waiting to be sent already"),
+        let now = handle.now();
+        let submitted = handle.with(|core| {
+            ensure_open(core)?;
+            core.acquire(args.key.clone(), wait_end, args.lease, retries > 0, now).ok_or_else(|| {
+                TicketError::Busy {
+                    detail: format!("this broker already has {UNSENT_MAX} unsent acquires; retry later"),
+                }
             })
         });
-        let mut asking = Asking { handle, id: Some(asked?) };
-        match asking.outcome().await {
+        let mut pending = PendingAcquire { handle, id: Some(submitted?) };
+        match pending.outcome().await {
             Outcome::Granted(grant) => break grant,
             Outcome::NotLeading => {}
             outcome => {
-                let problems = handle.with(|core| core.last_problems());
-                return Err(failure(&wish, &outcome, problems));
+                let problems = handle.with(|core| core.pool.last_problems());
+                return Err(failure(&args, &outcome, problems));
             }
         }
-        again += 1;
-        if again > 1 {
+        retries += 1;
+        if retries > 1 {
             if wait_end == 0 {
-                return Err(TicketError::NotConnected { detail: "no node that was asked leads".to_owned() });
+                return Err(TicketError::NotConnected {
+                    detail: "two nodes in a row were not the leader; retry, or use a wait above 0".to_owned(),
+                });
             }
-            let pause = handle.with(|core| core.jittered(retry_pause(again)));
+            let pause = handle.with(|core| core.pool.jittered(retry_pause(retries)));
             let left = wait_end.saturating_sub(handle.now());
             tokio::time::sleep(Duration::from_nanos(pause.min(left))).await;
         }
     };
-    hand_out(handle, &wish, grant)
+    into_ticket(handle, &args, grant)
 }
 
-/// A ticket where enough is left of the lease; otherwise it is given back.
-fn hand_out(handle: &Arc<Handle>, wish: &Wish, grant: Grant) -> Result<Ticket, TicketError> {
-    let end = conservative_end(&grant, wish.lease);
+/// Returns a ticket if the remaining lease covers the budget. Otherwise releases the grant.
+fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result<Ticket, TicketError> {
+    let end = conservative_expiry(&grant, args.lease);
     let now = handle.now();
     let left = end.saturating_sub(now);
-    if left > 0 && left >= wish.budget {
-        let state = TicketState::new(wish.key.clone(), grant.token, grant.domain, wish.lease, end);
+    if left > 0 && left >= args.budget {
+        let state = LeaseState::new(args.key.clone(), grant.token, grant.domain, args.lease, end);
         return Ok(Ticket::new(handle.clone(), state));
     }
-    handle.with(|core| core.compensate(grant.token, wish.key.clone(), grant.domain, wish.lease, now));
+    handle.with(|core| core.compensate(grant.token, args.key.clone(), grant.domain, args.lease, now));
     Err(TicketError::InsufficientLease {
         detail: format!(
-            "'{}' was granted with {:.3} s left of a lease of {} s, less than the budget of {} s; it is given back",
-            escaped(wish.key.as_bytes()),
+            "'{}' is being released: only {:.3} s of its {} s lease remained, less than the work budget of {} s; use a longer lease",
+            escaped(args.key.as_bytes()),
             left as f64 / SECOND as f64,
-            wish.lease,
-            wish.budget as f64 / SECOND as f64,
+            args.lease,
+            args.budget as f64 / SECOND as f64,
         ),
     })
 }
 
-fn failure(wish: &Wish, outcome: &Outcome, problems: String) -> TicketError {
-    let key = escaped(wish.key.as_bytes());
-    let wait = wish.wait as f64 / SECOND as f64;
+fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketError {
+    let key = escaped(args.key.as_bytes());
+    let wait = args.wait as f64 / SECOND as f64;
     match outcome {
-        Outcome::Timeout if wish.wait == 0 => TicketError::Timeout { detail: format!("'{key}' is not free") },
+        Outcome::Timeout if args.wait == 0 => TicketError::Timeout { detail: format!("'{key}' is not free") },
         Outcome::Timeout => {
             TicketError::Timeout { detail: format!("'{key}' did not become free within {wait} s") }
         }
-        Outcome::WaitOver => TicketError::Timeout {
+        Outcome::WaitExpired => TicketError::Timeout {
             detail: format!(
-                "no session to a serving leader within {wait} s; nothing was sent for '{key}'{problems}"
+                "could not reach the leader within {wait} s to acquire '{key}'{problems}; check `ticketing status`"
             ),
         },
         Outcome::Busy => TicketError::Busy {
             detail: format!(
-                "the server refused the acquire of '{key}': at a bound, out of range, or clocks not in order"
+                "the server refused to queue '{key}': it reached a limit or its clocks disagree; retry later"
             ),
         },
         Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {
-            detail: format!("no session to a serving leader; nothing was sent for '{key}'{problems}"),
+            detail: format!(
+                "cannot acquire '{key}': not connected to the leader{problems}; check `ticketing status`"
+            ),
         },
         Outcome::Refused(end) => refused(end),
-        Outcome::Shut => TicketError::Closed {
+        Outcome::Closed => TicketError::Closed {
             detail: format!("the broker was closed, or its runtime ended; nothing was sent for '{key}'"),
         },
         Outcome::Lost | Outcome::Granted(_) => TicketError::Indeterminate {
             detail: format!(
-                "no answer to the acquire of '{key}', which may have been sent: it may be held until its cancel arrives"
+                "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"
             ),
         },
     }
 }
 
-/// The error of a caller for whom every address refuses.
-pub(crate) fn refused(end: &End) -> TicketError {
-    let detail = format!("every address refuses: {}", end.detail);
+/// The error for a client that cannot open a session at any address.
+pub(crate) fn refused(end: &CloseReason) -> TicketError {
+    let detail = format!(
+        "cannot open a session at any address: {}; check the addresses, client token and TLS settings",
+        end.detail
+    );
     match end.kind {
-        EndKind::Auth => TicketError::Auth { detail },
-        EndKind::Protocol => TicketError::Protocol { detail },
-        EndKind::Tls | EndKind::Io | EndKind::Closed => TicketError::Io { detail },
+        CloseKind::Auth => TicketError::Auth { detail },
+        CloseKind::Protocol => TicketError::Protocol { detail },
+        CloseKind::Tls | CloseKind::Io | CloseKind::Closed => TicketError::Io { detail },
     }
 }
 
@@ -176,22 +186,25 @@ mod tests {
     }
 
     #[test]
-    fn the_conservative_end_counts_from_the_first_byte_and_what_the_leader_waited() {
+    fn conservative_expiry_counts_from_the_send_time_plus_the_reported_wait() {
         let second = SECOND;
-        assert_eq!(conservative_end(&grant(10 * second, 10 * second, 0), 30), 10 * second + 29_940 * MILLISECOND);
         assert_eq!(
-            conservative_end(&grant(10 * second, 20 * second, 9_000), 30),
+            conservative_expiry(&grant(10 * second, 10 * second, 0), 30),
+            10 * second + 29_940 * MILLISECOND
+        );
+        assert_eq!(
+            conservative_expiry(&grant(10 * second, 20 * second, 9_000), 30),
             10 * second + 39 * 998 * MILLISECOND
         );
-        // A wrong `waited` cannot add more than the reading of the answer allows.
+        // The receive time caps a wrong `waited_ms`.
         assert_eq!(
-            conservative_end(&grant(10 * second, 11 * second, 60_000), 30),
+            conservative_expiry(&grant(10 * second, 11 * second, 60_000), 30),
             11 * second + 29_940 * MILLISECOND
         );
     }
 
     #[test]
-    fn what_is_asked_again_pauses_from_the_second_time_on() {
+    fn retries_back_off_after_the_first() {
         let pauses: Vec<Nanos> = (1..9).map(|number| retry_pause(number) / MILLISECOND).collect();
         assert_eq!(pauses, [0, 10, 20, 40, 80, 160, 200, 200]);
         assert_eq!(retry_pause(u32::MAX), RETRY_MAX);

@@ -1,4 +1,4 @@
-//! `TicketBroker`: what a program has one of.
+//! `TicketBroker` and its builder.
 
 use std::fmt;
 use std::future::Future;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use crate::acquire::{Wish, acquire, refused};
+use crate::acquire::{AcquireArgs, acquire, refused};
 use crate::arguments;
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos};
 use crate::core::Settings;
@@ -19,37 +19,34 @@ use crate::shared::{Handle, Shared};
 use crate::ticket::Ticket;
 use crate::tls::{Connector, TlsMode};
 
-/// Between tries to connect: the first pause, and the longest.
+/// The first and the longest reconnect delay.
 const BACKOFF: (Nanos, Nanos) = (100 * MILLISECOND, 3_200 * MILLISECOND);
 
-/// The connections of this program to one cluster. Make one at the start and share it: clones are the same broker.
+/// A program's connections to one cluster. Create one at startup and share it; clones share the same state.
 ///
-/// It lives on the Tokio runtime on which it is made, or first used where it was made outside of one; the runtime needs
-/// time and I/O enabled. When that runtime ends, what is under way ends with it, and the next use binds the broker to
-/// the runtime of that use. It is used by one task for each connection and one for its deadlines; requests have none.
-/// Calls may come from other runtimes; while nobody runs the one that the broker is bound to, they wait.
+/// The broker binds to the Tokio runtime on which it is created or first used. That runtime needs time and I/O
+/// enabled. The broker runs one task per connection and one timer task. Calls may come from other runtimes, but
+/// they make progress only while the bound runtime runs. If that runtime shuts down, pending calls fail and the
+/// next call binds the broker to its own runtime.
 ///
-/// # Its end
+/// # Shutdown
 ///
-/// `close().await` is the end that is waited for: call it before `main` returns, after tickets were released or dropped.
-/// What is being given back has five seconds for its answers. Tickets that are still held then are left to their leases.
+/// Release or drop all tickets, then await [`close`](Self::close) before `main` returns. Dropping the last clone
+/// and the last ticket closes the broker in the background.
 ///
-/// With the last clone, and the last ticket, it is closed in the background, for as long as its runtime runs.
-///
-/// Where its runtime ends, as `#[tokio::main]`'s does when `main` returns, all that is being given back is written to
-/// the leader once more, without waiting: tickets that were dropped before, those of tasks that end with the runtime, and
-/// those that are dropped later, up to the next use. Nobody hears the answers and nothing is tried again; without a
-/// session to the leader, or with a connection that takes no more at the moment, leases are the last resort. They are
-/// also for a process that ends in another way: `std::process::exit`, a signal, an abort.
+/// If the runtime shuts down first, the broker writes pending releases and cancels to the leader once, without
+/// waiting or retrying. It does the same for tickets dropped later, until the next call. If it has no leader
+/// connection, or the socket is full or resets, the locks stay held until their leases expire. That also happens
+/// after `std::process::exit`, a fatal signal or an abort.
 #[derive(Clone)]
 pub struct TicketBroker {
     handle: Arc<Handle>,
 }
 
 impl TicketBroker {
-    /// A broker without token and TLS, of addresses `host:port`.
+    /// Creates a broker without a client token or TLS. See [`TicketBrokerBuilder::addrs`] for the address forms.
     ///
-    /// Addresses that cannot be are told by every use: as `InvalidInput` of the field `addrs`.
+    /// If an address is invalid, every later call returns `InvalidInput` for the field `addrs`.
     #[must_use]
     pub fn connect<I>(addrs: I) -> Self
     where
@@ -59,35 +56,35 @@ impl TicketBroker {
         let builder = Self::builder().addrs(addrs);
         match builder.clone().connect() {
             Ok(broker) => broker,
-            Err(error) => builder.made(Vec::new(), None, Some(error)),
+            Err(error) => builder.build(Vec::new(), None, Some(error)),
         }
     }
 
-    /// A broker with options; see [`TicketBrokerBuilder`].
+    /// Returns a builder for a broker with a client token, TLS or other options.
     #[must_use]
     pub fn builder() -> TicketBrokerBuilder {
         TicketBrokerBuilder::default()
     }
 
-    /// Waits up to `wait` for `key`, to hold it for `lease`.
+    /// Waits up to `wait` for `key` and holds it for `lease`.
     ///
-    /// `wait`: 0 (one immediate try, never queued) to 255 s. `lease`: 1 to 250 s. Both are rounded up to whole seconds on
-    /// the wire. `min_work_budget`: what the work under the lock needs, pauses and the end of its database transaction
-    /// included; 0 up to the lease. With less than that left no ticket is handed out. `key`: 1 to 128 bytes of UTF-8
-    /// without space and line break. Nothing is clipped; what is out of range is refused before anything is sent.
+    /// `key` is 1 to 128 bytes of UTF-8 without spaces or line breaks. `wait` is 0 (one attempt, never queued) to
+    /// 255 s, and `lease` is 1 to 250 s; both round up to whole seconds. `min_work_budget` is the time that the
+    /// work needs, including pauses and the database commit, from 0 up to the lease. The call returns no ticket
+    /// with less time left.
     ///
-    /// Locks are not re-entrant: a program that asks twice queues behind itself.
+    /// Locks are not reentrant: a second acquire of the same key queues behind the first.
     ///
     /// # Cancellation
     ///
-    /// The future may be dropped at any time. Unsent, the request is taken back. Sent, it is cancelled at the server in
-    /// the background, on its own session, which is closed only where that is not answered within three seconds. A grant
-    /// that was read meanwhile is given back by its exact token.
+    /// You may drop the future at any time. The broker removes an unsent request and cancels a sent one in the
+    /// background. It closes the session only if the cancel gets no reply within three seconds. It releases a
+    /// grant that arrives meanwhile.
     ///
     /// # Errors
     ///
-    /// Every variant of [`TicketError`]; the table in the documentation of the crate says what may be assumed. After
-    /// `Indeterminate` nothing may.
+    /// Any [`TicketError`]. After `Indeterminate` the server may have granted the lock, but the caller must not
+    /// use it.
     pub async fn acquire(
         &self,
         key: impl AsRef<str>,
@@ -99,48 +96,49 @@ impl TicketBroker {
         let lease = arguments::lease(lease)?;
         let budget = arguments::budget(min_work_budget, lease)?;
         let key = Key::from(arguments::key(key.as_ref())?);
-        acquire(&self.handle, Wish { key, wait, lease, budget }).await
+        acquire(&self.handle, AcquireArgs { key, wait, lease, budget }).await
     }
 
-    /// Releases a grant of which only key and token are known, as [`Ticket::release`] does.
+    /// Releases a lock by key and fencing token, like [`Ticket::release`].
     ///
     /// # Errors
     ///
-    /// As [`Ticket::release`]; `InvalidInput` for a key or a token that cannot be.
+    /// Those of [`Ticket::release`], and `InvalidInput` for an invalid key or token.
     pub async fn release(&self, key: impl AsRef<str>, token: u64) -> Result<bool, TicketError> {
         let token = arguments::fencing_token(token)?;
         let key = Key::from(arguments::key(key.as_ref())?);
-        Ticket::of_token(self.handle.clone(), key, token).release().await
+        Ticket::from_token(self.handle.clone(), key, token).release().await
     }
 
-    /// True once there is a session to a serving leader; false at the timeout, and at once where every address refuses
-    /// the token or the broker cannot be used ([`try_wait_ready`](Self::try_wait_ready) says why).
+    /// Returns true once the broker is connected to a serving leader, or false at the timeout.
+    ///
+    /// Returns false early if waiting cannot help; [`try_wait_ready`](Self::try_wait_ready) gives the reason.
     pub async fn wait_ready(&self, timeout: Duration) -> bool {
         self.try_wait_ready(timeout).await.unwrap_or(false)
     }
 
-    /// As [`wait_ready`](Self::wait_ready), with the reason where waiting any longer is of no use.
+    /// Like [`wait_ready`](Self::wait_ready), but returns an error if waiting cannot help.
     ///
     /// # Errors
     ///
-    /// `Auth` where every address refuses the token, `Closed` where the broker was closed, `InvalidInput` where it was
-    /// made with addresses that cannot be.
+    /// `Auth` if every address rejects the client token, `Closed` if the broker is closed, and `InvalidInput` if
+    /// an address is invalid.
     pub async fn try_wait_ready(&self, timeout: Duration) -> Result<bool, TicketError> {
         let by = self.handle.now().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(NEVER)).min(NEVER);
-        let ready = self.handle.with(|core| core.ready.clone());
+        let ready = self.handle.with(|core| core.effects.readiness.clone());
         loop {
             let mut changed = pin!(ready.notified());
             changed.as_mut().enable();
-            // Also where its runtime ended meanwhile.
+            // Rebind if the runtime has shut down meanwhile.
             self.handle.bind()?;
             let known = self.handle.with(|core| {
-                if core.closed {
+                if core.pool.closing {
                     return Some(Err(TicketError::Closed { detail: "the broker was closed".to_owned() }));
                 }
-                if core.is_ready() {
+                if core.pool.is_ready() {
                     return Some(Ok(true));
                 }
-                core.refused_token().map(|end| Err(refused(end)))
+                core.pool.refused_token().map(|end| Err(refused(end)))
             });
             if let Some(known) = known {
                 return known;
@@ -156,22 +154,22 @@ impl TicketBroker {
         }
     }
 
-    /// Whether all that this broker is giving back now (releases, and cancels of requests without an answer) is answered
-    /// within the timeout.
+    /// Returns true if the server confirms all currently pending releases and cancels within the timeout.
     ///
-    /// After an acquire that ended as `Indeterminate`, or whose future was dropped, true says that nothing of it is held or
-    /// can still be granted; so it is for tickets that were dropped. Where something of that had no answer (within its five
-    /// seconds, before its runtime ended, or as a published server knows no cancel), it is false until wait and lease must
-    /// be over. A release that told its caller of its failure does not count.
+    /// True means that no dropped ticket, dropped acquire or `Indeterminate` acquire holds a lock or can still get
+    /// one. If such a cleanup went unconfirmed (it timed out, the runtime shut down, or a legacy server cannot
+    /// cancel), the result is false until its wait and lease must have expired. A failed release that returned an
+    /// error to its caller does not count.
     pub async fn settled(&self, timeout: Duration) -> bool {
         let now = self.handle.now();
-        let watch = Watch { id: self.handle.with(|core| core.errands.watch(now)), handle: &self.handle };
-        let settling = self.handle.with(|core| core.settling.clone());
+        let watch =
+            Watch { id: self.handle.with(|core| core.dispatcher.retries.watch(now)), handle: &self.handle };
+        let settling = self.handle.with(|core| core.effects.retry_finished.clone());
         let by = tokio::time::Instant::now() + timeout.min(Duration::from_secs(86_400));
         loop {
             let mut changed = pin!(settling.notified());
             changed.as_mut().enable();
-            if let Some(settled) = self.handle.with(|core| core.errands.settled(watch.id)) {
+            if let Some(settled) = self.handle.with(|core| core.dispatcher.retries.settled(watch.id)) {
                 return settled;
             }
             tokio::select! {
@@ -181,23 +179,23 @@ impl TicketBroker {
         }
     }
 
-    /// The domain that is followed, `<first token>.<16 hex digits>`; `None` where none is known yet.
+    /// The current domain (cluster lifetime) as `<first token>.<16 hex digits>`, once one is known.
     #[must_use]
     pub fn domain(&self) -> Option<String> {
-        self.handle.with(|core| core.domain().map(|domain| domain.as_ref().to_owned()))
+        self.handle.with(|core| core.pool.domains.current().map(|domain| domain.as_ref().to_owned()))
     }
 
-    /// Takes nothing new from this call on: what was not sent ends as `Closed`, what was is cancelled and ends as
-    /// `Indeterminate`. Releases are tried for at most five seconds more, then connections and tasks end.
+    /// Closes the broker. Unsent acquires fail with `Closed`; sent ones are cancelled and fail with
+    /// `Indeterminate`. Pending releases get five seconds, then all connections and tasks stop.
     ///
-    /// That goes on whether or not the future is awaited, for as long as the broker's runtime runs; it is done when all
-    /// has ended. May be called again, and by several at once. A ticket that is dropped once it is done is left to its
-    /// lease.
+    /// Closing starts immediately and continues while the runtime runs, even if you do not await the future.
+    /// Repeated and concurrent calls are safe. A ticket that is still held afterwards stays locked until its lease
+    /// expires.
     pub fn close(&self) -> Closing {
         let now = self.handle.now();
         let gone = self.handle.with(|core| {
-            core.shut(now);
-            core.tasks_gone.clone()
+            core.close(now);
+            core.effects.task_finished.clone()
         });
         let handle = self.handle.clone();
         Closing(Box::pin(async move {
@@ -215,12 +213,11 @@ impl TicketBroker {
 
 #[cfg(test)]
 impl TicketBroker {
-    /// Has deadlines looked at now.
-    pub(crate) fn look(&self) {
-        self.handle.with(|core| core.keeper().notify_one());
+    /// Wakes the timer task.
+    pub(crate) fn check_deadlines(&self) {
+        self.handle.with(|core| core.effects.timer.notify_one());
     }
 
-    /// Sessions; and what is queued on them.
     pub(crate) fn sessions(&self) -> usize {
         self.handle.with(|core| core.queued().len())
     }
@@ -232,7 +229,7 @@ impl TicketBroker {
 
 impl fmt::Debug for TicketBroker {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.handle.with(|core| core.settings.addresses.clone());
+        let addresses = self.handle.with(|core| core.pool.settings.addresses.clone());
         formatter.debug_struct("TicketBroker").field("addrs", &addresses).finish_non_exhaustive()
     }
 }
@@ -244,11 +241,11 @@ struct Watch<'a> {
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        self.handle.with(|core| core.errands.unwatch(self.id));
+        self.handle.with(|core| core.dispatcher.retries.unwatch(self.id));
     }
 }
 
-/// The end of a broker that is being closed; see [`TicketBroker::close`]. Need not be awaited.
+/// Resolves when [`TicketBroker::close`] has finished. Awaiting it is optional.
 pub struct Closing(Pin<Box<dyn Future<Output = ()> + Send>>);
 
 impl Future for Closing {
@@ -265,7 +262,7 @@ impl fmt::Debug for Closing {
     }
 }
 
-/// The options of a [`TicketBroker`]. All but the addresses may be left out.
+/// Configures a [`TicketBroker`]. Only the addresses are required.
 #[derive(Clone, Default)]
 pub struct TicketBrokerBuilder {
     addrs: Vec<String>,
@@ -278,8 +275,10 @@ pub struct TicketBrokerBuilder {
 }
 
 impl TicketBrokerBuilder {
-    /// `host:port` or `[ipv6]:port`; one standing connection each, two where there is one address. Names are looked up
-    /// anew for each connection, and all their addresses are tried.
+    /// Sets the node addresses: `host:port` or `[ipv6]:port`.
+    ///
+    /// The broker keeps one connection per address, or two if there is only one address. It resolves names for
+    /// every connection attempt and tries all their IP addresses.
     #[must_use]
     pub fn addrs<I>(mut self, addrs: I) -> Self
     where
@@ -290,36 +289,36 @@ impl TicketBrokerBuilder {
         self
     }
 
-    /// One of the servers' `client_tokens`. Never sent, and shown nowhere.
+    /// Sets one of the servers' `client_tokens`. The broker never sends or logs the token itself.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = token.into();
         self
     }
 
-    /// How connections are secured; by default not at all.
+    /// Sets the TLS mode. The default is no TLS.
     #[must_use]
     pub fn tls(mut self, mode: TlsMode) -> Self {
         self.tls = mode;
         self
     }
 
-    /// This program's name, shown to operators with host and process id; by default its file's. At most 64 bytes of all
-    /// that are sent.
+    /// Sets the name that operators see; the default is the executable's name. The broker appends the host and
+    /// process id and sends the first 64 bytes.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// Follow a domain that is dated more than 60 days ahead of this machine's clock; by default it is refused.
+    /// Accepts a domain dated more than 60 days ahead of this machine's clock. The default is to reject it.
     #[must_use]
     pub fn allow_future_domain(mut self, allow: bool) -> Self {
         self.allow_future_domain = allow;
         self
     }
 
-    /// Between tries to connect: the first pause, and the longest.
+    /// Sets the first and the longest reconnect delay.
     #[cfg(test)]
     pub(crate) fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(NEVER);
@@ -333,22 +332,22 @@ impl TicketBrokerBuilder {
         self
     }
 
-    /// Makes the broker. Inside a Tokio runtime it begins to connect; that nobody answers is no error here.
+    /// Creates the broker. Inside a Tokio runtime it starts connecting; unreachable nodes are not an error here.
     ///
     /// # Errors
     ///
-    /// `InvalidInput` for addresses that cannot be; `Io` where CA file or platform roots cannot be used.
+    /// `InvalidInput` for an invalid address, and `Io` if the CA file or the system roots cannot be loaded.
     pub fn connect(self) -> Result<TicketBroker, TicketError> {
         let addresses = arguments::addresses(self.addrs.clone())?;
         let tls = Connector::new(&self.tls)?;
-        let broker = self.made(addresses, tls, None);
+        let broker = self.build(addresses, tls, None);
         if tokio::runtime::Handle::try_current().is_ok() {
             broker.handle.bind()?;
         }
         Ok(broker)
     }
 
-    fn made(self, addresses: Vec<String>, tls: Option<Connector>, unusable: Option<TicketError>) -> TicketBroker {
+    fn build(self, addresses: Vec<String>, tls: Option<Connector>, unusable: Option<TicketError>) -> TicketBroker {
         let settings = Settings {
             addresses,
             token: self.token,

@@ -1,15 +1,15 @@
-//! The elapsed clock of this machine: true elapsed time, bent by neither step, slew nor suspend.
+//! The elapsed clock, which ignores clock steps and slewing and keeps counting during suspend.
 //!
-//! On Linux `CLOCK_MONOTONIC_RAW`, which is not slewed, plus the time spent suspended, which is `CLOCK_BOOTTIME` less
-//! `CLOCK_MONOTONIC` (the specification, Words). Elsewhere `std::time::Instant`, which may be slewed and may stand
-//! still during sleep.
+//! On Linux it is `CLOCK_MONOTONIC_RAW` plus the time spent suspended (`CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`).
+//! Elsewhere it is `std::time::Instant`, which may be slewed and may stop during sleep. See
+//! `docs/internals/specification.md#clocks`.
 
 #[cfg(test)]
 use std::sync::Arc;
 #[cfg(test)]
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Nanoseconds: a reading of the elapsed clock, or a distance between two.
+/// A clock reading or a duration, in nanoseconds.
 pub(crate) type Nanos = u64;
 
 pub(crate) const SECOND: Nanos = 1_000_000_000;
@@ -17,31 +17,30 @@ pub(crate) const MILLISECOND: Nanos = 1_000_000;
 /// Later than any reading.
 pub(crate) const NEVER: Nanos = 1 << 62;
 
-/// Reads elapsed time; tests put one of their own in its place.
+/// A source of elapsed time that tests can advance.
 #[derive(Clone)]
 pub(crate) struct Clock(Source);
 
 #[derive(Clone)]
 enum Source {
     Machine,
-    /// The machine's, and so much more.
+    /// The machine's clock plus an offset.
     #[cfg(test)]
     Moved(Arc<AtomicU64>),
 }
 
 impl Clock {
-    /// This machine's.
     pub(crate) fn machine() -> Self {
         Self(Source::Machine)
     }
 
-    /// The machine's plus what `ahead` holds.
+    /// The machine's clock plus the offset in `ahead`.
     #[cfg(test)]
     pub(crate) fn moved(ahead: Arc<AtomicU64>) -> Self {
         Self(Source::Moved(ahead))
     }
 
-    /// A fresh reading. Never goes back, on whatever threads it is read.
+    /// Reads the clock. Readings never decrease, even across threads.
     pub(crate) fn now(&self) -> Nanos {
         match &self.0 {
             Source::Machine => machine::elapsed(),
@@ -84,9 +83,9 @@ mod machine {
     }
 
     impl Sum {
-        /// A stop of this thread between two of the readings would bend the sum, so they are made anew until they lie
-        /// within 100 µs. On a machine too busy for that it goes on with the greatest suspend time it has seen:
-        /// BOOTTIME less a MONOTONIC read after it never exceeds the true one, so no value is ever ahead of now.
+        /// Preemption between the readings would skew the sum, so repeat them until they fall within 100 µs. If
+        /// the machine is too busy for that, use the largest suspend time seen. BOOTTIME minus a later MONOTONIC
+        /// never exceeds the true suspend time, so the result is never in the future.
         pub(super) fn elapsed(
             &self,
             monotonic: impl Fn() -> Nanos,
@@ -120,7 +119,7 @@ mod machine {
 
     pub(super) fn elapsed() -> Nanos {
         static BEGIN: OnceLock<Instant> = OnceLock::new();
-        // One second ahead of 0, which is no moment.
+        // Start at one second, because 0 means "unset".
         let since = BEGIN.get_or_init(Instant::now).elapsed();
         super::SECOND + u64::try_from(since.as_nanos()).unwrap_or(super::NEVER - super::SECOND)
     }
@@ -157,7 +156,7 @@ mod tests {
         }
 
         #[test]
-        fn a_stop_between_the_readings_bends_nothing() {
+        fn preemption_between_readings_does_not_skew_the_result() {
             let sum = Sum { suspended: AtomicU64::new(0), last: AtomicU64::new(0) };
             let time = Cell::new(10_000_000);
             let stopped = Cell::new(false);

@@ -1,4 +1,4 @@
-//! A standing connection to one address: one task that dials, serves one session, and dials again when it has ended.
+//! The task for one connection: it dials, runs a session, and redials when the session closes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,49 +14,49 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::client::TlsStream;
 
-use crate::core::Orders;
+use crate::core::Next;
 use crate::core::requests::{ConnectionId, SessionId};
-use crate::core::session::{End, EndKind, STEP};
-use crate::parting::Socket;
+use crate::core::session::{CloseKind, CloseReason, HANDSHAKE_TIMEOUT};
+use crate::exit_flush::Socket;
 use crate::protocol::fields::split_address;
 use crate::resolve::Resolver;
 use crate::shared::{Shared, TaskGuard};
 use crate::tls;
 
-const STEP_TIME: Duration = Duration::from_nanos(STEP);
-/// What was taken may be written, and read by the server, for so long when the broker is closed. A machine that is busy
-/// with tests may take longer.
+const CONNECT_TIMEOUT: Duration = Duration::from_nanos(HANDSHAKE_TIMEOUT);
+/// How long a closing broker lets the server read its last frames. Tests allow more, because they load the
+/// machine.
 const FLUSH: Duration = Duration::from_secs(if cfg!(test) { 20 } else { 1 });
 const READ_BUFFER: usize = 32 * 1024;
 
-/// Runs until the connection is not wanted any more.
+/// Runs until the pool removes the connection.
 pub(crate) async fn run(guard: TaskGuard, id: ConnectionId, address: String, wake: Arc<Notify>) {
     let shared = &guard.shared;
     let Ok((host, port)) = split_address(&address) else { return };
-    let mut dialler = Dialler { resolver: Resolver::new(host, port), host, turn: id as usize };
-    while shared.with(|core| core.is_wanted(id)) {
-        let end = tokio::select! {
+    let mut dialler = Dialler { resolver: Resolver::new(host, port), host, rotation: id as usize };
+    while shared.with(|core| core.pool.is_wanted(id)) {
+        let reason = tokio::select! {
             dialled = dialler.dial(shared) => match dialled {
                 Ok(stream) => {
-                    let session = shared.with(|core| core.connected(id, shared.clock.now()));
+                    let session = shared.with(|core| core.pool.connected(id, shared.clock.now()));
                     let Some(session) = session else { return };
                     serve(shared, session, stream, &wake).await;
                     None
                 }
-                Err(end) => Some(end),
+                Err(reason) => Some(reason),
             },
-            () = unwanted(shared, id, &wake) => return,
+            () = removed(shared, id, &wake) => return,
         };
-        let Some(pause) = shared.with(|core| core.down(id, end, shared.clock.now())) else { return };
+        let Some(pause) = shared.with(|core| core.disconnected(id, reason, shared.clock.now())) else { return };
         tokio::select! {
             () = tokio::time::sleep(Duration::from_nanos(pause)) => {}
-            () = unwanted(shared, id, &wake) => return,
+            () = removed(shared, id, &wake) => return,
         }
     }
 }
 
-async fn unwanted(shared: &Arc<Shared>, id: ConnectionId, wake: &Notify) {
-    while shared.with(|core| core.is_wanted(id)) {
+async fn removed(shared: &Arc<Shared>, id: ConnectionId, wake: &Notify) {
+    while shared.with(|core| core.pool.is_wanted(id)) {
         wake.notified().await;
     }
 }
@@ -64,106 +64,110 @@ async fn unwanted(shared: &Arc<Shared>, id: ConnectionId, wake: &Notify) {
 struct Dialler<'a> {
     resolver: Resolver,
     host: &'a str,
-    turn: usize,
+    rotation: usize,
 }
 
 impl Dialler<'_> {
-    async fn dial(&mut self, shared: &Shared) -> Result<Stream, End> {
-        let late = || End::new(EndKind::Io, format!("no connection within {} s", STEP_TIME.as_secs()));
-        let tcp = timeout(STEP_TIME, self.connect())
+    async fn dial(&mut self, shared: &Shared) -> Result<Stream, CloseReason> {
+        let late =
+            || CloseReason::new(CloseKind::Io, format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()));
+        let tcp = timeout(CONNECT_TIMEOUT, self.connect())
             .await
             .map_err(|_| late())?
-            .map_err(|error| End::new(EndKind::Io, format!("cannot connect: {error}")))?;
+            .map_err(|error| CloseReason::new(CloseKind::Io, format!("cannot connect: {error}")))?;
         let Some(tls) = &shared.tls else { return Ok(Stream::Plain(tcp)) };
-        let name = tls::server_name(self.host).map_err(|detail| End::new(EndKind::Tls, detail))?;
-        match timeout(STEP_TIME, tls.connector.connect(name, tcp)).await {
-            Err(_) => Err(End::new(EndKind::Io, format!("no TLS within {} s", STEP_TIME.as_secs()))),
+        let name = tls::server_name(self.host).map_err(|detail| CloseReason::new(CloseKind::Tls, detail))?;
+        match timeout(CONNECT_TIMEOUT, tls.connector.connect(name, tcp)).await {
+            Err(_) => Err(CloseReason::new(
+                CloseKind::Io,
+                format!("the TLS handshake did not finish within {} s", CONNECT_TIMEOUT.as_secs()),
+            )),
             Ok(Ok(stream)) => Ok(Stream::Tls(Box::new(stream))),
             Ok(Err(error)) => Err(tls_failure(&error)),
         }
     }
 
-    /// The addresses of the name are tried in turn.
+    /// Tries each of the host's IP addresses.
     async fn connect(&mut self) -> io::Result<TcpStream> {
         let mut found = self.resolver.addresses().await?;
-        // The next try begins with another one, and so does a second connection to the same name.
-        let first = self.turn % found.len();
-        self.turn = self.turn.wrapping_add(1);
+        // Rotate, so that retries and parallel connections start with different addresses.
+        let first = self.rotation % found.len();
+        self.rotation = self.rotation.wrapping_add(1);
         found.rotate_left(first);
-        let share = STEP_TIME / u32::try_from(found.len().min(4)).unwrap_or(4);
+        let share = CONNECT_TIMEOUT / u32::try_from(found.len().min(4)).unwrap_or(4);
         let mut failure = io::Error::from(io::ErrorKind::NotFound);
         for target in found {
-            match timeout(share, reach(target)).await {
+            match timeout(share, connect_tcp(target)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, "no answer"),
+                Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, "timed out"),
             }
         }
         Err(failure)
     }
 }
 
-async fn reach(target: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_tcp(target: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(target).await?;
     if stream.local_addr()? == stream.peer_addr()? {
-        // The kernel gave us the very port that we dialled: nobody listens there.
+        // TCP self-connection: the kernel chose the dialled port as the source port, so nothing listens there.
         return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "connected to itself"));
     }
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-fn tls_failure(error: &io::Error) -> End {
+fn tls_failure(error: &io::Error) -> CloseReason {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     if matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) {
-        return End::new(EndKind::Tls, format!("the server's certificate is refused: {error}"));
+        return CloseReason::new(CloseKind::Tls, format!("cannot verify the server's certificate: {error}"));
     }
-    End::new(EndKind::Io, format!("no TLS: {error}"))
+    CloseReason::new(CloseKind::Io, format!("the TLS handshake failed: {error}"))
 }
 
-/// Carries the bytes of one session until it is over.
+/// Moves bytes between the socket and the core until the session closes.
 async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &Notify) {
     let (reader, writer) = tokio::io::split(stream);
-    let line = Line { reader, writer, output: Output::default() };
-    let mut serving = Serving { shared, session, line: Some(line) };
-    let Some(Line { reader, writer, output }) = &mut serving.line else { return };
+    let transport = Transport { reader, writer, output: Output::default() };
+    let mut guard = SocketGuard { shared, session, transport: Some(transport) };
+    let Some(Transport { reader, writer, output }) = &mut guard.transport else { return };
     let mut buffer = vec![0; READ_BUFFER];
-    let mut alarm = pin!(tokio::time::sleep(STEP_TIME));
-    let mut alarm_at = u64::MAX;
+    let mut timer = pin!(tokio::time::sleep(CONNECT_TIMEOUT));
+    let mut timer_at = u64::MAX;
     loop {
-        let room = output.is_written();
-        if room {
+        let writable = output.is_written();
+        if writable {
             output.reset();
         }
-        // Not before the bytes taken last are with the kernel: what is queued stays provably unsent. The clock is read
-        // inside the lock, and so after the beginning of every wait that is written.
-        let (orders, now) = shared.with(|core| {
+        // Take new frames only after the kernel has accepted the previous ones, so that queued requests stay
+        // provably unsent. Read the clock inside the lock, so that it is later than the start of every wait.
+        let (next, now) = shared.with(|core| {
             let now = shared.clock.now();
-            (core.orders(session, room, &mut output.bytes, now), now)
+            (core.poll_session(session, writable, &mut output.bytes, now), now)
         });
-        match orders {
-            Orders::Until(moment) if moment == alarm_at => {}
-            Orders::Until(moment) => {
-                alarm_at = moment;
-                alarm.as_mut().reset(Instant::now() + Duration::from_nanos(moment.saturating_sub(now)));
+        match next {
+            Next::Continue(moment) if moment == timer_at => {}
+            Next::Continue(moment) => {
+                timer_at = moment;
+                timer.as_mut().reset(Instant::now() + Duration::from_nanos(moment.saturating_sub(now)));
             }
-            Orders::Over { flush, awaited } => {
+            Next::Close { flush, expects_reply } => {
                 if flush {
-                    let farewell = async {
+                    let final_write = async {
                         output.write(writer).await?;
                         writer.shutdown().await?;
-                        // The server's to close: a socket that is closed with an answer unread, or before it comes, is
-                        // reset, and takes what is not read over there along.
-                        while awaited && reader.read(&mut buffer).await? > 0 {}
+                        // Let the server close first. Closing with replies outstanding resets the connection,
+                        // which discards frames that the server has not read.
+                        while expects_reply && reader.read(&mut buffer).await? > 0 {}
                         io::Result::Ok(())
                     };
-                    // A peer that does not read must not keep us; whatever fails, the session is over.
-                    drop(timeout(FLUSH, farewell).await);
+                    // The session is closed either way, and a server that does not read must not block shutdown.
+                    drop(timeout(FLUSH, final_write).await);
                 }
-                serving.line = None;
+                guard.transport = None;
                 return;
             }
-            Orders::Leave => return,
+            Next::Detach => return,
         }
         tokio::select! {
             biased;
@@ -181,10 +185,10 @@ async fn serve(shared: &Arc<Shared>, session: SessionId, stream: Stream, wake: &
                 Err(error) => lost(shared, session, &format!("the connection was lost: {error}")),
             },
             () = wake.notified() => {}
-            () = &mut alarm => {
-                alarm_at = u64::MAX;
+            () = &mut timer => {
+                timer_at = u64::MAX;
                 let now = shared.clock.now();
-                shared.with(|core| core.woken(session, now));
+                shared.with(|core| core.on_timer(session, now));
             }
         }
     }
@@ -195,32 +199,31 @@ fn lost(shared: &Arc<Shared>, session: SessionId, detail: &str) {
     shared.with(|core| core.transport_lost(session, detail, now));
 }
 
-/// What carries the bytes of a session.
-struct Line {
+struct Transport {
     reader: ReadHalf<Stream>,
     writer: WriteHalf<Stream>,
     output: Output,
 }
 
-/// A session that is served, or (`line` is `None`) was. Dropped in between, its task ends with its runtime.
-struct Serving<'a> {
+/// Hands the socket to `ExitFlush` if the runtime drops the task. `transport` is `None` after a normal close.
+struct SocketGuard<'a> {
     shared: &'a Arc<Shared>,
     session: SessionId,
-    line: Option<Line>,
+    transport: Option<Transport>,
 }
 
-impl Drop for Serving<'_> {
+impl Drop for SocketGuard<'_> {
     fn drop(&mut self) {
-        let Some(Line { reader, writer, mut output }) = self.line.take() else { return };
+        let Some(Transport { reader, writer, mut output }) = self.transport.take() else { return };
         let unwritten = output.bytes.split_off(output.written);
         match reader.unsplit(writer).into_std() {
-            Ok((tcp, tls)) => self.shared.leave(self.session, Socket::new(tcp, tls, unwritten)),
-            Err(error) => log::debug!("a socket is gone with its runtime: {error}"),
+            Ok((tcp, tls)) => self.shared.detach(self.session, Socket::new(tcp, tls, unwritten)),
+            Err(error) => log::debug!("cannot detach a socket from its runtime: {error}"),
         }
     }
 }
 
-/// Bytes that were taken from the session, and how far they are written. Every method may be dropped at any `await`.
+/// A partly written buffer. Its methods are cancellation safe.
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
@@ -259,7 +262,7 @@ enum Stream {
 }
 
 impl Stream {
-    /// Takes it off its runtime.
+    /// Detaches the socket from its runtime.
     fn into_std(self) -> io::Result<(std::net::TcpStream, Option<Box<ClientConnection>>)> {
         match self {
             Self::Plain(tcp) => Ok((tcp.into_std()?, None)),

@@ -1,24 +1,24 @@
-//! What a call of the library can end with, other than a ticket.
+//! Errors returned by the library.
 
-/// What a caller can act on. Its text is the one that every library of Ticketing uses.
+/// The category of a [`TicketError`]. Its text form is the same in every Ticketing library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: refused by capacity, range or clock safety.
+    /// Not acquired: a limit was reached, or the cluster's clocks disagree.
     Busy,
-    /// Bytes may have left and no answer came: the grant may exist until it is cancelled or its lease ends.
+    /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
-    /// Granted with less time left than the budget; being given back.
+    /// The grant had less time left than the work budget and is being released.
     InsufficientLease,
-    /// Refused before anything was sent.
+    /// An argument is invalid. Nothing was sent.
     InvalidInput,
-    /// The server refused the token.
+    /// The server rejected the client token.
     Auth,
-    /// Not a server of this protocol, or one of another domain.
+    /// The server speaks another protocol or announces an invalid domain.
     Protocol,
-    /// A release or an extension without an answer, or TLS that cannot be set up.
+    /// A release or extension got no reply, or TLS setup failed.
     Io,
     /// Not sent: no session to a serving leader.
     NotConnected,
@@ -52,80 +52,80 @@ impl std::fmt::Display for TicketErrorKind {
     }
 }
 
-/// The error of every call. The variant is for programs, the text for people.
-///
-/// The table in the documentation of the crate says what the caller may assume with each.
+/// The error type of every call. Match on the variant; the message is for people and may change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketError {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     #[error("{detail}")]
     Timeout {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the server refused this request (at a bound, or its clock gate is closed). Nothing is retried.
+    /// Not acquired: the server reached a limit, its clocks disagree, or this broker has 100,000 unsent acquires.
+    /// The broker does not retry.
     #[error("{detail}")]
     Busy {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Bytes may have left and no answer came. Nothing may be assumed; the request is never sent again.
+    /// The request may have been sent and got no reply. The broker cancels it and never resends it. Do not enter
+    /// the critical section.
     #[error("{detail}")]
     Indeterminate {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Granted with less time left than the budget; it is being given back by its exact token.
+    /// The grant had less time left than the work budget and is being released.
     #[error("{detail}")]
     InsufficientLease {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Refused before anything was sent.
-    #[error("{field}: {value} is not allowed: {range}")]
+    /// An argument is invalid, or there is no Tokio runtime. Nothing was sent.
+    #[error("invalid {field} {value}: expected {range}")]
     InvalidInput {
-        /// The argument, by its name in the documentation.
+        /// The argument's name.
         field: &'static str,
-        /// What was given, escaped.
+        /// The rejected value, escaped.
         value: String,
-        /// What is allowed.
+        /// The allowed values.
         range: String,
     },
-    /// The token is refused, by every address or by the session that carried the request.
+    /// Every address rejected the client token, or the session that carried the request did.
     #[error("{detail}")]
     Auth {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Every address: not a Ticketing server, or one of a domain that cannot be.
+    /// Every address speaks another protocol or announces an invalid domain.
     #[error("{detail}")]
     Protocol {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// A release or an extension without an answer, or TLS that cannot be set up or verified.
+    /// A release or extension got no reply, or TLS setup or verification failed.
     #[error("{detail}")]
     Io {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Not sent: a wait of 0, and no session to a serving leader.
+    /// Not acquired: the wait was 0 and the leader could not be reached.
     #[error("{detail}")]
     NotConnected {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
-    /// Not sent: the broker was closed.
+    /// Not sent: the broker was closed, or its runtime has shut down.
     #[error("{detail}")]
     Closed {
-        /// What happened, on one line.
+        /// A one-line description.
         detail: String,
     },
 }
 
 impl TicketError {
-    /// What a caller can act on.
+    /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> TicketErrorKind {
         match self {

@@ -7,8 +7,8 @@ mod clock;
 mod connection;
 mod core;
 mod error;
-mod keeper;
-mod parting;
+mod exit_flush;
+mod lease;
 mod protocol;
 mod random;
 mod resolve;
@@ -16,6 +16,7 @@ mod resolve;
 mod scripted;
 mod shared;
 mod ticket;
+mod timer;
 mod tls;
 
 pub use broker::{Closing, TicketBroker, TicketBrokerBuilder};

@@ -4,10 +4,11 @@ use std::io;
 
 /// Fills `buffer` from the system's random source.
 pub(crate) fn system(buffer: &mut [u8]) -> io::Result<()> {
-    getrandom::fill(buffer).map_err(|error| io::Error::other(format!("no randomness from the system: {error}")))
+    getrandom::fill(buffer)
+        .map_err(|error| io::Error::other(format!("cannot read the system's random source: {error}")))
 }
 
-/// `splitmix64`: spreads retries, guards nothing.
+/// `splitmix64`, for jitter only. It is not cryptographically secure.
 #[derive(Debug)]
 pub(crate) struct Random(u64);
 
@@ -17,7 +18,7 @@ impl Random {
         Self(seed)
     }
 
-    /// Seeded by the system, or where that has nothing by the address of a value, which is random enough for jitter.
+    /// Seeds from the system, or from a stack address if that fails.
     pub(crate) fn new() -> Self {
         let mut seed = [0; 8];
         if system(&mut seed).is_err() {
@@ -34,13 +35,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// 0 up to, and without, `end`.
+    /// Returns a value in `0..end`.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         if end == 0 { 0 } else { self.next() % end }
     }
 
-    /// A random half to whole of `whole`.
-    pub(crate) fn half_to_whole(&mut self, whole: u64) -> u64 {
+    /// Returns a value in `whole / 2..=whole`.
+    pub(crate) fn jitter(&mut self, whole: u64) -> u64 {
         whole / 2 + self.below(whole / 2 + 1)
     }
 }

@@ -1,14 +1,14 @@
-//! From `host:port` to socket addresses, anew for each connection.
+//! Resolves host names for each connection attempt.
 //!
-//! Names are looked up on a thread of our own that nothing waits for: the runtime's blocking pool is joined when a
-//! runtime is dropped, which with a dead name server would take as long as that does.
+//! Lookups run on a detached thread. Dropping a runtime joins its blocking pool, so a dead name server would
+//! otherwise delay shutdown.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use tokio::sync::oneshot;
 
-/// Looks up one name; one look-up at most is under way.
+/// Resolves one name, with at most one lookup in progress.
 pub(crate) struct Resolver {
     host: String,
     port: u16,
@@ -20,7 +20,7 @@ impl Resolver {
         Self { host: host.to_owned(), port, pending: None }
     }
 
-    /// All addresses of the name, in the system's order. A call that is dropped leaves its look-up to the next one.
+    /// Returns all addresses in the system's order. If the future is dropped, the next call reuses its lookup.
     pub(crate) async fn addresses(&mut self) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = self.host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(address, self.port)]);
@@ -31,7 +31,7 @@ impl Resolver {
         };
         let found = self.pending.insert(pending).await;
         self.pending = None;
-        let found = found.map_err(|_| io::Error::other("the look-up of the name was given up"))??;
+        let found = found.map_err(|_| io::Error::other("the name lookup thread failed"))??;
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
         }
@@ -42,7 +42,7 @@ impl Resolver {
         let (found, pending) = oneshot::channel();
         let target = (self.host.clone(), self.port);
         std::thread::Builder::new().name("ticketing-resolve".to_owned()).spawn(move || {
-            // Nobody may be there any more.
+            // The receiver may have been dropped.
             drop(found.send(target.to_socket_addrs().map(Iterator::collect)));
         })?;
         Ok(pending)
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn numbers_are_no_names_and_names_have_addresses() {
+    async fn resolves_ip_literals_and_names() {
         let found = Resolver::new("fd00::2", 5225).addresses().await.unwrap();
         assert_eq!(found, ["[fd00::2]:5225".parse().unwrap()]);
         let found = Resolver::new("localhost", 5225).addresses().await.unwrap();

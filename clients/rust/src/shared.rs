@@ -1,7 +1,7 @@
-//! The core behind its lock, and what has to happen outside of it.
+//! The mutex around the core, and the code that runs the core's deferred effects.
 //!
-//! The lock is held for moments only and never across an `await`. Wakers are woken, and dropped, after it is released:
-//! they may run anything, the drop of a ticket among it.
+//! The mutex is never held across an `await`. Wakers are woken and dropped after it is released, because they can
+//! run arbitrary code, including a ticket's `drop`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,16 +13,16 @@ use crate::connection;
 use crate::core::requests::SessionId;
 use crate::core::{Core, Deferred, Settings};
 use crate::error::TicketError;
-use crate::keeper;
-use crate::parting::{Parting, Socket};
+use crate::exit_flush::{ExitFlush, Socket};
 use crate::random::Random;
+use crate::timer;
 use crate::tls::Connector;
 
-/// What the tasks of a broker share. They end when no [`Handle`] is left.
+/// State shared by a broker's tasks. The tasks stop when the [`Handle`] is dropped.
 pub(crate) struct Shared {
     core: Mutex<Core>,
-    /// Locked by itself, never together with the core.
-    parting: Mutex<Parting>,
+    /// Never locked together with the core.
+    exit_flush: Mutex<ExitFlush>,
     pub(crate) clock: Clock,
     /// `None` without TLS.
     pub(crate) tls: Option<Connector>,
@@ -31,41 +31,41 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(settings: Settings, tls: Option<Connector>, clock: Clock) -> Arc<Self> {
         let core = Mutex::new(Core::new(settings, Random::new()));
-        Arc::new(Self { core, parting: Mutex::default(), clock, tls })
+        Arc::new(Self { core, exit_flush: Mutex::default(), clock, tls })
     }
 
-    /// Does something with the core, then what came of it outside the lock.
+    /// Runs `work` under the lock, then runs its effects outside the lock.
     pub(crate) fn with<R>(self: &Arc<Self>, work: impl FnOnce(&mut Core) -> R) -> R {
         let (result, deferred) = {
-            // A panic in here would be a fault of ours; it must not take down those who only drop a ticket.
+            // Ignore poisoning: a bug in the core must not make every ticket's `drop` panic.
             let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
             let result = work(&mut core);
             (result, core.take_deferred())
         };
         for one in deferred {
-            self.act(one);
+            self.run_effect(one);
         }
         result
     }
 
-    fn parting(&self) -> MutexGuard<'_, Parting> {
-        self.parting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn exit_flush(&self) -> MutexGuard<'_, ExitFlush> {
+        self.exit_flush.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The task of a session is dropped with its runtime, and leaves this.
-    pub(crate) fn leave(self: &Arc<Self>, session: SessionId, socket: Socket) {
+    /// Takes the socket of a task that its runtime is dropping.
+    pub(crate) fn detach(self: &Arc<Self>, session: SessionId, socket: Socket) {
         let now = self.clock.now();
-        let stays = self.with(|core| core.session_left(session, now));
-        self.parting().take(session, socket, stays);
+        let stays = self.with(|core| core.session_detached(session, now));
+        self.exit_flush().take(session, socket, stays);
     }
 
-    fn act(self: &Arc<Self>, deferred: Deferred) {
+    fn run_effect(self: &Arc<Self>, deferred: Deferred) {
         match deferred {
             Deferred::Wake(waker) => waker.wake(),
             Deferred::Drop(waker) => drop(waker),
             Deferred::Notify(one) => one.notify_one(),
             Deferred::NotifyAll(all) => all.notify_waiters(),
-            Deferred::Ticket(ticket) => ticket.tell(),
+            Deferred::Ticket(ticket) => ticket.notify(),
             Deferred::Reply(reply, answer) => {
                 // Its caller may be gone.
                 reply.send(answer).ok();
@@ -74,17 +74,17 @@ impl Shared {
                 let guard = TaskGuard { shared: self.clone(), id };
                 runtime.spawn(connection::run(guard, id, address, wake));
             }
-            Deferred::Keep(runtime, id) => {
+            Deferred::StartTimer(runtime, id) => {
                 let guard = TaskGuard { shared: self.clone(), id };
-                runtime.spawn(keeper::run(guard));
+                runtime.spawn(timer::run(guard));
             }
-            Deferred::Say(session, words) => self.parting().say(session, &words),
-            Deferred::Rejoin => self.parting().rejoin(),
+            Deferred::ExitFrames(session, payload) => self.exit_flush().send(session, &payload),
+            Deferred::Rebound => self.exit_flush().close(),
         }
     }
 }
 
-/// Tells the core when a task ends, be it by the end of its runtime.
+/// Notifies the core when a task finishes or its runtime drops it.
 pub(crate) struct TaskGuard {
     pub(crate) shared: Arc<Shared>,
     id: u64,
@@ -93,14 +93,14 @@ pub(crate) struct TaskGuard {
 impl Drop for TaskGuard {
     fn drop(&mut self) {
         let (id, now) = (self.id, self.shared.clock.now());
-        self.shared.with(|core| core.task_gone(id, now));
+        self.shared.with(|core| core.task_finished(id, now));
     }
 }
 
-/// What brokers, tickets and calls hold. With the last of them the broker is closed.
+/// Shared by brokers, tickets and calls. Dropping it closes the broker.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
-    /// Why the broker cannot be used: what it was made with.
+    /// A configuration error that every call returns.
     unusable: Option<TicketError>,
 }
 
@@ -117,16 +117,16 @@ impl Handle {
         self.shared.with(work)
     }
 
-    /// Begins to dial on the runtime that runs, where that was not begun.
+    /// Binds the broker to the current runtime, unless it is already bound or closed.
     pub(crate) fn bind(&self) -> Result<(), TicketError> {
         if let Some(error) = &self.unusable {
             return Err(error.clone());
         }
-        if self.with(|core| core.bound() || core.closed) {
+        if self.with(|core| core.bound() || core.pool.closing) {
             return Ok(());
         }
         let runtime = runtime::Handle::try_current().map_err(|_| arguments::no_runtime())?;
-        self.with(|core| core.bind(runtime));
+        self.with(|core| core.bind(runtime, self.now()));
         Ok(())
     }
 }
@@ -134,6 +134,6 @@ impl Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         let now = self.now();
-        self.with(|core| core.shut(now));
+        self.with(|core| core.close(now));
     }
 }

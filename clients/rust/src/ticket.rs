@@ -1,152 +1,42 @@
-//! What a caller holds: one grant, with its fencing token, its conservative end and its way back.
+//! `Ticket`: the caller's handle to one grant.
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::arguments;
 use crate::clock::{Nanos, SECOND};
-use crate::core::requests::{Answer, DomainName, Errand, ErrandId, Key, Task};
-use crate::core::{Core, ERRAND, gone_by};
+use crate::core::requests::{Key, Operation, Response, Retry};
+use crate::core::{Core, RETRY_TIMEOUT, expires_by};
 use crate::error::TicketError;
-use crate::protocol::fields::{LEASE_MAX, escaped};
+use crate::lease::LeaseState;
+use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 
-/// Timers stand still while the machine is suspended; the elapsed clock is asked this often.
-const LOOK: Nanos = SECOND;
+/// Timers stop during suspend, so `wait_lost` rereads the elapsed clock this often.
+const CLOCK_POLL: Nanos = SECOND;
 
-/// What outlives the caller's `Ticket` while an errand of it is under way.
-#[derive(Debug)]
-pub(crate) struct TicketState {
-    key: Key,
-    token: u64,
-    /// `None` from a published server, which does not say.
-    domain: Option<DomainName>,
-    inner: Mutex<Inner>,
-    /// Woken when the ticket was lost or released, or a release of it came to nothing.
-    changed: Notify,
-}
-
-#[derive(Debug)]
-struct Inner {
-    end: Nanos,
-    /// Seconds.
-    lease: u16,
-    /// The longest that was asked for: an extension without an answer may have been made.
-    longest: u16,
-    lost: bool,
-    /// What the first release that was answered said.
-    result: Option<bool>,
-    /// The release under way.
-    releasing: Option<ErrandId>,
-    /// Releases that came to nothing.
-    failures: u64,
-    /// A release was begun, whatever became of it.
-    asked: bool,
-}
-
-impl TicketState {
-    pub(crate) fn new(key: Key, token: u64, domain: Option<DomainName>, lease: u16, end: Nanos) -> Self {
-        let inner = Inner {
-            end,
-            lease,
-            longest: lease,
-            lost: false,
-            result: None,
-            releasing: None,
-            failures: 0,
-            asked: false,
-        };
-        Self { key, token, domain, inner: Mutex::new(inner), changed: Notify::new() }
-    }
-
-    /// One of which only key and token are known: nothing can be proved to be left of its lease, and dropping it does
-    /// nothing.
-    fn of_token(key: Key, token: u64) -> Self {
-        let state = Self::new(key, token, None, LEASE_MAX as u16, 0);
-        state.inner().asked = true;
-        state
-    }
-
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Wakes those who wait for something about this ticket.
-    pub(crate) fn tell(&self) {
-        self.changed.notify_waiters();
-    }
-
-    #[cfg(test)]
-    pub(crate) fn end(&self) -> Nanos {
-        self.inner().end
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_lost(&self, now: Nanos) -> bool {
-        self.inner().is_lost(now)
-    }
-
-    pub(crate) fn release_answered(&self, errand: ErrandId, answer: Answer) {
-        let mut inner = self.inner();
-        if inner.releasing == Some(errand) {
-            inner.releasing = None;
-        }
-        match answer {
-            Answer::Released => inner.result = Some(true),
-            Answer::NotHeld => {
-                inner.result = Some(false);
-                inner.lost = true;
-            }
-            Answer::Extended | Answer::Nothing => inner.failures += 1,
-        }
-    }
-
-    /// Counted from `moment`, before the first byte of the earliest unanswered extension could leave.
-    pub(crate) fn take_extension(&self, answer: Answer, moment: Nanos, lease: u16, now: Nanos) {
-        let mut inner = self.inner();
-        if inner.is_lost(now) {
-            // The end was seen, or could have been: an answer that comes later revives nothing.
-            inner.lost = true;
-        } else if answer == Answer::Extended {
-            // The server never shortens: it takes the greater of the two leases.
-            inner.lease = inner.lease.max(lease);
-            inner.end = inner.end.max(moment + u64::from(inner.lease) * SECOND / 1000 * 998);
-        } else if answer == Answer::NotHeld {
-            inner.lost = true;
-        }
-    }
-}
-
-impl Inner {
-    /// A ticket that was released in time is not lost by its end.
-    fn is_lost(&self, now: Nanos) -> bool {
-        self.lost || (self.result != Some(true) && now >= self.end)
-    }
-}
-
-/// One grant. Made by [`TicketBroker::acquire`](crate::TicketBroker::acquire).
+/// A held lock, returned by [`TicketBroker::acquire`](crate::TicketBroker::acquire).
 ///
-/// Dropping it puts a release into the broker's bounded queue, which tries for five seconds and tells nobody what came
-/// of it: use [`release`](Self::release) where the result matters. Before a program returns from `main` it should wait
-/// for [`TicketBroker::close`](crate::TicketBroker::close): there, a dropped ticket's release is written once as the
-/// runtime ends, and nothing is tried again.
-#[must_use = "a ticket that is dropped is given back"]
+/// Dropping a ticket queues a best-effort release, which the broker retries for five seconds. Use
+/// [`release`](Self::release) if the result matters, and await [`TicketBroker::close`](crate::TicketBroker::close)
+/// before `main` returns.
+#[must_use = "dropping a ticket releases its lock"]
 pub struct Ticket {
-    state: Arc<TicketState>,
+    state: Arc<LeaseState>,
     handle: Arc<Handle>,
 }
 
 impl Ticket {
-    pub(crate) fn new(handle: Arc<Handle>, state: TicketState) -> Self {
+    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState) -> Self {
         Self { state: Arc::new(state), handle }
     }
 
-    pub(crate) fn of_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
-        Self::new(handle, TicketState::of_token(key, token))
+    pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
+        Self::new(handle, LeaseState::from_token(key, token))
     }
 
     /// The key that is held.
@@ -155,49 +45,49 @@ impl Ticket {
         &self.state.key
     }
 
-    /// The fencing token: larger than every earlier one of this cluster, below 2^62.
+    /// The fencing token. It is larger than every earlier token from this cluster, and below 2^62.
     ///
-    /// In a database, compare it with the highest token of the key (token ≥ mark passes) and advance that mark in the
-    /// transaction of the business write. Release after commit or rollback is known.
+    /// In the transaction that writes your data, check that the token is at least the key's high-water mark and
+    /// advance the mark. Release the lock after the commit or rollback.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.state.token
     }
 
-    /// The domain of the grant, `<first token>.<16 hex digits>`; `None` from a published server, which does not say.
+    /// The grant's domain as `<first token>.<16 hex digits>`, or `None` for a legacy (0.3.0) server.
     #[must_use]
     pub fn domain(&self) -> Option<&str> {
         self.state.domain.as_deref()
     }
 
-    /// What is left of the lease at least, by a fresh reading of the elapsed clock; zero once released or lost.
+    /// A lower bound on the remaining lease. It is zero once the ticket is released or lost.
     ///
-    /// No substitute for fencing: the process may stop right after the reading.
+    /// This does not replace fencing: the process may pause right after the call.
     #[must_use]
     pub fn conservative_remaining(&self) -> Duration {
-        let over = self.domain_is_over();
+        let over = self.domain_superseded();
         let now = self.handle.now();
         let inner = self.state.inner();
         if over || inner.lost || inner.result.is_some() {
             return Duration::ZERO;
         }
-        Duration::from_nanos(inner.end.saturating_sub(now))
+        Duration::from_nanos(inner.expiry.saturating_sub(now))
     }
 
-    /// Until when the lease holds at least: now and [`conservative_remaining`](Self::conservative_remaining).
+    /// The current time plus [`conservative_remaining`](Self::conservative_remaining).
     ///
-    /// For breaking off early, no substitute for fencing. An `Instant` stands still while the machine is suspended, so
-    /// ask anew rather than keep it.
+    /// Use it to stop work early; it does not replace fencing. `Instant` stops during suspend, so call this again
+    /// instead of storing the result.
     #[must_use]
     pub fn conservative_valid_before(&self) -> Instant {
         Instant::now() + self.conservative_remaining()
     }
 
-    /// Whether the lease is over or cannot be proved to go on: the server said that the token holds nothing, the
-    /// domain is over, or the conservative end is reached. Needs no network. Once true it stays so.
+    /// Whether the lease may have ended: the server reported it as not held, a new domain started, or the
+    /// conservative expiry passed. This needs no network, and once true it stays true.
     #[must_use]
     pub fn lost(&self) -> bool {
-        let over = self.domain_is_over();
+        let over = self.domain_superseded();
         let now = self.handle.now();
         let mut inner = self.state.inner();
         inner.lost |= inner.is_lost(now);
@@ -209,13 +99,13 @@ impl Ticket {
     /// ```no_run
     /// # async fn example(ticket: ticketing::Ticket, work: impl Future<Output = ()>) {
     /// tokio::select! {
-    ///     true = ticket.wait_lost() => eprintln!("the lease is over"),
+    ///     true = ticket.wait_lost() => eprintln!("the lease was lost"),
     ///     () = work => {}
     /// }
     /// # }
     /// ```
     pub async fn wait_lost(&self) -> bool {
-        let over = self.handle.with(|core| core.domain_over.clone());
+        let over = self.handle.with(|core| core.effects.domain_changed.clone());
         loop {
             let mut changed = pin!(self.state.changed.notified());
             let mut domain_over = pin!(over.notified());
@@ -224,14 +114,14 @@ impl Ticket {
             if self.lost() {
                 return true;
             }
-            let (released, end) = {
+            let (released, expiry) = {
                 let inner = self.state.inner();
-                (inner.result.is_some(), inner.end)
+                (inner.result.is_some(), inner.expiry)
             };
             if released {
                 return false;
             }
-            let left = end.saturating_sub(self.handle.now()).clamp(1, LOOK);
+            let left = expiry.saturating_sub(self.handle.now()).clamp(1, CLOCK_POLL);
             tokio::select! {
                 () = changed => {}
                 () = domain_over => {}
@@ -240,109 +130,108 @@ impl Ticket {
         }
     }
 
-    fn domain_is_over(&self) -> bool {
-        self.handle.with(|core| core.domains.is_over(self.state.domain.as_ref()))
+    fn domain_superseded(&self) -> bool {
+        self.handle.with(|core| core.pool.domains.is_superseded(self.state.domain.as_ref()))
     }
 
-    /// Gives the key back. True: released. False: it was not held any more when the server looked.
+    /// Releases the lock. Returns false if it was no longer held.
     ///
-    /// Tried again within five seconds from the first call, which calls made meanwhile share. Once answered, every
-    /// further call returns the same; after a failure, or where the call was dropped, it can be called again. A dropped
-    /// call goes on in the background.
+    /// The broker retries for five seconds, even if the future is dropped. Concurrent calls share one request, and
+    /// later calls return the same result. You may call it again after an error.
     ///
     /// # Errors
     ///
-    /// `Io` where no answer came within five seconds (the key may be held until its lease ends), or at once where too
-    /// many releases are under way. `Closed` where the broker was closed.
+    /// `Io` if no reply arrives in five seconds or too many requests are pending; the key may stay locked until
+    /// its lease expires. `Closed` if the broker is closed.
     pub async fn release(&self) -> Result<bool, TicketError> {
         self.handle.bind()?;
         let mut changed = pin!(self.state.changed.notified());
         changed.as_mut().enable();
         let failures = match self.begin_release()? {
-            Begun::Answered(result) => return Ok(result),
-            Begun::UnderWay(failures) => failures,
+            ReleaseProgress::Answered(result) => return Ok(result),
+            ReleaseProgress::Pending(failures) => failures,
         };
-        let mut caller = Caller { ticket: self, told: false };
+        let mut guard = ReleaseGuard { ticket: self, returned: false };
         loop {
             changed.as_mut().await;
             changed.set(self.state.changed.notified());
             changed.as_mut().enable();
             let inner = self.state.inner();
-            caller.told = inner.result.is_some() || inner.failures > failures;
+            guard.returned = inner.result.is_some() || inner.failures > failures;
             if let Some(result) = inner.result {
                 return Ok(result);
             }
-            if caller.told {
+            if guard.returned {
                 return Err(TicketError::Io {
                     detail: format!(
-                        "no answer to the release of '{}' within {} s: it may be held until its lease ends, and can be \
-                         released again",
+                        "the release of '{}' got no reply within {} s; release it again or let its lease expire",
                         escaped(self.state.key.as_bytes()),
-                        ERRAND / SECOND
+                        RETRY_TIMEOUT / SECOND
                     ),
                 });
             }
         }
     }
 
-    fn begin_release(&self) -> Result<Begun, TicketError> {
+    fn begin_release(&self) -> Result<ReleaseProgress, TicketError> {
         let now = self.handle.now();
         let state = &self.state;
         self.handle.with(|core| {
             let mut inner = state.inner();
             if let Some(result) = inner.result {
-                return Ok(Begun::Answered(result));
+                return Ok(ReleaseProgress::Answered(result));
             }
             if inner.releasing.is_some() {
-                return Ok(Begun::UnderWay(inner.failures));
+                return Ok(ReleaseProgress::Pending(inner.failures));
             }
-            closed(core)?;
-            inner.asked = true;
+            ensure_open(core)?;
+            inner.release_started = true;
             let failures = inner.failures;
-            // An errand of a domain that is over is answered right away.
+            // The core completes a request for a superseded domain immediately, which locks `inner`.
             drop(inner);
-            let mut errand = Errand::release(state.token, state.key.clone(), state.domain.clone(), now + ERRAND);
-            errand.ticket = Some(state.clone());
-            let Some(id) = core.run(errand, now) else {
+            let mut retry =
+                Retry::release(state.token, state.key.clone(), state.domain.clone(), now + RETRY_TIMEOUT);
+            retry.ticket = Some(state.clone());
+            let Some(id) = core.submit(retry, now) else {
                 return Err(too_many(&state.key));
             };
             let mut inner = state.inner();
             if inner.result.is_none() && inner.failures == failures {
                 inner.releasing = Some(id);
             }
-            Ok(inner.result.map_or(Begun::UnderWay(failures), Begun::Answered))
+            Ok(inner.result.map_or(ReleaseProgress::Pending(failures), ReleaseProgress::Answered))
         })
     }
 
-    /// Has the lease counted anew: `lease` (1 to 250 s, rounded up), by default as long as before; never less than was
-    /// left. True: extended. False: nothing is held any more, and the ticket is lost. A lost ticket is never revived.
+    /// Restarts the lease with `lease` (1 to 250 s, rounded up), or with its previous length for `None`. Returns
+    /// false if the ticket is lost. An extension never shortens a lease or revives a lost ticket.
     ///
-    /// A dropped call goes on in the background.
+    /// The request continues in the background if the future is dropped.
     ///
     /// # Errors
     ///
-    /// `InvalidInput` where the lease is out of range, or the ticket is released or being released. `Io` where no
-    /// answer came within five seconds: the conservative end is as before. `Closed` where the broker was closed.
+    /// `InvalidInput` if the lease is out of range or the ticket's release has begun. `Io` if no reply arrives in
+    /// five seconds; the conservative expiry is then unchanged. `Closed` if the broker is closed.
     pub async fn extend(&self, lease: impl Into<Option<Duration>>) -> Result<bool, TicketError> {
         let lease = match lease.into() {
             Some(lease) => Some(arguments::lease(lease)?),
             None => None,
         };
         self.handle.bind()?;
-        let Some(answer) = self.begin_extension(lease)? else { return Ok(false) };
-        match answer.await {
-            Ok(Answer::Extended) => Ok(!self.lost()),
-            Ok(Answer::NotHeld) => Ok(false),
+        let Some(response) = self.begin_extension(lease)? else { return Ok(false) };
+        match response.await {
+            Ok(Response::Extended) => Ok(!self.lost()),
+            Ok(Response::NotHeld) => Ok(false),
             _ => Err(TicketError::Io {
                 detail: format!(
-                    "no answer to the extension of '{}': its lease may end as it was",
+                    "the extension of '{}' got no reply; extend it again or stop work before the lease expires",
                     escaped(self.state.key.as_bytes())
                 ),
             }),
         }
     }
 
-    fn begin_extension(&self, lease: Option<u16>) -> Result<Option<oneshot::Receiver<Answer>>, TicketError> {
+    fn begin_extension(&self, lease: Option<u16>) -> Result<Option<oneshot::Receiver<Response>>, TicketError> {
         let now = self.handle.now();
         let state = &self.state;
         self.handle.with(|core| {
@@ -350,63 +239,65 @@ impl Ticket {
             if inner.result.is_some() || inner.releasing.is_some() {
                 return Err(TicketError::InvalidInput {
                     field: "ticket",
-                    value: format!("the ticket for '{}', which is released", escaped(state.key.as_bytes())),
+                    value: format!("for '{}', which is released", escaped(state.key.as_bytes())),
                     range: "a ticket that is held".to_owned(),
                 });
             }
-            if inner.is_lost(now) || core.domains.is_over(state.domain.as_ref()) {
+            if inner.is_lost(now) || core.pool.domains.is_superseded(state.domain.as_ref()) {
                 return Ok(None);
             }
             let lease = lease.unwrap_or(inner.lease);
-            closed(core)?;
+            ensure_open(core)?;
             inner.longest = inner.longest.max(lease);
             drop(inner);
-            let (reply, answer) = oneshot::channel();
-            let mut errand = Errand::release(state.token, state.key.clone(), state.domain.clone(), now + ERRAND);
-            errand.task = Task::Extend(lease);
-            errand.ticket = Some(state.clone());
-            errand.reply = Some(reply);
-            core.run(errand, now).map(|_| Some(answer)).ok_or_else(|| too_many(&state.key))
+            let (reply, response) = oneshot::channel();
+            let mut retry =
+                Retry::release(state.token, state.key.clone(), state.domain.clone(), now + RETRY_TIMEOUT);
+            retry.operation = Operation::Extend(lease);
+            retry.ticket = Some(state.clone());
+            retry.reply = Some(reply);
+            core.submit(retry, now).map(|_| Some(response)).ok_or_else(|| too_many(&state.key))
         })
     }
 }
 
-enum Begun {
+enum ReleaseProgress {
     Answered(bool),
-    /// With the failures that were counted before.
-    UnderWay(u64),
+    /// Holds the failure count from before this release.
+    Pending(u64),
 }
 
-/// Waits for the outcome of a release. Dropped before it was told, nobody hears whether there was an answer.
-struct Caller<'a> {
+/// Marks a release as unobserved if its future is dropped before it returns.
+struct ReleaseGuard<'a> {
     ticket: &'a Ticket,
-    told: bool,
+    returned: bool,
 }
 
-impl Drop for Caller<'_> {
+impl Drop for ReleaseGuard<'_> {
     fn drop(&mut self) {
-        if self.told {
+        if self.returned {
             return;
         }
         let now = self.ticket.handle.now();
         self.ticket.handle.with(|core| {
             let inner = self.ticket.state.inner();
             if inner.result.is_none() {
-                core.errands.unheard(inner.releasing, gone_by(now, inner.longest));
+                core.dispatcher.retries.mark_unobserved(inner.releasing, expires_by(now, inner.longest));
             }
         });
     }
 }
 
-/// `Closed` where nothing is taken any more.
-pub(crate) fn closed(core: &Core) -> Result<(), TicketError> {
-    core.over().map_or(Ok(()), |over| Err(TicketError::Closed { detail: format!("{over}; nothing was sent") }))
+/// Fails with `Closed` if the broker accepts no requests.
+pub(crate) fn ensure_open(core: &Core) -> Result<(), TicketError> {
+    core.closed_reason()
+        .map_or(Ok(()), |over| Err(TicketError::Closed { detail: format!("{over}; nothing was sent") }))
 }
 
 fn too_many(key: &Key) -> TicketError {
     TicketError::Io {
         detail: format!(
-            "too many releases and extensions are under way; '{}' may be held until its lease ends",
+            "too many releases and extensions are pending; retry, or '{}' stays held until its lease expires",
             escaped(key.as_bytes())
         ),
     }
@@ -418,7 +309,7 @@ impl Drop for Ticket {
         let state = &self.state;
         self.handle.with(|core| {
             let inner = state.inner();
-            if !inner.asked && inner.result.is_none() {
+            if !inner.release_started && inner.result.is_none() {
                 let longest = inner.longest;
                 drop(inner);
                 core.compensate(state.token, state.key.clone(), state.domain.clone(), longest, now);

@@ -1,4 +1,4 @@
-//! The four TLS modes. A connection never falls back from the one it was given.
+//! The four TLS modes. A connection never falls back to a weaker mode.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,22 +15,21 @@ use crate::error::TicketError;
 /// How connections are secured.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// Not at all: for loopback, or a network that nobody else is on.
+    /// No TLS. Use it only on loopback or a trusted network.
     #[default]
     Off,
-    /// TLS 1.2 or 1.3; the server's certificate has to be valid for the host that was dialled, by the platform's roots
-    /// (`SSL_CERT_FILE` and `SSL_CERT_DIR` name others).
+    /// TLS 1.2 or 1.3. The certificate must match the dialled host and chain to a system root. `SSL_CERT_FILE` and
+    /// `SSL_CERT_DIR` override the roots.
     SystemRoots,
-    /// The same, by the CA certificates of this PEM file alone.
+    /// Like `SystemRoots`, but trusts only the CA certificates in this PEM file.
     Ca(PathBuf),
-    /// TLS without verification, for tests: whoever is in between can read and take every lock.
+    /// TLS without verification, for tests. Anyone on the network path can read traffic and take locks.
     InsecureSkipVerify,
 }
 
-/// What connections are made with.
 pub(crate) struct Connector {
     pub(crate) connector: TlsConnector,
-    /// Whether the other side has to prove its name.
+    /// Whether server certificates are verified.
     pub(crate) verified: bool,
 }
 
@@ -39,14 +38,14 @@ fn unusable(detail: String) -> TicketError {
 }
 
 impl Connector {
-    /// `None` without TLS. `Io` where the roots cannot be used.
+    /// Returns `None` if TLS is off, and `Io` if the roots cannot be loaded.
     pub(crate) fn new(mode: &TlsMode) -> Result<Option<Self>, TicketError> {
         let roots = match mode {
             TlsMode::Off => return Ok(None),
             TlsMode::SystemRoots => Some(system_roots()?),
-            TlsMode::Ca(path) => Some(roots_of(path)?),
+            TlsMode::Ca(path) => Some(load_roots(path)?),
             TlsMode::InsecureSkipVerify => {
-                log::warn!("TLS without verification: whoever is in between can read and take every lock");
+                log::warn!("TLS verification is off: anyone on the network path can read traffic and take locks");
                 None
             }
         };
@@ -66,9 +65,9 @@ impl Connector {
     }
 }
 
-/// The name that the server has to prove.
+/// The name that the server's certificate must match.
 pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, String> {
-    ServerName::try_from(host.to_owned()).map_err(|_| format!("'{host}' is no name that a certificate can bear"))
+    ServerName::try_from(host.to_owned()).map_err(|_| format!("'{host}' is not a valid TLS server name"))
 }
 
 fn system_roots() -> Result<RootCertStore, TicketError> {
@@ -79,14 +78,14 @@ fn system_roots() -> Result<RootCertStore, TicketError> {
         let reasons: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
         let reasons = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) };
         return Err(unusable(format!(
-            "the platform has no root certificates{reasons}; install them, or name a CA"
+            "the system has no root certificates{reasons}; install them or use TlsMode::Ca"
         )));
     }
     Ok(roots)
 }
 
-fn roots_of(path: &PathBuf) -> Result<RootCertStore, TicketError> {
-    let hint = || format!("'{}' is no usable CA file", path.display());
+fn load_roots(path: &PathBuf) -> Result<RootCertStore, TicketError> {
+    let hint = || format!("cannot load the CA file '{}'", path.display());
     let certificates = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| unusable(format!("{}: {error}", hint())))?;
@@ -95,7 +94,7 @@ fn roots_of(path: &PathBuf) -> Result<RootCertStore, TicketError> {
         roots.add(certificate).map_err(|error| unusable(format!("{}: {error}", hint())))?;
     }
     if roots.is_empty() {
-        return Err(unusable(format!("{}: it holds no certificate in PEM", hint())));
+        return Err(unusable(format!("{}: it contains no PEM certificate", hint())));
     }
     Ok(roots)
 }
@@ -145,7 +144,7 @@ mod tests {
     use crate::TicketErrorKind;
 
     #[test]
-    fn a_ca_file_that_cannot_be_used_is_told_when_the_broker_is_made() {
+    fn an_unusable_ca_file_is_an_io_error_that_names_the_file() {
         for path in ["/nowhere/ca.crt", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")] {
             let error = Connector::new(&TlsMode::Ca(path.into())).err().expect("no roots");
             assert_eq!(error.kind(), TicketErrorKind::Io);
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_verified_modes_have_servers_prove_their_names() {
+    fn off_and_insecure_modes_are_not_verified() {
         assert!(Connector::new(&TlsMode::Off).unwrap().is_none());
         assert!(!Connector::new(&TlsMode::InsecureSkipVerify).unwrap().unwrap().verified);
     }

@@ -1,11 +1,11 @@
-//! The library on real nodes: the document's example, a leader that dies or stops, tokens, TLS.
+//! Tests against real nodes: the introductory example, leader failure, client tokens and TLS.
 
 mod support;
 
 use std::process::Command;
 use std::time::Duration;
 
-use support::{Cluster, PATIENCE};
+use support::{Cluster, TIMEOUT};
 use ticketing::{TicketBroker, TicketError, TicketErrorKind, TlsMode};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -16,7 +16,7 @@ fn broker(cluster: &Cluster) -> TicketBroker {
 
 #[test]
 fn the_documents_example_runs_as_printed() {
-    // It has no token: such nodes serve loopback alone.
+    // The example has no client token, which nodes allow only on loopback.
     let without_token = |config: String| {
         let lines = config
             .lines()
@@ -27,21 +27,21 @@ fn the_documents_example_runs_as_printed() {
     let own = std::env::current_exe().expect("the path of this test");
     let example = own.ancestors().nth(2).expect("the folder of the build").join("examples/document");
     let done = Command::new(example).arg(&cluster.nodes[0].address).output().expect("the example");
-    let told = String::from_utf8_lossy(&done.stdout);
+    let output = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success(), "{}\n{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
-    assert!(told.trim().parse::<u64>().is_ok_and(|token| token > 0), "{told:?}");
+    assert!(output.trim().parse::<u64>().is_ok_and(|token| token > 0), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_dies_or_stops_takes_no_grant_along() {
+async fn locks_survive_a_leader_crash() {
     let Some(mut cluster) = Cluster::start(3, &[]) else { return };
     let broker = broker(&cluster);
-    assert!(broker.wait_ready(PATIENCE).await, "{}", cluster.logs());
+    assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
     let kept = broker.acquire("kept", SECOND, 200 * SECOND, SECOND).await.expect("it is free");
     assert!(kept.domain().is_some_and(|name| Some(name.to_owned()) == broker.domain()));
 
     cluster.leader().kill();
-    // Nobody gets it meanwhile, and the survivors hand out larger tokens.
+    // The lock stays held, and the new leader issues larger tokens.
     let other = acquired(&broker, "other").await;
     assert!(other.token() > kept.token());
     let held = broker.acquire("kept", Duration::ZERO, SECOND, Duration::ZERO).await.expect_err("it is held");
@@ -56,10 +56,10 @@ async fn a_leader_that_dies_or_stops_takes_no_grant_along() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_gives_its_requests_facts() {
+async fn waiters_move_to_the_new_leader_after_a_graceful_stop() {
     let Some(mut cluster) = Cluster::start(3, &[]) else { return };
     let broker = broker(&cluster);
-    assert!(broker.wait_ready(PATIENCE).await, "{}", cluster.logs());
+    assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
     let holder = broker.acquire("queue", SECOND, 100 * SECOND, SECOND).await.expect("it is free");
     let waiting: Vec<_> = (0..20)
         .map(|_| {
@@ -75,7 +75,7 @@ async fn a_leader_that_stops_gives_its_requests_facts() {
     while cluster.leader().address == stopping {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Nobody who waits has an entry in flight while the key is held: each is told so, and asks the new leader.
+    // No waiter has a log entry while the key is held, so each gets `V` and retries at the new leader.
     assert_eq!(holder.release().await, Ok(true));
     for waiter in waiting {
         assert_eq!(waiter.await.expect("no panic"), Ok(true));
@@ -86,28 +86,28 @@ async fn a_leader_that_stops_gives_its_requests_facts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_with_a_ca_and_tokens() {
     let Some(cluster) = Cluster::start(1, &["--tls"]) else { return };
-    let made =
+    let connect =
         |token: &str, tls| TicketBroker::builder().addrs(cluster.addresses()).token(token).tls(tls).connect();
-    let ours = made(&cluster.token, TlsMode::Ca(cluster.ca())).expect("a broker");
-    assert!(ours.wait_ready(PATIENCE).await, "{}", cluster.logs());
+    let ours = connect(&cluster.token, TlsMode::Ca(cluster.ca())).expect("a broker");
+    assert!(ours.wait_ready(TIMEOUT).await, "{}", cluster.logs());
     let ticket = ours.acquire("좌석", SECOND, 10 * SECOND, SECOND).await.expect("it is free");
     assert_eq!(ticket.key(), "좌석");
     assert_eq!(ticket.release().await, Ok(true));
 
-    let blind = made(&cluster.token, TlsMode::InsecureSkipVerify).expect("a broker");
-    assert!(blind.wait_ready(PATIENCE).await);
+    let unverified = connect(&cluster.token, TlsMode::InsecureSkipVerify).expect("a broker");
+    assert!(unverified.wait_ready(TIMEOUT).await);
 
-    let stranger = made("wrong", TlsMode::Ca(cluster.ca())).expect("a broker");
-    assert!(!stranger.wait_ready(PATIENCE).await);
-    let refused = stranger.acquire("k", SECOND, SECOND, Duration::ZERO).await.expect_err("the token is wrong");
+    let unauthorized = connect("wrong", TlsMode::Ca(cluster.ca())).expect("a broker");
+    assert!(!unauthorized.wait_ready(TIMEOUT).await);
+    let refused = unauthorized.acquire("k", SECOND, SECOND, Duration::ZERO).await.expect_err("the token is wrong");
     assert_eq!(refused.kind(), TicketErrorKind::Auth, "{refused}");
 
-    // The platform does not know this CA; nothing falls back.
-    if let Ok(distrusting) = made(&cluster.token, TlsMode::SystemRoots) {
+    // The system roots do not include this CA, and the client must not fall back.
+    if let Ok(distrusting) = connect(&cluster.token, TlsMode::SystemRoots) {
         let refused = distrusting.acquire("k", 5 * SECOND, SECOND, Duration::ZERO).await.expect_err("distrust");
         assert!(matches!(&refused, TicketError::Io { detail } if detail.contains("certificate")), "{refused}");
     }
-    let plain = made(&cluster.token, TlsMode::Off).expect("a broker");
+    let plain = connect(&cluster.token, TlsMode::Off).expect("a broker");
     assert!(!plain.wait_ready(SECOND).await);
 }
 
@@ -115,22 +115,22 @@ async fn tls_with_a_ca_and_tokens() {
 fn a_program_that_returns_from_main_leaves_no_key_held() {
     const KEYS: usize = 200;
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    // One node: an election at that very moment would leave it to the leases.
+    // Use one node, because an election during shutdown would lose the releases.
     for options in [[].as_slice(), &["--tls"]] {
         let Some(cluster) = Cluster::start(1, options) else { return };
         let tls = if options.is_empty() { TlsMode::Off } else { TlsMode::Ca(cluster.ca()) };
-        let made = || {
-            let made = TicketBroker::builder().addrs(cluster.addresses()).token(&*cluster.token);
-            made.tls(tls.clone()).connect().expect("a broker")
+        let connect = || {
+            let connect = TicketBroker::builder().addrs(cluster.addresses()).token(&*cluster.token);
+            connect.tls(tls.clone()).connect().expect("a broker")
         };
         let main = async {
-            let broker = made();
-            assert!(broker.wait_ready(PATIENCE).await, "{}", cluster.logs());
+            let broker = connect();
+            assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
             let mut held = Vec::new();
             for number in 0..KEYS {
                 let key = number.to_string();
-                let ticket = broker.acquire(key, PATIENCE, 200 * SECOND, SECOND).await.expect("it is free");
-                // Half of them belong to `main`, half to tasks that go on.
+                let ticket = broker.acquire(key, TIMEOUT, 200 * SECOND, SECOND).await.expect("it is free");
+                // `main` holds half of the tickets, and running tasks hold the rest.
                 if number % 2 == 0 {
                     held.push(ticket);
                 } else {
@@ -140,17 +140,17 @@ fn a_program_that_returns_from_main_leaves_no_key_held() {
         };
         runtime().block_on(main);
         runtime().block_on(async {
-            let broker = made();
+            let broker = connect();
             for number in 0..KEYS {
                 let key = number.to_string();
-                drop(broker.acquire(key, PATIENCE, SECOND, Duration::ZERO).await.expect("before its lease ends"));
+                drop(broker.acquire(key, TIMEOUT, SECOND, Duration::ZERO).await.expect("before its lease ends"));
             }
             broker.close().await;
         });
     }
 }
 
-/// A key through an election: what is in flight when a leader dies is lost, and may be held until its cancel arrives.
+/// Acquires during a failover, when a request sent to the dead leader is `Indeterminate`.
 async fn acquired(broker: &TicketBroker, key: &str) -> ticketing::Ticket {
     loop {
         match broker.acquire(key, 20 * SECOND, 60 * SECOND, SECOND).await {

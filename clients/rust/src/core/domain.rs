@@ -1,7 +1,7 @@
-//! Which domain the client follows (section 9 of the specification): the one with the highest first token that serves.
+//! Selects the domain to follow: the serving domain with the highest first token.
 //!
-//! A domain is one formed cluster life. Tickets of a domain that is over are lost, and nothing of it can be released.
-//! The choice is the broker's and outlives a change of its runtime.
+//! A domain is one cluster lifetime, from bootstrap to quorum loss. Tickets from a superseded domain are lost and
+//! cannot be released. The selection survives a change of runtime. See `docs/internals/specification.md#cluster`.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,23 +9,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::requests::DomainName;
 use crate::protocol::handshake::Banner;
 
-/// A first token is dated; one from further in the future than this is refused. Each forming anew adds at most 12 days.
+/// How far in the future a first token's timestamp may be. Each new bootstrap adds at most 12 days.
 const AHEAD_MAX_S: u64 = 60 * 86_400;
 
-/// What to do with a session whose node serves or names a serving leader.
+/// How a serving node's domain compares with the current one.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is the domain that is followed.
+    /// The session belongs to the current domain.
     Followed,
-    /// Now it is; the one before is over.
+    /// The session's domain supersedes the previous one.
     Newer,
-    /// It is not to be used.
+    /// The session must not be used.
     Older,
-    /// The session has to be closed: another domain of the same first token, or a date that cannot be.
+    /// The session must close: its domain reuses the current first token or has an implausible date.
     Refused(String),
 }
 
-/// The domain that is followed, if any yet.
+/// The current domain, once one is known.
 #[derive(Debug, Default)]
 pub(crate) struct Domains {
     current: Option<DomainName>,
@@ -38,18 +38,18 @@ impl Domains {
         self.current.as_ref()
     }
 
-    /// Whether another domain is followed in place of this one.
-    pub(crate) fn is_over(&self, domain: Option<&DomainName>) -> bool {
+    /// Whether another domain has superseded this one.
+    pub(crate) fn is_superseded(&self, domain: Option<&DomainName>) -> bool {
         match (domain, &self.current) {
             (Some(domain), Some(current)) => domain != current,
             _ => false,
         }
     }
 
-    /// Judges the domain of a session, and follows it where it is newer.
+    /// Compares a banner's domain with the current one and adopts it if it is newer.
     ///
-    /// A banner without a domain, as published servers have it, is followed until there is one with.
-    pub(crate) fn judge(&mut self, banner: &Banner, allow_ahead: bool) -> Verdict {
+    /// Legacy servers announce no domain. They are used only until some server announces one.
+    pub(crate) fn observe(&mut self, banner: &Banner, allow_ahead: bool) -> Verdict {
         let Some(domain) = &banner.domain else {
             return if self.current.is_none() { Verdict::Followed } else { Verdict::Older };
         };

@@ -1,502 +1,323 @@
-//! The broker's view of one cluster, without I/O: its sessions, who leads, which domain is followed, who waits.
+//! The broker's state machine, without I/O or a clock.
 //!
-//! All of it stands behind one lock that is never held across an `await` (`crate::shared`). What has to happen outside
-//! the lock (wake a caller, wake a connection's task, begin to dial) is gathered as [`Deferred`]. Each method is given
-//! a reading of the elapsed clock.
-//!
-//! A session that an `L` names is the leader's; among several claims the latest counts, and a `V` takes one back.
-//! Acquires that no session can take wait here, unsent, in the order in which they were asked.
+//! [`Pool`] manages connections and tracks the leader. [`Dispatcher`] manages requests. [`Core`] passes events from
+//! the pool to the dispatcher and owns the broker's lifecycle. `crate::shared` keeps it behind one mutex.
 
 mod acquires;
+mod dispatcher;
 mod domain;
-mod errands;
-mod leading;
-mod parting;
+mod effects;
+mod endpoint;
+mod env;
+mod leader;
 mod pending;
-mod releases;
+mod pool;
 pub(crate) mod requests;
+mod retries;
 pub(crate) mod session;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
-use std::task::Waker;
+use std::collections::HashSet;
+use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
-
-use self::domain::Domains;
-#[cfg(test)]
-pub(crate) use self::errands::ERRANDS_MAX;
-use self::errands::Errands;
-pub(crate) use self::errands::{ERRAND, gone_by};
-use self::requests::{Acquire, Answer, ConnectionId, DomainName, RequestId, SessionId};
-use self::session::{End, EndKind, Session};
-use crate::clock::{NEVER, Nanos, SECOND};
-use crate::random::Random;
-use crate::ticket::TicketState;
 
 pub(crate) use self::acquires::UNSENT_MAX;
+use self::dispatcher::Dispatcher;
+pub(crate) use self::effects::Deferred;
+use self::effects::Effects;
+use self::env::Env;
+pub(crate) use self::pool::Settings;
+use self::pool::{Pool, PoolEvent};
+pub(crate) use self::requests::expires_by;
+use self::requests::{
+    Acquire, ConnectionId, DomainName, Key, Outcome, RequestId, Retry, RetryId, SessionId, State,
+};
+pub(crate) use self::retries::RETRY_TIMEOUT;
+use self::session::{CloseKind, CloseReason, Event, Session};
+use crate::clock::{NEVER, Nanos, SECOND};
+use crate::random::Random;
 
-/// Addresses that were not configured but named as the leader's.
-const UNLISTED_MAX: usize = 8;
-/// After so many failed tries in a row such an address is dropped, unless it is named as the leader's now.
-const UNLISTED_FAILURES_MAX: u32 = 5;
-/// Closing waits so long for errands.
+/// How long closing waits for pending releases and cancels.
 const DRAIN: Nanos = 5 * SECOND;
 
-/// What a broker was made with. Shown nowhere, as the token is a secret.
-pub(crate) struct Settings {
-    pub(crate) addresses: Vec<String>,
-    pub(crate) token: String,
-    /// What `H` says of this program.
-    pub(crate) hello: Vec<u8>,
-    /// Servers have to prove their names: only then is an address that was not configured dialled.
-    pub(crate) verified: bool,
-    /// Follow a domain that is dated over 60 days ahead.
-    pub(crate) allow_future_domain: bool,
-    /// Of the pauses between tries to connect: the first, and the longest.
-    pub(crate) backoff: (Nanos, Nanos),
-}
-
-/// What has to be done once the lock is released.
-pub(crate) enum Deferred {
-    /// A caller has something to look at.
-    Wake(Waker),
-    /// Nobody waits by this any more; dropped outside, as it may own anything.
-    Drop(Waker),
-    /// A task, or those who wait for a fact about the broker.
-    Notify(Arc<Notify>),
-    NotifyAll(Arc<Notify>),
-    /// Those who wait for something about a ticket.
-    Ticket(Arc<TicketState>),
-    Reply(oneshot::Sender<Answer>, Answer),
-    /// A new connection's task has to be started.
-    Dial(Handle, ConnectionId, String, Arc<Notify>),
-    /// The task that looks at deadlines has to be started.
-    Keep(Handle, u64),
-    /// The runtime ends or has ended, and the socket of this session stays: words for it.
-    Say(SessionId, Vec<u8>),
-    /// No socket stays any more.
-    Rejoin,
-}
-
-/// A standing connection to one address, as the core has it; its task is `crate::connection`.
-struct Connection {
-    id: ConnectionId,
-    address: String,
-    configured: bool,
-    session: Option<SessionId>,
-    /// Why no session can be had here without somebody changing something.
-    refusal: Option<End>,
-    /// Tries in a row without a session.
-    failures: u32,
-    backoff: Nanos,
-    /// How the latest session, or try, ended.
-    last: Option<End>,
-    /// When the latest session was opened, once it has ended.
-    opened: Option<Nanos>,
-    wake: Arc<Notify>,
-}
-
-/// What a connection's task has to do about its session.
+/// What a connection task must do next with its session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Orders {
-    /// Go on; call `woken` at this moment.
-    Until(Nanos),
-    /// It is over. With `flush` what was taken may still be written; `awaited`: the server may have yet to read it.
-    Over { flush: bool, awaited: bool },
-    /// Leave what carries it: the runtime ends.
-    Leave,
+pub(crate) enum Next {
+    /// Keep running, and call `on_timer` at this time.
+    Continue(Nanos),
+    /// Close the socket. With `flush`, finish the current write first; with `expects_reply`, let the server close first.
+    Close { flush: bool, expects_reply: bool },
+    /// Detach the socket, because the runtime is shutting down.
+    Detach,
 }
 
-/// See the module.
 pub(crate) struct Core {
-    pub(crate) settings: Settings,
-    pub(crate) domains: Domains,
-    pub(crate) errands: Errands,
-    /// No more acquires, releases or extensions are taken.
-    pub(crate) closed: bool,
-    /// Woken when readiness may have changed, when errands were answered, when a domain is over, when a task ended.
-    pub(crate) ready: Arc<Notify>,
-    pub(crate) settling: Arc<Notify>,
-    pub(crate) domain_over: Arc<Notify>,
-    pub(crate) tasks_gone: Arc<Notify>,
-    keeper: Arc<Notify>,
-    keeper_id: u64,
-    random: Random,
-    owners: Vec<u64>,
+    pub(crate) pool: Pool,
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) effects: Effects,
     runtime: Option<Handle>,
-    /// The runtime has ended, and the socket of this session stays for what is given back after that.
-    parting: Option<SessionId>,
-    /// Alive, the one that looks at deadlines among them.
+    /// The ids of the live connection tasks and the timer task.
     tasks: HashSet<u64>,
-    next_id: u64,
-    connections: Vec<Connection>,
-    sessions: HashMap<SessionId, Session>,
-    /// Open ones, in the order in which they were opened.
-    order: Vec<SessionId>,
-    /// The address that was named last.
-    leader: Option<String>,
-    /// Set while every configured address refuses.
-    refusal: Option<End>,
-    chosen: Option<SessionId>,
-    /// Usable sessions of which nobody has said that they lead, or that they do not.
-    unknown: Vec<SessionId>,
-    turn: usize,
-    requests: HashMap<RequestId, Acquire>,
-    /// Those of `requests` without a session.
-    waiting: BTreeSet<RequestId>,
-    /// Those of `requests` that are queued, with a session or without.
-    unsent: usize,
-    look_at: Nanos,
-    /// Set by `shut`: from then on at most so long until all ends.
-    end_by: Nanos,
-    /// At the end something that was written had no answer.
-    awaited: bool,
-    deferred: Vec<Deferred>,
+    timer_task: u64,
+    drain_deadline: Nanos,
+    /// Whether a reply was outstanding when closing finished.
+    expects_reply: bool,
 }
 
 impl Core {
     pub(crate) fn new(settings: Settings, random: Random) -> Self {
         Self {
-            settings,
-            domains: Domains::default(),
-            errands: Errands::default(),
-            closed: false,
-            ready: Arc::default(),
-            settling: Arc::default(),
-            domain_over: Arc::default(),
-            tasks_gone: Arc::default(),
-            keeper: Arc::default(),
-            keeper_id: 0,
-            random,
-            owners: Vec::new(),
+            pool: Pool::new(settings, random),
+            dispatcher: Dispatcher::default(),
+            effects: Effects::default(),
             runtime: None,
-            parting: None,
             tasks: HashSet::new(),
-            next_id: 0,
-            connections: Vec::new(),
-            sessions: HashMap::new(),
-            order: Vec::new(),
-            leader: None,
-            refusal: None,
-            chosen: None,
-            unknown: Vec::new(),
-            turn: 0,
-            requests: HashMap::new(),
-            waiting: BTreeSet::new(),
-            unsent: 0,
-            look_at: NEVER,
-            end_by: NEVER,
-            awaited: false,
-            deferred: Vec::new(),
+            timer_task: 0,
+            drain_deadline: NEVER,
+            expects_reply: false,
         }
     }
 
-    /// What has gathered for outside the lock.
     pub(crate) fn take_deferred(&mut self) -> Vec<Deferred> {
-        std::mem::take(&mut self.deferred)
+        std::mem::take(&mut self.effects.queue)
     }
 
-    fn new_id(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id
+    /// Runs `work`, then handles every pool event that results from it.
+    fn step<R>(&mut self, now: Nanos, work: impl FnOnce(&mut Dispatcher, &mut Env) -> R) -> R {
+        let env = &mut Env { pool: &mut self.pool, effects: &mut self.effects, now };
+        let result = work(&mut self.dispatcher, env);
+        while let Some(event) = env.pool.next_event() {
+            match event {
+                PoolEvent::Dial(id, address, wake) => {
+                    if let Some(runtime) = self.runtime.clone() {
+                        self.tasks.insert(id);
+                        env.effects.push(Deferred::Dial(runtime, id, address, wake));
+                    }
+                }
+                PoolEvent::Wake(task) => env.effects.push(Deferred::Notify(task)),
+                PoolEvent::RoutesChanged => {
+                    self.dispatcher.on_routes_changed(env);
+                    env.effects.notify_all(env.effects.readiness.clone());
+                }
+                PoolEvent::Unavailable => {
+                    self.dispatcher.acquires.route_waiting(env);
+                    env.effects.notify_all(env.effects.readiness.clone());
+                }
+                PoolEvent::DomainSuperseded => {
+                    self.dispatcher.on_domain_superseded(env);
+                    env.effects.notify_all(env.effects.domain_changed.clone());
+                }
+                PoolEvent::SessionClosed(session) => self.dispatcher.on_session_closed(env, *session),
+            }
+        }
+        result
     }
 
-    fn notify_all(&mut self, who: &Arc<Notify>) {
-        self.deferred.push(Deferred::NotifyAll(who.clone()));
+    // --- calls from the public API
+
+    /// Starts an acquire. Returns `None` if too many are unsent.
+    pub(crate) fn acquire(
+        &mut self,
+        key: Key,
+        wait_end: Nanos,
+        lease: u16,
+        leader_only: bool,
+        now: Nanos,
+    ) -> Option<RequestId> {
+        let request = Acquire { key, wait_end, lease, leader_only, state: State::Queued(None), waker: None };
+        self.step(now, |dispatcher, env| dispatcher.acquires.submit(env, request))
     }
 
-    // --- binding to a runtime
+    pub(crate) fn poll_acquire(&mut self, id: RequestId, context: &mut Context<'_>) -> Poll<Outcome> {
+        self.dispatcher.acquires.poll(&mut self.effects, id, context)
+    }
 
-    /// Whether connections stand or are being made.
+    /// Cleans up after a dropped acquire future.
+    pub(crate) fn cancel(&mut self, id: RequestId, now: Nanos) {
+        self.step(now, |dispatcher, env| dispatcher.cancel(env, id));
+    }
+
+    /// Starts a release or extension. Returns `None` if too many are pending.
+    pub(crate) fn submit(&mut self, retry: Retry, now: Nanos) -> Option<RetryId> {
+        self.step(now, |dispatcher, env| dispatcher.retries.submit(env, retry))
+    }
+
+    /// Releases a grant that no caller holds.
+    pub(crate) fn compensate(&mut self, token: u64, key: Key, domain: Option<DomainName>, lease: u16, now: Nanos) {
+        self.step(now, |dispatcher, env| dispatcher.compensate(env, token, key, domain, lease));
+    }
+
+    // --- calls from connection tasks
+
+    /// Appends queued frames to `out` if the socket is `writable`, and returns the task's next step.
+    pub(crate) fn poll_session(&mut self, id: SessionId, writable: bool, out: &mut Vec<u8>, now: Nanos) -> Next {
+        if writable {
+            self.step(now, |dispatcher, env| dispatcher.write(env, id, out));
+        }
+        match self.pool.sessions.get(&id) {
+            Some(session) => Next::Continue(session.wake_at()),
+            None if self.dispatcher.exit_session.is_some() => Next::Detach,
+            // Only a closing broker lets a session finish its write.
+            None => Next::Close { flush: self.pool.closing, expects_reply: self.expects_reply },
+        }
+    }
+
+    pub(crate) fn received(&mut self, id: SessionId, data: &[u8], now: Nanos) {
+        let Some(session) = self.pool.sessions.get_mut(&id) else { return };
+        session.received(data, now);
+        while let Some(event) = self.pool.sessions.get_mut(&id).and_then(|session| session.next_event(now)) {
+            self.step(now, |dispatcher, env| match event {
+                Event::Status(event) => env.pool.on_status(id, event, now),
+                Event::Reply(event) => dispatcher.on_reply(env, id, event),
+            });
+        }
+        self.step(now, |_, env| env.pool.remove_if_closed(id));
+    }
+
+    /// Checks one session's deadlines.
+    pub(crate) fn on_timer(&mut self, id: SessionId, now: Nanos) {
+        let Some(overdue) = self.pool.sessions.get_mut(&id).map(|session| session.on_timer(now)) else { return };
+        self.step(now, |dispatcher, env| {
+            overdue.into_iter().for_each(|retry| dispatcher.retries.route(env, retry));
+            env.pool.remove_if_closed(id);
+        });
+    }
+
+    pub(crate) fn transport_lost(&mut self, id: SessionId, detail: &str, now: Nanos) {
+        self.step(now, |_, env| env.pool.close_session(id, CloseKind::Io, detail));
+    }
+
+    /// See [`Pool::disconnected`].
+    pub(crate) fn disconnected(
+        &mut self,
+        id: ConnectionId,
+        error: Option<CloseReason>,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        self.step(now, |_, env| env.pool.disconnected(id, error, now))
+    }
+
+    // --- calls from the timer task
+
+    /// When to call `check_deadlines`, or `None` if the timer task should exit.
+    pub(crate) fn wake_at(&self) -> Option<Nanos> {
+        self.bound().then_some(self.effects.wake_at)
+    }
+
+    /// Checks the deadlines that belong to no session.
+    pub(crate) fn check_deadlines(&mut self, now: Nanos) {
+        if now >= self.effects.wake_at {
+            self.effects.wake_at = NEVER;
+            self.step(now, |dispatcher, env| {
+                dispatcher.acquires.expire(env);
+                dispatcher.retries.expire(env);
+            });
+        }
+        if self.pool.closing && self.bound() {
+            let pending = self.dispatcher.retries.len();
+            if pending > 0 {
+                if now < self.drain_deadline {
+                    return self.effects.wake_by(self.drain_deadline);
+                }
+                log::warn!(
+                    "closing with {pending} unanswered requests; their locks may stay held until they expire"
+                );
+            }
+            self.expects_reply = self.pool.sessions.values().any(Session::expects_reply);
+            self.runtime = None;
+            self.step(now, Dispatcher::stop);
+        }
+    }
+
+    // --- lifecycle
+
     pub(crate) fn bound(&self) -> bool {
         self.runtime.is_some()
     }
 
-    /// Why nothing is taken, or `None`: the runtime may have ended since it was bound.
-    pub(crate) fn over(&self) -> Option<&'static str> {
-        if self.closed {
+    pub(crate) fn has_tasks(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    /// Why the broker accepts no requests, if it does not.
+    pub(crate) fn closed_reason(&self) -> Option<&'static str> {
+        if self.pool.closing {
             Some("the broker was closed")
         } else if !self.bound() {
-            Some("the broker's runtime has ended")
+            Some("the broker's runtime has shut down")
         } else {
             None
         }
     }
 
-    /// Begins to dial all addresses. Nothing where that was begun, or the broker is closed.
-    pub(crate) fn bind(&mut self, runtime: Handle) {
-        if self.runtime.is_some() || self.closed {
+    /// Starts the broker's tasks on `runtime`, unless it is already bound or closed.
+    pub(crate) fn bind(&mut self, runtime: Handle, now: Nanos) {
+        if self.bound() || self.pool.closing {
             return;
         }
         self.runtime = Some(runtime.clone());
-        self.look_at = NEVER;
-        if self.parting.take().is_some() {
-            self.deferred.push(Deferred::Rejoin);
+        self.effects.wake_at = NEVER;
+        if self.dispatcher.exit_session.take().is_some() {
+            self.effects.push(Deferred::Rebound);
         }
-        let mut addresses = self.settings.addresses.clone();
-        if addresses.len() == 1 {
-            // One socket may drop without anybody noticing.
-            addresses.extend_from_within(..);
-        }
-        for address in addresses {
-            self.dial(address, true);
-        }
-        self.keeper_id = self.new_id();
-        self.tasks.insert(self.keeper_id);
-        self.deferred.push(Deferred::Keep(runtime, self.keeper_id));
+        self.step(now, |_, env| env.pool.start());
+        self.timer_task = self.pool.new_id();
+        self.tasks.insert(self.timer_task);
+        self.effects.push(Deferred::StartTimer(runtime, self.timer_task));
     }
 
-    fn dial(&mut self, address: String, configured: bool) {
-        let Some(runtime) = self.runtime.clone() else { return };
-        let id = self.new_id();
-        let wake = Arc::new(Notify::new());
-        self.tasks.insert(id);
-        self.deferred.push(Deferred::Dial(runtime, id, address.clone(), wake.clone()));
-        self.connections.push(Connection {
-            id,
-            address,
-            configured,
-            session: None,
-            refusal: None,
-            failures: 0,
-            backoff: self.settings.backoff.0,
-            last: None,
-            opened: None,
-            wake,
-        });
+    /// Starts closing. The timer task finishes it once pending requests are answered, or after `DRAIN`.
+    pub(crate) fn close(&mut self, now: Nanos) {
+        if !std::mem::replace(&mut self.pool.closing, true) {
+            self.drain_deadline = now + DRAIN;
+            self.step(now, Dispatcher::close);
+            self.effects.notify_all(self.effects.readiness.clone());
+            self.effects.wake_timer();
+        }
     }
 
-    /// A task has ended, in whatever way. One that was wanted still was ended with its runtime.
-    pub(crate) fn task_gone(&mut self, id: u64, now: Nanos) {
-        if !self.tasks.remove(&id) {
-            return;
-        }
-        if self.is_wanted(id) || (self.bound() && self.keeper_id == id) {
+    /// Records a task's exit. If the task was still needed, its runtime is shutting down.
+    pub(crate) fn task_finished(&mut self, id: u64, now: Nanos) {
+        if self.tasks.remove(&id) && (self.pool.is_wanted(id) || (self.bound() && self.timer_task == id)) {
             self.unbind(now);
         }
-        let gone = self.tasks_gone.clone();
-        self.notify_all(&gone);
+        self.effects.notify_all(self.effects.task_finished.clone());
     }
 
-    /// The runtime is gone, and all tasks with it: nothing is answered any more. The next use binds anew.
+    /// Records that the runtime dropped a session's task. Returns whether its socket must stay open.
+    pub(crate) fn session_detached(&mut self, id: SessionId, now: Nanos) -> bool {
+        if self.pool.sessions.contains_key(&id) {
+            self.unbind(now);
+        }
+        self.dispatcher.exit_session == Some(id)
+    }
+
+    /// Handles runtime shutdown. The next call binds the broker again.
     fn unbind(&mut self, now: Nanos) {
-        self.part();
         self.runtime = None;
         self.tasks.clear();
-        self.connections.clear();
-        self.order.clear();
-        self.leader = None;
-        self.refusal = None;
-        self.chosen = None;
-        self.unknown.clear();
-        for mut session in std::mem::take(&mut self.sessions).into_values() {
-            // Their cancels were written at best. For those whose callers had left there are errands.
-            session.drain(now).0.iter().for_each(|lost| self.errands.doubt(lost.gone_by));
-        }
-        self.abandon_all(now);
-        let gone = self.tasks_gone.clone();
-        self.notify_all(&gone);
+        self.step(now, Dispatcher::flush_on_exit);
+        self.step(now, Dispatcher::stop);
+        self.effects.notify_all(self.effects.readiness.clone());
+        self.effects.notify_all(self.effects.domain_changed.clone());
+        self.effects.notify_all(self.effects.task_finished.clone());
     }
+}
 
-    // --- connections
-
-    fn connection(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        self.connections.iter_mut().find(|connection| connection.id == id)
-    }
-
-    /// Whether this connection's task is wanted still.
-    pub(crate) fn is_wanted(&self, id: ConnectionId) -> bool {
-        self.connections.iter().any(|connection| connection.id == id)
-    }
-
-    /// A connection stands, TLS included. `None` where it is not wanted any more.
-    pub(crate) fn connected(&mut self, id: ConnectionId, now: Nanos) -> Option<SessionId> {
-        let session_id = self.new_id();
-        let (token, hello) = (self.settings.token.clone(), self.settings.hello.clone());
-        let connection = self.connection(id)?;
-        connection.session = Some(session_id);
-        let session = Session::new(id, connection.address.clone(), token, hello, now);
-        self.sessions.insert(session_id, session);
-        Some(session_id)
-    }
-
-    /// A try to connect came to nothing, or (`end` is `None`) a session has ended. The pause before the next try;
-    /// `None` where there is to be none.
-    pub(crate) fn down(&mut self, id: ConnectionId, end: Option<End>, now: Nanos) -> Option<Nanos> {
-        let (first, longest) = self.settings.backoff;
-        let leader = self.leader.clone();
-        let connection = self.connection(id)?;
-        connection.session = None;
-        let lasted = connection.opened.take().map(|opened| now.saturating_sub(opened));
-        if let Some(end) = end {
-            connection.last = Some(end);
-        }
-        if lasted.is_some_and(|lasted| lasted >= SECOND) {
-            // A session that was shorter counts as a failed try.
-            connection.backoff = first;
-        }
-        connection.failures = if lasted.is_some() { 0 } else { connection.failures + 1 };
-        let end = connection.last.clone();
-        connection.refusal =
-            end.filter(|end| matches!(end.kind, EndKind::Auth | EndKind::Protocol | EndKind::Tls));
-        let whole = connection.backoff;
-        connection.backoff = (whole * 2).min(longest);
-        let dropped = !connection.configured
-            && connection.failures >= UNLISTED_FAILURES_MAX
-            && leader.as_ref() != Some(&connection.address);
-        // The jitter comes after the cap, so that those who have failed for long stay apart as well.
-        let pause = self.random.half_to_whole(whole);
-        let connection = self.connection(id)?;
-        let level = if lasted.is_some() || connection.failures == 1 { log::Level::Warn } else { log::Level::Info };
-        let detail = connection.last.as_ref().map_or("", |end| &end.detail);
-        let seconds = pause as f64 / SECOND as f64;
-        log::log!(level, "{}: {detail}; next try in {seconds:.1} s", connection.address);
-        if dropped {
-            self.connections.retain(|connection| connection.id != id);
-            return None;
-        }
-        self.judge_refusals();
-        Some(pause)
-    }
-
-    fn judge_refusals(&mut self) {
-        let mut refusals = self.connections.iter().filter(|one| one.configured).map(|one| one.refusal.as_ref());
-        let first = refusals.next().flatten().cloned();
-        self.refusal = first.filter(|_| refusals.all(|refusal| refusal.is_some()) && self.order.is_empty());
-        if let Some(end) = self.refusal.clone() {
-            for id in std::mem::take(&mut self.waiting) {
-                self.settle(id, requests::Outcome::Refused(end.clone()));
-            }
-            let ready = self.ready.clone();
-            self.notify_all(&ready);
-        }
-    }
-
-    /// A random half to whole of a pause.
-    pub(crate) fn jittered(&mut self, pause: Nanos) -> Nanos {
-        self.random.half_to_whole(pause)
-    }
-
-    /// How the latest try at each address ended, for the texts of errors.
-    pub(crate) fn last_problems(&self) -> String {
-        let mut problems: Vec<String> = Vec::new();
-        for connection in &self.connections {
-            if let Some(end) = &connection.last {
-                let problem = format!("{}: {}", connection.address, end.detail);
-                if !problems.contains(&problem) {
-                    problems.push(problem);
-                }
-            }
-        }
-        if problems.is_empty() { String::new() } else { format!(" ({})", problems.join("; ")) }
-    }
-
-    // --- readiness
-
-    /// Whether there is a session to a serving leader. Published servers cannot say: any of them will do.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.chosen.is_some()
-            || self.unknown.iter().any(|id| self.sessions.get(id).is_some_and(|one| !one.extended))
-    }
-
-    /// Set while nothing is wrong at any address but our token.
-    pub(crate) fn refused_token(&self) -> Option<&End> {
-        self.refusal.as_ref().filter(|end| end.kind == EndKind::Auth)
-    }
-
-    /// The domain that is followed.
-    pub(crate) fn domain(&self) -> Option<&DomainName> {
-        self.domains.current()
-    }
-
-    // --- deadlines and the end
-
-    pub(crate) fn keeper(&self) -> &Arc<Notify> {
-        &self.keeper
-    }
-
-    /// Asks for `look` by then, or earlier.
-    fn look_by(&mut self, moment: Nanos) {
-        if moment < self.look_at {
-            self.look_at = moment;
-            self.deferred.push(Deferred::Notify(self.keeper.clone()));
-        }
-    }
-
-    /// When `look` has to be called; `None` once all has ended.
-    pub(crate) fn look_at(&self) -> Option<Nanos> {
-        self.bound().then_some(self.look_at)
-    }
-
-    /// Looks at the deadlines of what is not a session's.
-    pub(crate) fn look(&mut self, now: Nanos) {
-        if now >= self.look_at {
-            self.look_at = NEVER;
-            let next = self.look_at_acquires(now).min(self.look_at_errands(now));
-            if next != NEVER {
-                self.look_by(next);
-            }
-        }
-        if self.closed && self.bound() {
-            if now >= self.end_by || self.errands.len() == 0 {
-                self.end(now);
-            } else {
-                self.look_by(self.end_by);
-            }
-        }
-    }
-
-    /// Takes nothing new: what was not sent is over, what was is cancelled. All ends once errands are answered, or
-    /// after 5 s.
-    pub(crate) fn shut(&mut self, now: Nanos) {
-        if self.closed {
-            return;
-        }
-        self.closed = true;
-        self.end_by = now + DRAIN;
-        self.shut_acquires(now);
-        let ready = self.ready.clone();
-        self.notify_all(&ready);
-        if self.bound() {
-            self.deferred.push(Deferred::Notify(self.keeper.clone()));
-        }
-    }
-
-    fn end(&mut self, now: Nanos) {
-        if self.errands.len() > 0 {
-            log::warn!("closing with {} errands unanswered", self.errands.len());
-        }
-        self.awaited = self.sessions.values().any(Session::awaits);
-        for id in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.close_session(id, EndKind::Closed, "the broker was closed", now);
-        }
-        self.runtime = None;
-        for connection in std::mem::take(&mut self.connections) {
-            self.deferred.push(Deferred::Notify(connection.wake));
-        }
-        self.stop_errands(now);
-    }
-
-    /// Whether any task of this broker is alive.
-    pub(crate) fn has_tasks(&self) -> bool {
-        !self.tasks.is_empty()
-    }
-
-    /// How much is queued on each session, for tests.
-    #[cfg(test)]
+#[cfg(test)]
+impl Core {
+    /// The length of each session's write queue.
     pub(crate) fn queued(&self) -> Vec<usize> {
-        self.sessions.values().map(|session| session.queue.len()).collect()
+        self.pool.sessions.values().map(|session| session.queue.len()).collect()
     }
 
-    /// What is left of the work of callers, for tests: errands, requests, those of them without a session.
-    #[cfg(test)]
-    pub(crate) fn left_behind(&self) -> (usize, usize, usize) {
-        let sent: usize = self.sessions.values().map(Session::unanswered).sum();
-        (self.errands.len(), self.requests.len() + sent, self.waiting.len())
+    /// Counts retryable requests, acquires, and acquires without a session.
+    fn request_counts(&self) -> (usize, usize, usize) {
+        let Dispatcher { acquires, retries, .. } = &self.dispatcher;
+        let sent: usize = self.pool.sessions.values().map(Session::unanswered).sum();
+        (retries.len(), acquires.requests.len() + sent, acquires.waiting.len())
     }
 }

@@ -1,37 +1,45 @@
-//! What sessions carry: acquires, and errands (release, extend, cancel). Plain records, one a request.
+//! Records for acquires and for retryable requests (release, extend, cancel).
 
 use std::sync::Arc;
 use std::task::Waker;
 
 use tokio::sync::oneshot;
 
-use crate::clock::Nanos;
-use crate::ticket::TicketState;
+use crate::clock::{Nanos, SECOND};
+use crate::lease::LeaseState;
 
-/// A checked key, shared by all that bear it.
+/// A validated key.
 pub(crate) type Key = Arc<str>;
-/// A domain as it is shown.
+/// A domain in its text form.
 pub(crate) type DomainName = Arc<str>;
-/// Drawn in ascending order, never twice; by it the table of the broker's acquires is in the order of asking.
+/// Ids increase and are never reused, so sorting by id gives call order.
 pub(crate) type RequestId = u64;
-pub(crate) type ErrandId = u64;
+pub(crate) type RetryId = u64;
 pub(crate) type SessionId = u64;
 pub(crate) type ConnectionId = u64;
 
-/// A grant as it was read.
+/// How long an election can keep a key locked after its lease expires.
+const ELECTION: Nanos = 5 * SECOND;
+
+/// When a lease granted by `granted_by` has expired on any leader, allowing for 0.2 % clock drift.
+pub(crate) fn expires_by(granted_by: Nanos, lease: u16) -> Nanos {
+    granted_by + u64::from(lease) * SECOND / 1000 * 1002 + ELECTION
+}
+
+/// A grant received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) token: u64,
     pub(crate) domain: Option<DomainName>,
-    /// Before the first byte of the request could leave.
+    /// A clock reading from before the request's first byte was written.
     pub(crate) sent: Nanos,
-    /// When the answer was read.
+    /// When the reply was read.
     pub(crate) read: Nanos,
-    /// What the leader says it waited before its grant was proposed.
+    /// How long the request was queued, as reported by the leader.
     pub(crate) waited_ms: u32,
 }
 
-/// What became of an acquire.
+/// The result of an acquire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Granted(Grant),
@@ -39,98 +47,98 @@ pub(crate) enum Outcome {
     Timeout,
     /// `B`
     Busy,
-    /// `V`: never proposed, to be asked again under a new owner.
+    /// `V`: the node proposed nothing, so the caller may retry under a new owner.
     NotLeading,
-    /// The session ended without an answer, after bytes may have left.
+    /// The request may have been sent, and the session closed without a reply.
     Lost,
-    /// Nothing was left of the wait before anything was sent.
-    WaitOver,
-    /// There was none to send a try without wait on.
+    /// The wait expired before anything was sent.
+    WaitExpired,
+    /// A try-acquire found no session to the leader.
     NoSession,
-    /// No session can be had: every address refuses, or the one that carried it did.
-    Refused(super::session::End),
+    /// Every address rejects this client, or the session that carried the request did.
+    Refused(super::session::CloseReason),
     /// The broker was closed before anything was sent.
-    Shut,
+    Closed,
 }
 
-/// Where an acquire stands. Up to `Queued` no byte of it can have left.
+/// The progress of an acquire. A `Queued` request is provably unsent.
 #[derive(Debug)]
 pub(crate) enum State {
-    /// Waits for a session (`None`), or on one for its turn to be written.
+    /// Waiting in a session's write queue, or (`None`) for a session.
     Queued(Option<SessionId>),
     /// On this session, under this owner.
     Sent(SessionId, u64),
     Answered(Outcome),
 }
 
-/// One request for a key, under an owner of its own that is drawn when it is sent and never used again.
+/// One request for a key. It gets a unique owner when it is sent.
 ///
-/// It is in the table for as long as its caller is there; a caller that leaves takes it out.
+/// The record exists until the caller takes the outcome or drops its future.
 #[derive(Debug)]
 pub(crate) struct Acquire {
     pub(crate) key: Key,
-    /// 0 for a try without wait.
+    /// 0 for a try-acquire.
     pub(crate) wait_end: Nanos,
     /// Seconds.
     pub(crate) lease: u16,
-    /// Only for a session that an `L` names.
-    pub(crate) named: bool,
+    /// Send only to a node that a leader hint (`L`) names.
+    pub(crate) leader_only: bool,
     pub(crate) state: State,
     pub(crate) waker: Option<Waker>,
 }
 
-/// What became of an errand.
+/// The result of a retryable request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// `R`
     Released,
     /// `N`
     NotHeld,
     /// `X`
     Extended,
-    /// Nothing by its deadline.
-    Nothing,
+    /// No reply arrived before the deadline.
+    Missing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Task {
+pub(crate) enum Operation {
     Release,
     Cancel,
-    /// By so many seconds.
+    /// The new lease, in seconds.
     Extend(u16),
 }
 
-/// A release, a cancel or an extension: safe to repeat, and so repeated until its deadline.
+/// A release, cancel or extension. It is idempotent, so the broker retries it until its deadline.
 #[derive(Debug)]
-pub(crate) struct Errand {
-    pub(crate) task: Task,
-    /// The token, or for a cancel the owner.
+pub(crate) struct Retry {
+    pub(crate) operation: Operation,
+    /// The fencing token, or the owner for a cancel.
     pub(crate) number: u64,
     pub(crate) key: Key,
-    /// The only domain in which it means anything.
+    /// The request is valid only in this domain.
     pub(crate) domain: Option<DomainName>,
     pub(crate) deadline: Nanos,
-    /// Where nobody is told the outcome: when nothing of it can be held any more, though it had no answer. Otherwise 0.
-    pub(crate) gone_by: Nanos,
-    /// The session is closed where it does not answer in time.
+    /// When the lock must have expired even if no reply arrives. 0 if a caller receives the outcome.
+    pub(crate) expires_by: Nanos,
+    /// Close the session if the reply is late.
     pub(crate) fatal: bool,
-    /// Where it is queued or was sent; `None` while it waits for one.
+    /// The session that carries the current attempt.
     pub(crate) session: Option<SessionId>,
-    /// Told of the answer before anybody else.
-    pub(crate) ticket: Option<Arc<TicketState>>,
-    pub(crate) reply: Option<oneshot::Sender<Answer>>,
+    /// Updated with the response before any caller wakes.
+    pub(crate) ticket: Option<Arc<LeaseState>>,
+    pub(crate) reply: Option<oneshot::Sender<Response>>,
 }
 
-impl Errand {
+impl Retry {
     pub(crate) fn release(number: u64, key: Key, domain: Option<DomainName>, deadline: Nanos) -> Self {
-        let task = Task::Release;
+        let operation = Operation::Release;
         Self {
-            task,
+            operation,
             number,
             key,
             domain,
             deadline,
-            gone_by: 0,
+            expires_by: 0,
             fatal: false,
             session: None,
             ticket: None,
@@ -143,8 +151,8 @@ impl Errand {
         key: Key,
         domain: Option<DomainName>,
         deadline: Nanos,
-        gone_by: Nanos,
+        expires_by: Nanos,
     ) -> Self {
-        Self { task: Task::Cancel, gone_by, ..Self::release(owner, key, domain, deadline) }
+        Self { operation: Operation::Cancel, expires_by, ..Self::release(owner, key, domain, deadline) }
     }
 }

@@ -1,102 +1,113 @@
-//! One session: handshake, what was sent and waits for its answer, deadlines. No I/O and no clock of its own.
+//! One session's handshake, requests in flight and deadlines, without I/O.
 //!
-//! A session decides nothing about the cluster: bytes go in, [`Event`]s come out one by one, so that what the cluster
-//! makes of one is in force before the next reply is looked at. A request is *queued* until [`Session::write`], and
-//! provably unsent; from the reading of the clock that is given there on any byte of it may have left.
+//! A session turns bytes into [`Event`]s one at a time, so that each event takes effect before the next reply is
+//! decoded. A request is provably unsent until a `write_*` method encodes it. From that method's `now` onward, any
+//! of its bytes may have reached the server.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use super::gone_by;
-use super::pending::{Echo, Pending};
-use super::requests::{Answer, ConnectionId, DomainName, Errand, ErrandId, Grant, Key, RequestId, Task};
+use super::pending::{Matched, Pending};
+use super::requests::{
+    ConnectionId, DomainName, Grant, Key, Operation, Outcome, RequestId, Response, Retry, RetryId, expires_by,
+};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
 use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, escaped};
 use crate::protocol::frames::{self, BUSY, EXTENDED, NOT_LEADING, RELEASED, TIMEOUT};
 use crate::protocol::handshake::{Banner, ClientHandshake, Verdict};
 
-/// For each of connecting, TLS, banner and first line.
-pub(crate) const STEP: Nanos = 3 * SECOND;
-/// A session that hears nothing for so long is lost; a server writes at least every 3 s.
-pub(crate) const SILENCE: Nanos = 10 * SECOND;
-/// An acquire unanswered for so long after its wait has lost its answer.
-pub(crate) const ANSWER: Nanos = 5 * SECOND;
-/// An acquire unanswered for so long after another node was named as the leader has lost its answer.
-pub(crate) const DISOWNED: Nanos = 2 * SECOND;
-/// One try of a release or an extension.
-pub(crate) const TRY: Nanos = 3 * SECOND / 2;
+/// Applies separately to TCP connect, TLS, the banner and the first line.
+pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 3 * SECOND;
+/// Closes a silent session. A server writes at least every 3 s.
+pub(crate) const IDLE_TIMEOUT: Nanos = 10 * SECOND;
+/// How long after its wait an acquire may stay unanswered.
+pub(crate) const REPLY_GRACE: Nanos = 5 * SECOND;
+/// How long an acquire may stay unanswered after another node is named leader.
+pub(crate) const DEPOSED_TIMEOUT: Nanos = 2 * SECOND;
+/// Limits one attempt of a retryable request.
+pub(crate) const ATTEMPT_TIMEOUT: Nanos = 3 * SECOND / 2;
 /// An unanswered cancel closes its session after this.
-pub(crate) const CANCEL: Nanos = 3 * SECOND;
+pub(crate) const CANCEL_TIMEOUT: Nanos = 3 * SECOND;
 
-/// Why a session, or a try to have one, is over.
+/// Why a session closed or a connection attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct End {
-    pub(crate) kind: EndKind,
+pub(crate) struct CloseReason {
+    pub(crate) kind: CloseKind,
     /// On one line.
     pub(crate) detail: String,
 }
 
-impl End {
-    pub(crate) fn new(kind: EndKind, detail: impl Into<String>) -> Self {
+impl CloseReason {
+    pub(crate) fn new(kind: CloseKind, detail: impl Into<String>) -> Self {
         Self { kind, detail: detail.into() }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EndKind {
-    /// The token was refused.
+pub(crate) enum CloseKind {
+    /// The server rejected the client token.
     Auth,
-    /// Not a server of this protocol, or of a domain that cannot be.
+    /// The server violated the protocol or announced an invalid domain.
     Protocol,
-    /// The server's certificate was refused.
+    /// Certificate verification failed.
     Tls,
-    /// The connection, a deadline, or the server's word.
+    /// The connection broke, a deadline passed, or the server closed the session.
     Io,
     /// The broker was closed.
     Closed,
 }
 
-/// What a node says of itself, or others of it.
+/// A node's role according to leader hints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Role {
     Unknown,
-    Leads,
-    Follows,
+    Leader,
+    Follower,
 }
 
-/// What waits for its turn to be written.
+/// An entry in a session's write queue.
 #[derive(Debug)]
 pub(crate) enum Item {
     Acquire(RequestId),
-    Errand(ErrandId),
-    /// A cancel that no errand stands behind, as there are too many.
+    Retry(RetryId),
+    /// A cancel that did not fit in the retry table.
     Cancel(u64, Key),
 }
 
-/// What the bytes of a server meant. Of one reply those that settle something come before those that may end the
-/// session.
+/// A decoded server message. When one reply yields several events, the one that completes a request comes before
+/// any that may close the session.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The handshake is over: `banner` and `leader` are known.
+    Status(StatusEvent),
+    Reply(ReplyEvent),
+}
+
+/// News about the node, for the pool.
+#[derive(Debug)]
+pub(crate) enum StatusEvent {
+    /// The handshake finished: `banner` and `leader` are set.
     Ready,
-    /// An `L`.
-    Named(String),
-    /// An `M`: the session ends with it.
+    /// `L`: a leader hint.
+    LeaderHint(String),
+    /// `M`: a leader hint that also closes the session.
     Moved(String),
-    /// A `V`: the node of this session does not lead.
-    Disowned,
-    /// The first grant of this session: its node serves.
+    /// `V`: this node is not the leader.
+    NotLeader,
+    /// The session's first grant, which proves that its node serves.
     Serves,
-    Granted(RequestId, Grant),
-    /// A grant for a request that was given up, and its lease at most: to be released.
-    Unwanted(u64, Key, u16),
-    /// `T`, `B` or `V`.
-    Refused(RequestId, u8),
-    Answered(Vec<ErrandId>, Answer),
+}
+
+/// A reply to a request, for the dispatcher.
+#[derive(Debug)]
+pub(crate) enum ReplyEvent {
+    Acquire(RequestId, Outcome),
+    /// A grant for an abandoned request, which must be released: fencing token, key and longest possible lease.
+    Orphaned(u64, Key, u16),
+    Answered(Vec<RetryId>, Response),
     Extended {
-        candidates: Vec<ErrandId>,
-        answer: Answer,
+        candidates: Vec<RetryId>,
+        response: Response,
         moment: Nanos,
         lease: u16,
     },
@@ -104,67 +115,66 @@ pub(crate) enum Event {
 
 #[derive(Debug)]
 struct Sent {
-    /// `None` where the caller is gone: whatever comes is cleaned up.
+    /// `None` once the caller has dropped its future.
     request: Option<RequestId>,
     key: Key,
     /// Seconds.
     lease: u16,
     sent: Nanos,
-    answer_by: Nanos,
+    reply_by: Nanos,
 }
 
 impl Sent {
-    /// Where its cancel does not arrive it may be granted up to the end of its wait.
-    fn gone_by(&self, now: Nanos) -> Nanos {
-        gone_by(now.max(self.answer_by), self.lease)
+    /// If its cancel is lost, the request can be granted until its wait ends.
+    fn expires_by(&self, now: Nanos) -> Nanos {
+        expires_by(now.max(self.reply_by), self.lease)
     }
 }
 
-/// An acquire that was sent and whose caller waits, when its session ends.
+/// An acquire that was in flight, with a waiting caller, when its session closed.
 #[derive(Debug)]
 pub(crate) struct Lost {
     pub(crate) request: RequestId,
     pub(crate) owner: u64,
     pub(crate) key: Key,
-    /// When nothing of it can be held any more, whether or not it is cancelled.
-    pub(crate) gone_by: Nanos,
+    /// When any resulting lock must have expired, even if the cancel fails.
+    pub(crate) expires_by: Nanos,
 }
 
-/// See the module.
 pub(crate) struct Session {
     pub(crate) connection: ConnectionId,
-    /// What was dialled.
+    /// The dialled address.
     pub(crate) address: String,
     pub(crate) banner: Option<Banner>,
-    /// Whom this node named last.
+    /// This node's latest leader hint.
     pub(crate) leader: Option<String>,
     pub(crate) extended: bool,
     pub(crate) domain: Option<DomainName>,
-    /// Kept by the cluster.
-    pub(crate) standing: Standing,
-    /// From the handshake's end to the session's.
+    /// Maintained by the leader tracker.
+    pub(crate) role: Role,
+    /// True after the handshake, until the session closes.
     pub(crate) open: bool,
-    pub(crate) end: Option<End>,
+    pub(crate) close_reason: Option<CloseReason>,
     pub(crate) opened: Option<Nanos>,
     pub(crate) queue: VecDeque<Item>,
     hello: Vec<u8>,
     handshake: ClientHandshake,
     decoder: ReplyDecoder,
-    /// Of handshake and hello.
+    /// Unwritten handshake and hello bytes.
     out: Vec<u8>,
     events: VecDeque<Event>,
     acquires: HashMap<u64, Sent>,
     pending: Pending,
-    heard: Nanos,
-    step_by: Nanos,
-    disowned_by: Nanos,
-    /// When deadlines have to be looked at again.
-    look_at: Nanos,
+    last_received: Nanos,
+    handshake_deadline: Nanos,
+    deposed_deadline: Nanos,
+    /// When to check deadlines next.
+    wake_at: Nanos,
     served: bool,
 }
 
 impl Session {
-    /// For a connection that stands, TLS included: the server speaks first.
+    /// Starts a session on an established connection. The server speaks first.
     pub(crate) fn new(
         connection: ConnectionId,
         address: String,
@@ -179,9 +189,9 @@ impl Session {
             leader: None,
             extended: false,
             domain: None,
-            standing: Standing::Unknown,
+            role: Role::Unknown,
             open: false,
-            end: None,
+            close_reason: None,
             opened: None,
             queue: VecDeque::new(),
             hello,
@@ -191,64 +201,64 @@ impl Session {
             events: VecDeque::new(),
             acquires: HashMap::new(),
             pending: Pending::default(),
-            heard: now,
-            step_by: now + STEP,
-            disowned_by: NEVER,
-            look_at: now + STEP,
+            last_received: now,
+            handshake_deadline: now + HANDSHAKE_TIMEOUT,
+            deposed_deadline: NEVER,
+            wake_at: now + HANDSHAKE_TIMEOUT,
             served: false,
         }
     }
 
-    /// The address by which others name the node of this session.
+    /// The address that leader hints use for this node.
     pub(crate) fn node(&self) -> &str {
         self.banner.as_ref().and_then(|banner| banner.node_address.as_deref()).unwrap_or(&self.address)
     }
 
-    /// When `woken` has to be called.
-    pub(crate) fn look_at(&self) -> Nanos {
-        self.look_at
+    /// When `on_timer` must be called.
+    pub(crate) fn wake_at(&self) -> Nanos {
+        self.wake_at
     }
 
-    fn look_by(&mut self, moment: Nanos) {
-        self.look_at = self.look_at.min(moment);
+    fn wake_by(&mut self, moment: Nanos) {
+        self.wake_at = self.wake_at.min(moment);
     }
 
-    /// The session is over. The cluster takes what is left out of it.
-    pub(crate) fn fail(&mut self, kind: EndKind, detail: impl Into<String>) {
-        if self.end.is_none() {
-            self.end = Some(End::new(kind, detail));
+    /// Marks the session as closed. The pool then removes it.
+    pub(crate) fn fail(&mut self, kind: CloseKind, detail: impl Into<String>) {
+        if self.close_reason.is_none() {
+            self.close_reason = Some(CloseReason::new(kind, detail));
             self.open = false;
         }
     }
 
-    // --- what the server says
+    // --- reading
 
-    /// Takes bytes of the server; `next_event` gives what they mean.
+    /// Buffers bytes from the server. Call `next_event` to decode them.
     pub(crate) fn received(&mut self, data: &[u8], now: Nanos) {
-        if self.end.is_some() {
+        if self.close_reason.is_some() {
             return;
         }
-        self.heard = now;
+        self.last_received = now;
         if self.open {
             self.decoder.feed(data);
         } else {
-            self.shake(data, now);
+            self.read_handshake(data, now);
         }
     }
 
-    fn shake(&mut self, data: &[u8], now: Nanos) {
+    fn read_handshake(&mut self, data: &[u8], now: Nanos) {
         let sent_before = self.out.len();
         let verdict = self.handshake.feed(data, &mut self.out);
         if self.out.len() > sent_before {
-            self.step_by = now + STEP;
+            self.handshake_deadline = now + HANDSHAKE_TIMEOUT;
         }
         match verdict {
-            None => self.look_at = self.step_by,
-            Some(Verdict::Fault(detail)) => self.fail(EndKind::Protocol, detail),
+            None => self.wake_at = self.handshake_deadline,
+            Some(Verdict::Invalid(detail)) => self.fail(CloseKind::Protocol, detail),
             Some(Verdict::Refused(reason)) => self.refused(&reason),
             Some(Verdict::Ready { leader }) => {
                 let Some(banner) = self.handshake.banner().cloned() else {
-                    return self.fail(EndKind::Protocol, "a handshake without a banner");
+                    return self.fail(CloseKind::Protocol, "a handshake without a banner");
                 };
                 self.extended = banner.extended;
                 self.domain = banner.domain.as_deref().map(Arc::from);
@@ -259,8 +269,8 @@ impl Session {
                 if self.extended && !self.hello.is_empty() {
                     frames::encode_hello(&mut self.out, &self.hello);
                 }
-                self.look_at = now + SILENCE;
-                self.events.push_back(Event::Ready);
+                self.wake_at = now + IDLE_TIMEOUT;
+                self.status(StatusEvent::Ready);
                 let rest = self.handshake.take_rest();
                 self.decoder.feed(&rest);
             }
@@ -268,20 +278,20 @@ impl Session {
     }
 
     fn refused(&mut self, reason: &str) {
-        let kind = if reason == frames::AUTH_FAILED { EndKind::Auth } else { EndKind::Io };
-        self.fail(kind, format!("the server ended the session: {reason}"));
+        let kind = if reason == frames::AUTH_FAILED { CloseKind::Auth } else { CloseKind::Io };
+        self.fail(kind, format!("the server closed the session: {reason}"));
     }
 
-    /// What the bytes that were taken mean next; `None` where more have to come, or the session is over.
+    /// Returns the next event, or `None` if more bytes are needed or the session is closed.
     pub(crate) fn next_event(&mut self, now: Nanos) -> Option<Event> {
-        while self.end.is_none() {
+        while self.close_reason.is_none() {
             if let Some(event) = self.events.pop_front() {
                 return Some(event);
             }
             if !self.open {
                 return None;
             }
-            // Taken out for as long as a reply borrows it.
+            // Move the decoder out, because the reply borrows it while `self` is mutated.
             let mut decoder = std::mem::take(&mut self.decoder);
             match decoder.next() {
                 Ok(None) => {
@@ -289,7 +299,7 @@ impl Session {
                     return None;
                 }
                 Ok(Some(reply)) => self.read(reply, now),
-                Err(malformed) => self.fail(EndKind::Protocol, format!("malformed answer: {}", malformed.0)),
+                Err(malformed) => self.fail(CloseKind::Protocol, format!("malformed reply: {}", malformed.0)),
             }
             self.decoder = decoder;
         }
@@ -299,24 +309,24 @@ impl Session {
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
         match reply {
             Reply::Granted { token, owner, waited_ms, key } => self.granted(token, owner, waited_ms, key, now),
-            Reply::Refused { opcode, owner, key } => self.answered_no(opcode, owner, key),
+            Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, key),
             Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key),
             Reply::Leader(address) => {
                 self.leader = Some(address.to_owned());
-                self.events.push_back(Event::Named(address.to_owned()));
+                self.status(StatusEvent::LeaderHint(address.to_owned()));
             }
-            Reply::Moved(address) => self.events.push_back(Event::Moved(address.to_owned())),
+            Reply::Moved(address) => self.status(StatusEvent::Moved(address.to_owned())),
             Reply::Error(reason) => self.refused(reason),
         }
     }
 
     fn granted(&mut self, token: u64, owner: u64, waited_ms: Option<u32>, key: &[u8], now: Nanos) {
         let Some(sent) = self.acquires.get(&owner).filter(|sent| sent.key.as_bytes() == key) else {
-            let Some(ident) = self.given_up(owner, key) else {
+            let Some(ident) = self.take_abandoned(owner, key) else {
                 return self.unknown(frames::GRANTED, key);
             };
-            // Given up, and its cancel answered: a grant that came all the same is given back as well.
-            self.events.push_back(Event::Unwanted(token, ident.1, LEASE_MAX as u16));
+            // The grant arrived after the reply to its cancel. It must still be released.
+            self.reply(ReplyEvent::Orphaned(token, ident.1, LEASE_MAX as u16));
             return self.serves();
         };
         let waited = u64::from(waited_ms.unwrap_or(0)) * MILLISECOND;
@@ -324,37 +334,46 @@ impl Session {
         if waited_ms.is_some() != self.extended
             || u128::from(waited) * 1000 > passed * 1003 + u128::from(2000 * MILLISECOND)
         {
-            let detail = format!("malformed answer: a grant that waited {} ms", waited_ms.unwrap_or(0));
-            return self.fail(EndKind::Protocol, detail);
+            let detail =
+                format!("malformed reply: a grant reports an impossible wait of {} ms", waited_ms.unwrap_or(0));
+            return self.fail(CloseKind::Protocol, detail);
         }
         let Some(sent) = self.acquires.remove(&owner) else { return };
-        self.events.push_back(match sent.request {
-            None => Event::Unwanted(token, sent.key, sent.lease),
-            Some(request) => Event::Granted(
+        self.reply(match sent.request {
+            None => ReplyEvent::Orphaned(token, sent.key, sent.lease),
+            Some(request) => ReplyEvent::Acquire(
                 request,
-                Grant {
+                Outcome::Granted(Grant {
                     token,
                     domain: self.domain.clone(),
                     sent: sent.sent,
                     read: now,
                     waited_ms: waited_ms.unwrap_or(0),
-                },
+                }),
             ),
         });
         self.serves();
     }
 
+    fn status(&mut self, event: StatusEvent) {
+        self.events.push_back(Event::Status(event));
+    }
+
+    fn reply(&mut self, event: ReplyEvent) {
+        self.events.push_back(Event::Reply(event));
+    }
+
     fn serves(&mut self) {
         if !self.served {
             self.served = true;
-            self.events.push_back(Event::Serves);
+            self.status(StatusEvent::Serves);
         }
     }
 
-    fn answered_no(&mut self, opcode: u8, owner: u64, key: &[u8]) {
+    fn not_granted(&mut self, opcode: u8, owner: u64, key: &[u8]) {
         debug_assert!(matches!(opcode, TIMEOUT | BUSY | NOT_LEADING));
         if self.acquires.get(&owner).is_none_or(|sent| sent.key.as_bytes() != key) {
-            if self.given_up(owner, key).is_none() {
+            if self.take_abandoned(owner, key).is_none() {
                 self.unknown(opcode, key);
             }
             return;
@@ -364,54 +383,59 @@ impl Session {
         }
         let sent = self.acquires.remove(&owner);
         if let Some(request) = sent.and_then(|sent| sent.request) {
-            self.events.push_back(Event::Refused(request, opcode));
+            let outcome = match opcode {
+                TIMEOUT => Outcome::Timeout,
+                BUSY => Outcome::Busy,
+                _ => Outcome::NotLeading,
+            };
+            self.reply(ReplyEvent::Acquire(request, outcome));
         }
         if opcode == NOT_LEADING {
-            self.events.push_back(Event::Disowned);
+            self.status(StatusEvent::NotLeader);
         }
     }
 
     fn echoed(&mut self, opcode: u8, number: u64, key: &[u8]) {
         let text = std::str::from_utf8(key).unwrap_or_default();
-        let answer = match opcode {
-            RELEASED => Answer::Released,
-            EXTENDED => Answer::Extended,
-            _ => Answer::NotHeld,
+        let response = match opcode {
+            RELEASED => Response::Released,
+            EXTENDED => Response::Extended,
+            _ => Response::NotHeld,
         };
-        match self.pending.answer(opcode, number, text) {
-            Echo::Unknown => return self.unknown(opcode, key),
-            Echo::GivenUp => {}
-            Echo::Errands(errands) => self.events.push_back(Event::Answered(errands, answer)),
-            Echo::Extension { candidates, moment, lease } => {
-                self.events.push_back(Event::Extended { candidates, answer, moment, lease });
+        match self.pending.match_reply(opcode, number, text) {
+            Matched::Unknown => return self.unknown(opcode, key),
+            Matched::Abandoned => {}
+            Matched::Retries(retries) => self.reply(ReplyEvent::Answered(retries, response)),
+            Matched::Extension { candidates, moment, lease } => {
+                self.reply(ReplyEvent::Extended { candidates, response, moment, lease });
             }
         }
         if number & OWNER_TOP_BIT != 0 {
             if let Some(sent) = self.acquires.remove(&number) {
-                // A request dequeued by its own cancel has no answer of its own.
-                self.pending.give_up((number, sent.key));
+                // The server sends no separate reply for an acquire that its cancel dequeued.
+                self.pending.abandon((number, sent.key));
             }
         }
     }
 
-    fn given_up(&mut self, owner: u64, key: &[u8]) -> Option<(u64, Key)> {
+    fn take_abandoned(&mut self, owner: u64, key: &[u8]) -> Option<(u64, Key)> {
         let ident = (owner, Key::from(std::str::from_utf8(key).ok()?));
-        self.pending.was_given_up(&ident).then_some(ident)
+        self.pending.take_abandoned(&ident).then_some(ident)
     }
 
     fn unknown(&mut self, opcode: u8, key: &[u8]) {
-        let detail = format!("an answer '{}' for '{}' to nothing that was sent", char::from(opcode), escaped(key));
-        self.fail(EndKind::Protocol, detail);
+        let detail = format!("reply '{}' for '{}' matches no request", char::from(opcode), escaped(key));
+        self.fail(CloseKind::Protocol, detail);
     }
 
-    // --- what is said to the server
+    // --- writing
 
-    /// What handshake and hello have to say.
-    pub(crate) fn take_out(&mut self, out: &mut Vec<u8>) {
+    /// Appends unwritten handshake and hello bytes to `out`.
+    pub(crate) fn take_handshake_output(&mut self, out: &mut Vec<u8>) {
         out.append(&mut self.out);
     }
 
-    /// Writes an acquire: from `now` on any byte of it may have left.
+    /// Encodes an acquire. From `now` onward it may have been sent.
     #[expect(clippy::too_many_arguments, reason = "the fields of one frame")]
     pub(crate) fn write_acquire(
         &mut self,
@@ -425,64 +449,62 @@ impl Session {
     ) {
         let opcode = if self.extended { frames::Q } else { frames::ACQUIRE };
         frames::encode_acquire(out, opcode, wait, lease, owner, key.as_bytes());
-        let answer_by = now + u64::from(wait) * SECOND + ANSWER;
-        let sent = Sent { request: Some(request), key: key.clone(), lease, sent: now, answer_by };
+        let reply_by = now + u64::from(wait) * SECOND + REPLY_GRACE;
+        let sent = Sent { request: Some(request), key: key.clone(), lease, sent: now, reply_by };
         self.acquires.insert(owner, sent);
-        self.look_by(answer_by);
+        self.wake_by(reply_by);
     }
 
-    /// Writes an errand, unless the very same frame is under way.
-    pub(crate) fn write_errand(&mut self, out: &mut Vec<u8>, id: ErrandId, errand: &Errand, now: Nanos) {
-        let answer_by = now + if errand.fatal { CANCEL } else { TRY };
-        if !self.pending.sending(id, errand, now, answer_by) {
+    /// Encodes a retryable request, unless an identical frame is in flight.
+    pub(crate) fn write_retry(&mut self, out: &mut Vec<u8>, id: RetryId, retry: &Retry, now: Nanos) {
+        let reply_by = now + if retry.fatal { CANCEL_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        if !self.pending.sending(id, retry, now, reply_by) {
             return;
         }
-        let key = errand.key.as_bytes();
-        match errand.task {
-            Task::Release => frames::encode_release(out, errand.number, key),
-            Task::Cancel => frames::encode_cancel(out, errand.number, key),
-            Task::Extend(lease) => frames::encode_extend(out, errand.number, lease, key),
+        let key = retry.key.as_bytes();
+        match retry.operation {
+            Operation::Release => frames::encode_release(out, retry.number, key),
+            Operation::Cancel => frames::encode_cancel(out, retry.number, key),
+            Operation::Extend(lease) => frames::encode_extend(out, retry.number, lease, key),
         }
-        self.look_by(answer_by);
+        self.wake_by(reply_by);
     }
 
-    /// Writes a cancel that no errand stands behind.
+    /// Encodes a cancel that will not be retried.
     pub(crate) fn write_cancel(&mut self, out: &mut Vec<u8>, owner: u64, key: Key, now: Nanos) {
         frames::encode_cancel(out, owner, key.as_bytes());
-        self.pending.sending_cancel(owner, key, now + CANCEL);
-        self.look_by(now + CANCEL);
+        self.pending.sending_cancel(owner, key, now + CANCEL_TIMEOUT);
+        self.wake_by(now + CANCEL_TIMEOUT);
     }
 
-    /// The caller of an acquire that was sent is gone. When nothing of it can be held any more, whether or not it is
-    /// cancelled.
+    /// Detaches the caller from a sent acquire. Returns when any resulting lock must have expired.
     pub(crate) fn abandon(&mut self, owner: u64, now: Nanos) -> Nanos {
         self.acquires.get_mut(&owner).map_or(0, |sent| {
             sent.request = None;
-            sent.gone_by(now)
+            sent.expires_by(now)
         })
     }
 
-    /// Whether anything may still be answered, given up or not.
-    pub(crate) fn awaits(&self) -> bool {
-        !self.acquires.is_empty() || self.pending.awaits()
+    /// Whether the server still owes a reply, even to an abandoned request.
+    pub(crate) fn expects_reply(&self) -> bool {
+        !self.acquires.is_empty() || self.pending.expects_reply()
     }
 
-    /// How many acquires are without an answer.
     #[cfg(test)]
     pub(crate) fn unanswered(&self) -> usize {
         self.acquires.len()
     }
 
-    /// Its deadline is over: an answer that still comes is dropped.
-    pub(crate) fn forget(&mut self, id: ErrandId, errand: &Errand) {
-        self.pending.forget(id, errand);
+    /// Ignores any later reply to an expired request.
+    pub(crate) fn forget(&mut self, id: RetryId, retry: &Retry) {
+        self.pending.forget(id, retry);
     }
 
-    /// The session is over: the acquires that were sent whose callers wait, and all errands.
-    pub(crate) fn drain(&mut self, now: Nanos) -> (Vec<Lost>, Vec<ErrandId>) {
+    /// Empties a closed session: returns sent acquires that have a caller, and unanswered retryable requests.
+    pub(crate) fn drain(&mut self, now: Nanos) -> (Vec<Lost>, Vec<RetryId>) {
         let acquires = std::mem::take(&mut self.acquires).into_iter();
         let lost = acquires.filter_map(|(owner, sent)| {
-            Some(Lost { request: sent.request?, owner, gone_by: sent.gone_by(now), key: sent.key })
+            Some(Lost { request: sent.request?, owner, expires_by: sent.expires_by(now), key: sent.key })
         });
         let mut lost: Vec<Lost> = lost.collect();
         lost.sort_unstable_by_key(|lost| lost.request);
@@ -491,57 +513,60 @@ impl Session {
 
     // --- deadlines
 
-    /// Another node was named as the leader: what is open here has to be answered soon.
-    pub(crate) fn disown(&mut self, now: Nanos) {
-        if self.disowned_by == NEVER {
-            self.disowned_by = now + DISOWNED;
-            self.look_by(self.disowned_by);
+    /// Shortens the deadline of acquires in flight, because another node was named leader.
+    pub(crate) fn mark_deposed(&mut self, now: Nanos) {
+        if self.deposed_deadline == NEVER {
+            self.deposed_deadline = now + DEPOSED_TIMEOUT;
+            self.wake_by(self.deposed_deadline);
         }
     }
 
-    /// This node was named as the leader.
-    pub(crate) fn own(&mut self) {
-        self.disowned_by = NEVER;
+    /// Restores the normal deadlines, because this node was named leader.
+    pub(crate) fn clear_deposed(&mut self) {
+        self.deposed_deadline = NEVER;
     }
 
-    /// Looks at the deadlines; returns errands that are to be tried again.
-    pub(crate) fn woken(&mut self, now: Nanos) -> Vec<ErrandId> {
-        if self.end.is_some() || now < self.look_at {
+    /// Checks deadlines and returns the requests to send again.
+    pub(crate) fn on_timer(&mut self, now: Nanos) -> Vec<RetryId> {
+        if self.close_reason.is_some() || now < self.wake_at {
             return Vec::new();
         }
         if !self.open {
-            if now >= self.step_by {
+            if now >= self.handshake_deadline {
                 let line = if self.handshake.banner().is_none() { "banner" } else { "first line" };
-                self.fail(EndKind::Io, format!("no {line} of the server within {} s", STEP / SECOND));
+                self.fail(
+                    CloseKind::Io,
+                    format!("the server sent no {line} within {} s", HANDSHAKE_TIMEOUT / SECOND),
+                );
             } else {
-                self.look_at = self.step_by;
+                self.wake_at = self.handshake_deadline;
             }
             return Vec::new();
         }
-        let silent_at = self.heard + SILENCE;
+        let silent_at = self.last_received + IDLE_TIMEOUT;
         if now >= silent_at {
-            self.fail(EndKind::Io, format!("the server was silent for {} s", SILENCE / SECOND));
+            self.fail(CloseKind::Io, format!("the server was silent for {} s", IDLE_TIMEOUT / SECOND));
             return Vec::new();
         }
         let mut next = silent_at;
         for sent in self.acquires.values() {
-            let mut answer_by = sent.answer_by;
-            if self.disowned_by != NEVER && sent.request.is_some() {
-                // One sent after the other was named has its own two seconds.
-                answer_by = answer_by.min(self.disowned_by.max(sent.sent + DISOWNED));
+            let mut reply_by = sent.reply_by;
+            if self.deposed_deadline != NEVER && sent.request.is_some() {
+                // A request sent after the leader change still gets the full timeout.
+                reply_by = reply_by.min(self.deposed_deadline.max(sent.sent + DEPOSED_TIMEOUT));
             }
-            if now >= answer_by {
-                let detail = format!("no answer to an acquire of '{}'", escaped(sent.key.as_bytes()));
-                self.fail(EndKind::Io, detail);
+            if now >= reply_by {
+                let detail = format!("no reply to the acquire of '{}'", escaped(sent.key.as_bytes()));
+                self.fail(CloseKind::Io, detail);
                 return Vec::new();
             }
-            next = next.min(answer_by);
+            next = next.min(reply_by);
         }
         let due = self.pending.due(now);
         if let Some(key) = due.fatal {
-            self.fail(EndKind::Io, format!("no answer to a cancel of '{}'", escaped(key.as_bytes())));
+            self.fail(CloseKind::Io, format!("no reply to the cancel of '{}'", escaped(key.as_bytes())));
         }
-        self.look_at = next.min(due.next);
+        self.wake_at = next.min(due.next);
         due.late
     }
 }

@@ -1,8 +1,7 @@
-//! The bytes of an authenticated session into the server's replies.
+//! Decodes the replies of an authenticated session.
 //!
-//! Total: any bytes give replies and at most one fault, after which nothing more is decoded. What it gives depends on
-//! the bytes alone, never on how they were cut into pieces, and it keeps at most one unfinished frame besides what
-//! was fed last.
+//! Any input yields replies and at most one error, after which decoding stops. The result does not depend on how
+//! the input is split. The decoder buffers at most one partial frame plus the latest input.
 
 use super::fields::{
     ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
@@ -12,7 +11,7 @@ use super::frames::{
     TIMEOUT,
 };
 
-/// What a server says. Keys and texts have been checked; texts are ASCII.
+/// A server reply. Keys and texts are validated, and texts are ASCII.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
     /// `A` (`waited_ms` is `None`) or `G`.
@@ -21,19 +20,19 @@ pub(crate) enum Reply<'a> {
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
     /// `R`, `N` or `X`. `number` is the token, or the owner of the cancel that it answers.
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
-    /// `L`: the session goes on.
+    /// `L`: a leader hint.
     Leader(&'a str),
-    /// `M`: the session ends.
+    /// `M`: a leader hint that closes the session.
     Moved(&'a str),
-    /// `E`: the session ends.
+    /// `E`: an error that closes the session.
     Error(&'a str),
 }
 
-/// The server broke the protocol; the text, one line and escaped, says how.
+/// A protocol violation, described on one escaped line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) String);
 
-/// See the module. Feed bytes, then take replies until there is none.
+/// Call `feed`, then call `next` until it returns `None`.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyDecoder {
     buffer: Vec<u8>,
@@ -42,7 +41,6 @@ pub(crate) struct ReplyDecoder {
 }
 
 impl ReplyDecoder {
-    /// Takes the next bytes of the server.
     pub(crate) fn feed(&mut self, data: &[u8]) {
         if self.malformed.is_some() {
             self.buffer = Vec::new();
@@ -56,13 +54,13 @@ impl ReplyDecoder {
         self.buffer.extend_from_slice(data);
     }
 
-    /// How many bytes have arrived that are not decoded yet.
+    /// The number of undecoded bytes.
     #[cfg(test)]
     pub(crate) fn pending(&self) -> usize {
         self.buffer.len() - self.position
     }
 
-    /// The next whole reply; `Ok(None)` where more bytes have to come first. A fault is returned again and again.
+    /// Returns the next reply, or `Ok(None)` if more bytes are needed. An error is permanent.
     pub(crate) fn next(&mut self) -> Result<Option<Reply<'_>>, Malformed> {
         if let Some(malformed) = &self.malformed {
             return Err(malformed.clone());
@@ -70,7 +68,7 @@ impl ReplyDecoder {
         while self.buffer.get(self.position) == Some(&NEWLINE) {
             self.position += 1;
         }
-        // Judged first and read afterwards, so that nothing is borrowed while the position moves.
+        // Measure the frame before reading it, so that nothing is borrowed while the position moves.
         match frame(&self.buffer[self.position..]) {
             Ok(None) => Ok(None),
             Ok(Some(shape)) => {
@@ -101,7 +99,7 @@ struct Shape {
     text: usize,
 }
 
-/// The size of the header, opcode included, and the greatest size of the text behind it.
+/// Returns the header size, including the opcode, and the maximum text size.
 fn sizes(opcode: u8) -> Option<(usize, usize)> {
     match opcode {
         GRANTED => Some((17, KEY_LINE_MAX)),
@@ -118,7 +116,7 @@ fn frame(data: &[u8]) -> Result<Option<Shape>, Malformed> {
         return Ok(None);
     };
     let Some((header, text_max)) = sizes(opcode) else {
-        return Err(Malformed(format!("a frame that begins with '{}'", escaped(&[opcode]))));
+        return Err(Malformed(format!("unknown opcode '{}'", escaped(&[opcode]))));
     };
     let Some(rest) = data.get(header..) else {
         return Ok(None);
@@ -127,7 +125,7 @@ fn frame(data: &[u8]) -> Result<Option<Shape>, Malformed> {
     match text.iter().position(|&byte| byte == NEWLINE) {
         Some(text) => Ok(Some(Shape { header, text })),
         None if rest.len() > text_max => {
-            Err(Malformed(format!("the text of a frame '{}' runs beyond {text_max} bytes", char::from(opcode))))
+            Err(Malformed(format!("the text of frame '{}' exceeds {text_max} bytes", char::from(opcode))))
         }
         None => Ok(None),
     }
@@ -145,13 +143,13 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
         return read_text(opcode, text);
     }
     if let Some(problem) = key_problem(text) {
-        return Err(Malformed(format!("the key of a frame '{}': {problem}", char::from(opcode))));
+        return Err(Malformed(format!("invalid key in frame '{}': {problem}", char::from(opcode))));
     }
     match opcode {
         GRANTED | GRANTED_WAITED => {
             let (token, owner) = (u64_at(frame, 1), u64_at(frame, 9));
             if token == 0 || token >= TOKEN_END {
-                return Err(Malformed("a grant whose token is out of range".to_owned()));
+                return Err(Malformed("the fencing token is out of range".to_owned()));
             }
             let waited_ms = (opcode == GRANTED_WAITED)
                 .then(|| u32::from_be_bytes(frame[17..21].try_into().expect("a slice of four bytes")));
@@ -167,7 +165,7 @@ fn read_text(opcode: u8, text: &[u8]) -> Result<Reply<'_>, Malformed> {
     if opcode == ERROR {
         let reason = !text.is_empty() && text.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
         if !reason || text.iter().all(|byte| *byte == b'_') {
-            return Err(Malformed(format!("an error with the reason '{}'", escaped(text))));
+            return Err(Malformed(format!("invalid error reason '{}'", escaped(text))));
         }
         return Ok(Reply::Error(as_text));
     }

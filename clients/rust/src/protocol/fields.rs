@@ -1,29 +1,28 @@
-//! The fields of the client protocol: ranges, rules for keys and addresses, and how bytes are shown.
+//! Ranges, validation and escaping for protocol fields.
 //!
-//! Keys are bytes everywhere: they are compared as bytes and never normalised. Nothing here clips a value; whoever
-//! has one out of range refuses it.
+//! Keys are compared as bytes and never normalised. See `docs/internals/specification.md#fields`.
 
-/// Seconds. 0 is one immediate try that is never queued; there is no endless wait.
+/// Seconds. A wait of 0 is a try-acquire; there is no unlimited wait.
 pub(crate) const WAIT_MAX: u64 = 255;
 /// Seconds.
 pub(crate) const LEASE_MIN: u64 = 1;
 /// Seconds.
 pub(crate) const LEASE_MAX: u64 = 250;
 pub(crate) const KEY_BYTES_MAX: usize = 128;
-/// Up to this, a key of too many bytes is a bad key; beyond it the frame is bad.
+/// An oversized key up to this length is a bad key. A longer one is a bad frame.
 pub(crate) const KEY_LINE_MAX: usize = 192;
-/// What a client may say of itself in `H`.
+/// Limit on the client description in `H`.
 pub(crate) const HELLO_BYTES_MAX: usize = 64;
 pub(crate) const ADDRESS_BYTES_MAX: usize = 120;
 pub(crate) const REASON_BYTES_MAX: usize = 64;
 /// A line of the handshake, its newline included.
 pub(crate) const LINE_BYTES_MAX: usize = 256;
-/// Set in every owner, which no token has: one table can hold releases and cancels.
+/// Set in every owner and in no fencing token, so one table can hold releases and cancels.
 pub(crate) const OWNER_TOP_BIT: u64 = 1 << 63;
-/// Tokens are 1 up to, and without, this number.
+/// Fencing tokens are in `1..TOKEN_END`.
 pub(crate) const TOKEN_END: u64 = 1 << 62;
 
-/// Says what makes `key` no valid key, or `None` where it is one.
+/// Returns why `key` is invalid, or `None` if it is valid.
 pub(crate) fn key_problem(key: &[u8]) -> Option<&'static str> {
     if key.is_empty() {
         Some("it is empty")
@@ -40,10 +39,10 @@ pub(crate) fn key_problem(key: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Says what makes `address` no `host:port` that can travel on the wire, or `None` where it is one.
+/// Returns why `address` is not a valid wire address, or `None` if it is valid.
 ///
-/// Visible ASCII of at most 120 bytes; an IPv6 address stands in brackets. `+` is kept out because it separates the
-/// fields of the banner.
+/// A wire address is `host:port` in at most 120 visible ASCII characters, with IPv6 hosts in brackets. It cannot
+/// contain `+`, which separates banner fields.
 pub(crate) fn address_problem(address: &[u8]) -> Option<&'static str> {
     if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
         return Some("an address has 1 to 120 bytes");
@@ -78,7 +77,7 @@ fn parse_port(digits: &[u8]) -> Option<u16> {
     u16::try_from(number).ok().filter(|&port| port > 0)
 }
 
-/// Takes `host:port` apart, without the brackets of an IPv6 host.
+/// Splits `host:port` and removes the brackets from an IPv6 host.
 pub(crate) fn split_address(address: &str) -> Result<(&str, u16), &'static str> {
     if let Some(problem) = address_problem(address.as_bytes()) {
         return Err(problem);
@@ -88,8 +87,8 @@ pub(crate) fn split_address(address: &str) -> Result<(&str, u16), &'static str> 
     Ok((host.trim_matches(['[', ']']), port))
 }
 
-/// Makes any text fit for `H`: what cannot be printed becomes `?`, what goes beyond 64 bytes is cut off between
-/// characters.
+/// Prepares text for `H`: replaces unprintable characters with `?` and truncates to 64 bytes at a character
+/// boundary.
 pub(crate) fn hello_text(text: &str) -> Vec<u8> {
     let mut plain = String::with_capacity(HELLO_BYTES_MAX);
     for char in text.chars() {
@@ -102,9 +101,9 @@ pub(crate) fn hello_text(text: &str) -> Vec<u8> {
     plain.into_bytes()
 }
 
-/// Shows a key or another text from outside on one line: printable and unambiguous.
+/// Escapes untrusted bytes for one unambiguous line of output.
 ///
-/// What is not printable becomes `\u{…}`, a byte that is no UTF-8 `\xff`, a backslash is doubled.
+/// Unprintable characters become `\u{…}`, invalid UTF-8 becomes `\xff`, and backslashes are doubled.
 pub(crate) fn escaped(data: &[u8]) -> String {
     let mut shown = String::with_capacity(data.len());
     for chunk in data.utf8_chunks() {
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_says_of_itself_fits_into_its_frame() {
+    fn hello_text_is_sanitized_and_truncated() {
         assert_eq!(hello_text("web 좌석\n\u{202e}"), "web 좌석??".as_bytes());
         assert_eq!(hello_text(&"x".repeat(100)).len(), 64);
         let cut = hello_text(&"좌".repeat(40));
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_from_outside_is_shown_on_one_line() {
+    fn untrusted_bytes_are_escaped() {
         assert_eq!(escaped("좌석'1\"".as_bytes()), "좌석'1\"");
         assert_eq!(escaped(b"a\n\x1b\\\xff"), "a\\n\\u{1b}\\\\\\xff");
         assert_eq!(escaped("\u{202e}".as_bytes()), "\\u{202e}");

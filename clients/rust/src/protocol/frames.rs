@@ -1,16 +1,18 @@
-//! The frames of the client protocol as bytes: opcodes, and one encoder for each row of the client's table.
+//! Opcodes and request encoders.
 //!
-//! A frame is an opcode, a header of fixed size in big-endian, and a text that runs to a newline. The header may
-//! itself contain newline bytes. Encoders trust their caller: a key has passed `fields::key_problem`.
+//! A frame is an opcode, a fixed-size big-endian header, and text up to a newline. The header may contain newline
+//! bytes. Callers must validate keys with `fields::key_problem`.
 
-/// Client to server: acquire as published servers know it, answered by `GRANTED`.
+use super::fields::OWNER_TOP_BIT;
+
+/// Client to server: the legacy acquire, answered by `GRANTED`.
 pub(crate) const ACQUIRE: u8 = b'A';
-/// Acquire, answered by `GRANTED_WAITED`, and by `NOT_LEADING` where the node does not lead.
+/// Acquire. The reply is `GRANTED_WAITED`, or `NOT_LEADING` from a follower.
 pub(crate) const Q: u8 = b'Q';
 pub(crate) const RELEASE: u8 = b'R';
 pub(crate) const CANCEL: u8 = b'C';
 pub(crate) const EXTEND: u8 = b'X';
-/// Who the client is, for operators.
+/// Describes the client to operators.
 pub(crate) const HELLO: u8 = b'H';
 
 /// Server to client.
@@ -26,7 +28,7 @@ pub(crate) const LEADER: u8 = b'L';
 pub(crate) const MOVED: u8 = b'M';
 pub(crate) const ERROR: u8 = b'E';
 
-/// In both directions a keep-alive, never an answer to anything; elsewhere the end of a text.
+/// Terminates text. On its own it is a keep-alive, in either direction.
 pub(crate) const NEWLINE: u8 = b'\n';
 
 pub(crate) const AUTH_FAILED: &str = "auth_failed";
@@ -82,10 +84,8 @@ pub(crate) fn encode_extend(out: &mut Vec<u8>, token: u64, lease: u16, key: &[u8
     text(out, key);
 }
 
-/// `H`, only to a server whose banner is extended; `words` as `fields::hello_text` makes it.
-pub(crate) fn encode_hello(out: &mut Vec<u8>, words: &[u8]) {
+/// `H`, only to a server whose banner is extended. `payload` comes from `fields::hello_text`.
+pub(crate) fn encode_hello(out: &mut Vec<u8>, payload: &[u8]) {
     out.push(HELLO);
-    text(out, words);
+    text(out, payload);
 }
-
-use super::fields::OWNER_TOP_BIT;

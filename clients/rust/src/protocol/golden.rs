@@ -43,7 +43,7 @@ fn seconds(fields: &Value, field: &str) -> u16 {
     number(fields, field).try_into().expect("sixteen bits")
 }
 
-/// What the decoder gives, as the golden file writes it.
+/// Converts a reply to the golden file's JSON form.
 fn fields_of(reply: Reply<'_>) -> Value {
     let shown = |key: &[u8]| String::from_utf8(key.to_vec()).expect("a checked key");
     match reply {
@@ -159,7 +159,7 @@ fn banners_are_read_or_refused() {
 }
 
 #[test]
-fn handshakes_go_as_written_however_they_are_cut() {
+fn handshakes_match_the_vectors_for_any_chunk_size() {
     let golden = golden();
     for case in cases(&golden, "handshakes") {
         let script = [text(case, "banner"), text(case, "first_line")].concat().into_bytes();

@@ -1,7 +1,7 @@
-//! The opening of a session, the client's side: banner, response, first line.
+//! The client side of the handshake: banner, response, first line.
 //!
-//! The server speaks first and names itself; the client proves that it knows a token without sending it; the server's
-//! first line says that it is in, and where the leader is. What follows in the same segment are frames.
+//! The server sends a banner. The client proves that it knows a client token without sending it. The server's
+//! first line confirms authentication and names the leader. Any bytes after that are frames.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 use super::fields::{LINE_BYTES_MAX, TOKEN_END, address_problem, escaped};
 use super::frames::{ERROR_REASONS, NEWLINE};
 
-/// A banner with a shorter nonce is refused: it could come round again.
+/// A shorter nonce could repeat, which would allow a replay.
 const NONCE_CHARS_MIN: usize = 16;
 
 /// The server's opening line, `TICKETING/1+x+d=<domain>+n=<address> <nonce>`.
@@ -18,19 +18,20 @@ const NONCE_CHARS_MIN: usize = 16;
 pub(crate) struct Banner {
     /// Visible ASCII, at least 16 characters.
     pub(crate) nonce: String,
-    /// `+x`: the server knows `Q C X H` and answers with `G V`; it sends a first line.
+    /// `+x`: the server supports `Q C X H`, replies with `G V` and sends a first line. Legacy (0.3.0) servers do
+    /// not.
     pub(crate) extended: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
     pub(crate) domain: Option<String>,
-    /// The number in front of the domain: the higher, the newer the domain. 0 without one.
+    /// The domain's leading number, or 0. Newer domains have higher numbers.
     pub(crate) first_token: u64,
     /// This node's client address as the cluster names it in `L`.
     pub(crate) node_address: Option<String>,
 }
 
-/// Takes a shown domain apart into first token and id; `None` where it is not one, byte for byte.
+/// Parses a domain's canonical text into its first token and id.
 pub(crate) fn parse_domain(text: &str) -> Option<(u64, u64)> {
     let (digits, hex) = text.split_once('.')?;
     if hex.len() != 16 || !hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
@@ -47,11 +48,10 @@ pub(crate) fn parse_domain(text: &str) -> Option<(u64, u64)> {
     Some((first_token, u64::from_str_radix(hex, 16).ok()?))
 }
 
-/// Reads a server's opening line, given without its newline; the error says why a client must refuse it.
+/// Parses a banner without its newline.
 ///
-/// Everything after the first space is the nonce. Published servers send no fields; fields of later servers that are
-/// not known here are passed over. A field that is known and wrong is refused, since domain and address decide whom a
-/// client follows.
+/// Everything after the first space is the nonce. Unknown fields are ignored for forward compatibility. An invalid
+/// known field is an error, because the domain and address decide which node the client uses.
 pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     let space = line.iter().position(|&byte| byte == b' ').unwrap_or(line.len());
     let (head, nonce) = (&line[..space], line.get(space + 1..).unwrap_or_default());
@@ -59,15 +59,15 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         let begin = escaped(&line[..line.len().min(40)]);
         return Err(format!("not a Ticketing server: it opened with '{begin}'{}", hint(line)));
     };
-    let nonce_text = visible(nonce).ok_or("the nonce of the server's banner contains other than visible ASCII")?;
+    let nonce_text = visible(nonce).ok_or("the banner's nonce is not printable ASCII")?;
     if nonce.len() < NONCE_CHARS_MIN {
         return Err(format!(
             "the nonce of the server's banner has {} characters, fewer than {NONCE_CHARS_MIN}",
             nonce.len()
         ));
     }
-    let text = visible(rest)
-        .ok_or_else(|| format!("the server's banner contains other than visible ASCII: '{}'", escaped(head)))?;
+    let text =
+        visible(rest).ok_or_else(|| format!("the server's banner is not printable ASCII: '{}'", escaped(head)))?;
     let mut banner = Banner {
         nonce: nonce_text.to_owned(),
         extended: false,
@@ -87,13 +87,13 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)
-                    .ok_or_else(|| format!("the server's banner names '{content}' as its domain"))?;
+                    .ok_or_else(|| format!("the server's banner has an invalid domain '{content}'"))?;
                 banner.domain = Some(content.to_owned());
                 banner.first_token = first_token;
             }
             "n" => {
                 if address_problem(content.as_bytes()).is_some() {
-                    return Err(format!("the server's banner names '{content}' as its address"));
+                    return Err(format!("the server's banner has an invalid address '{content}'"));
                 }
                 banner.node_address = Some(content.to_owned());
             }
@@ -104,7 +104,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     Ok(banner)
 }
 
-/// ASCII that is printable, which includes the space.
+/// Returns the text if it is printable ASCII, including spaces.
 fn visible(data: &[u8]) -> Option<&str> {
     let printable = data.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ');
     if printable { std::str::from_utf8(data).ok() } else { None }
@@ -118,7 +118,7 @@ pub(crate) fn digest(token: &str, nonce: &str) -> Vec<u8> {
     response
 }
 
-/// Names what was spoken to us in place of our protocol, as far as it is easily told.
+/// Recognizes common other protocols for error messages.
 fn hint(data: &[u8]) -> &'static str {
     if data.starts_with(b"\x15\x03") || data.starts_with(b"\x16\x03") {
         " (looks like TLS)"
@@ -131,15 +131,15 @@ fn hint(data: &[u8]) -> &'static str {
     }
 }
 
-/// What a handshake has come to.
+/// The result of a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The session is open; `leader` is whom the first line named. The rest of the bytes are frames.
+    /// The session is open. `leader` is the first line's leader hint.
     Ready { leader: Option<String> },
-    /// An `E` with a reason that servers give.
+    /// The server sent `E` with a known reason.
     Refused(String),
-    /// The server broke the protocol; the text, one line, says how.
-    Fault(String),
+    /// A protocol violation, described on one line.
+    Invalid(String),
 }
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
@@ -149,10 +149,10 @@ enum State {
     Ended,
 }
 
-/// The client's side. Feed what arrives, send what `feed` appends to `send`, act on the verdict.
+/// The handshake state machine. Pass received bytes to `feed` and send the bytes that it appends.
 ///
-/// Published servers (no `+x`) send no first line: the session is ready as soon as the response is made, and a refusal
-/// comes as an `E` later on.
+/// Legacy servers send no first line. Their session is ready after the response, and a rejection arrives later as
+/// `E`.
 pub(crate) struct ClientHandshake {
     token: String,
     buffer: Vec<u8>,
@@ -165,7 +165,6 @@ impl ClientHandshake {
         Self { token, buffer: Vec::new(), state: State::Banner, banner: None }
     }
 
-    /// Known from the banner on.
     pub(crate) fn banner(&self) -> Option<&Banner> {
         self.banner.as_ref()
     }
@@ -175,7 +174,7 @@ impl ClientHandshake {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Takes the next bytes of the server. `Some` once it is over; it must not be fed after that.
+    /// Consumes server bytes. Do not call it again after it returns a verdict.
     pub(crate) fn feed(&mut self, data: &[u8], send: &mut Vec<u8>) -> Option<Verdict> {
         debug_assert!(self.state != State::Ended, "the bytes of an open session belong to its decoder");
         self.buffer.extend_from_slice(data);
@@ -183,7 +182,7 @@ impl ClientHandshake {
             let line = match self.line() {
                 Ok(Some(line)) => line,
                 Ok(None) => return None,
-                Err(fault) => return self.end(fault),
+                Err(error) => return self.end(error),
             };
             let verdict = match self.state {
                 State::Banner => self.read_banner(&line, send),
@@ -203,7 +202,7 @@ impl ClientHandshake {
         Some(verdict)
     }
 
-    /// The next line, without newline. One beyond the bound is a fault, wherever its bytes were cut.
+    /// Returns the next line without its newline. An overlong line is an error however its bytes were split.
     fn line(&mut self) -> Result<Option<Vec<u8>>, Verdict> {
         let bounded = &self.buffer[..self.buffer.len().min(LINE_BYTES_MAX)];
         if let Some(end) = bounded.iter().position(|&byte| byte == NEWLINE) {
@@ -213,9 +212,7 @@ impl ClientHandshake {
         }
         if self.buffer.len() >= LINE_BYTES_MAX {
             let hint = hint(&self.buffer);
-            return Err(Verdict::Fault(format!(
-                "a line of the handshake runs beyond {LINE_BYTES_MAX} bytes{hint}"
-            )));
+            return Err(Verdict::Invalid(format!("a handshake line exceeds {LINE_BYTES_MAX} bytes{hint}")));
         }
         Ok(None)
     }
@@ -225,7 +222,7 @@ impl ClientHandshake {
             return Some(refused);
         }
         match parse_banner(line) {
-            Err(detail) => Some(Verdict::Fault(detail)),
+            Err(detail) => Some(Verdict::Invalid(detail)),
             Ok(banner) => {
                 send.extend(digest(&self.token, &banner.nonce));
                 self.state = State::FirstLine;
@@ -245,11 +242,14 @@ fn read_first_line(line: &[u8]) -> Verdict {
         return Verdict::Ready { leader: Some(String::from_utf8_lossy(address).into_owned()) };
     }
     refusal(line).unwrap_or_else(|| {
-        Verdict::Fault(format!("the server's first line is '{}'", escaped(&line[..line.len().min(80)])))
+        Verdict::Invalid(format!(
+            "unexpected first line from the server: '{}'",
+            escaped(&line[..line.len().min(80)])
+        ))
     })
 }
 
-/// An `E` with a reason that is known; another line is left to be judged.
+/// Recognizes an `E` line with a known reason.
 fn refusal(line: &[u8]) -> Option<Verdict> {
     let reason = std::str::from_utf8(line.strip_prefix(b"E")?).ok()?;
     ERROR_REASONS.contains(&reason).then(|| Verdict::Refused(reason.to_owned()))

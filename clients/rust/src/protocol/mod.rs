@@ -1,6 +1,6 @@
-//! The client wire (sections 2 and 3 of the specification): bytes in, values out, no I/O.
+//! The client wire protocol, without I/O. See `docs/internals/specification.md#client-wire-protocol`.
 //!
-//! The golden vectors of `tests/protocol/golden.json` hold for this module and for its Python counterpart.
+//! This module and the Python implementation share the vectors in `tests/protocol/golden.json`.
 
 pub(crate) mod decoder;
 pub(crate) mod fields;

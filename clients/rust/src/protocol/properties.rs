@@ -1,4 +1,4 @@
-//! Properties of decoder and handshake over random bytes: total, independent of how bytes are cut, bounded.
+//! Property tests: the decoder and handshake accept any input, ignore chunking and use bounded memory.
 
 use crate::random::Random;
 
@@ -8,7 +8,7 @@ use super::handshake::ClientHandshake;
 
 const CASES: u64 = 3_000;
 
-/// Frames as a server would write them, mutated now and then.
+/// Generates server frames, some of them corrupted.
 fn bytes(random: &mut Random) -> Vec<u8> {
     let mut data = Vec::new();
     for _ in 0..1 + random.below(6) {
@@ -56,7 +56,7 @@ fn drain(decoder: &mut ReplyDecoder, seen: &mut Vec<String>) {
 }
 
 #[test]
-fn what_is_decoded_does_not_depend_on_how_bytes_are_cut_and_little_is_kept() {
+fn decoding_ignores_chunking_and_buffers_at_most_one_frame() {
     let mut random = Random::from_seed(1);
     for _ in 0..CASES {
         let data = bytes(&mut random);
@@ -78,7 +78,7 @@ fn what_is_decoded_does_not_depend_on_how_bytes_are_cut_and_little_is_kept() {
 }
 
 #[test]
-fn what_a_server_writes_is_read_back() {
+fn grants_round_trip() {
     let mut random = Random::from_seed(2);
     for _ in 0..CASES {
         let (token, owner, waited) = (1 + random.below((1 << 62) - 1), random.next(), random.next() as u32);

@@ -1,7 +1,7 @@
-//! The whole library over real sockets, against a lock server in this process that a test can make misbehave.
+//! Tests of the public API over real sockets, against an in-process lock server that can misbehave.
 
-mod leaving;
 mod server;
+mod shutdown;
 
 use std::future::Future;
 use std::pin::pin;
@@ -23,7 +23,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }
 
-/// Impatient, or sessions that are cut every few milliseconds would mostly be waited for.
+/// Returns a broker with short reconnect delays, to keep tests fast.
 fn broker(servers: &[&LockServer]) -> TicketBroker {
     let addresses = servers.iter().map(|server| server.address.clone());
     let millis = Duration::from_millis;
@@ -34,7 +34,7 @@ async fn acquire(broker: &TicketBroker, key: &str) -> Result<Ticket, TicketError
     broker.acquire(key, 5 * SECOND, LEASE, Duration::ZERO).await
 }
 
-/// Waits for what others do; fails after ten seconds.
+/// Polls a condition for up to ten seconds.
 async fn until(what: &str, condition: impl Fn() -> bool) {
     for _ in 0..10_000 {
         if condition() {
@@ -56,7 +56,7 @@ fn a_ticket_is_released_by_its_token_and_the_tasks_end_with_the_broker() {
         let before = Handle::current().metrics().num_alive_tasks();
         let broker = broker(&[&server]);
         assert!(broker.wait_ready(5 * SECOND).await);
-        // Two connections to one address, and the keeper.
+        // Two connection tasks and the timer task.
         assert_eq!(Handle::current().metrics().num_alive_tasks(), before + 3);
         let ticket = acquire(&broker, "k").await.unwrap();
         assert_eq!(server.holder("k"), Some(ticket.token()));
@@ -72,7 +72,7 @@ fn a_ticket_is_released_by_its_token_and_the_tasks_end_with_the_broker() {
 }
 
 #[test]
-fn a_ticket_that_is_dropped_is_released_also_when_it_was_the_last_of_its_broker() {
+fn a_dropped_ticket_is_released_even_after_its_broker_is_dropped() {
     let server = LockServer::start();
     runtime().block_on(async {
         let before = Handle::current().metrics().num_alive_tasks();
@@ -89,7 +89,7 @@ fn a_ticket_that_is_dropped_is_released_also_when_it_was_the_last_of_its_broker(
 }
 
 #[test]
-fn a_host_that_can_be_no_name_is_a_failed_try_of_its_own_connection() {
+fn an_unresolvable_host_affects_only_its_own_connection() {
     let server = LockServer::start();
     let long = "x".repeat(64);
     for host in
@@ -117,10 +117,10 @@ fn dropped_after_any_number_of_polls_nothing_stays_held() {
         assert!(broker.wait_ready(5 * SECOND).await);
         for polls in 0..400_u32 {
             {
-                let mut asked = pin!(acquire(&broker, "k"));
+                let mut pending = pin!(acquire(&broker, "k"));
                 let mut context = Context::from_waker(Waker::noop());
                 for _ in 0..polls {
-                    if asked.as_mut().poll(&mut context).is_ready() {
+                    if pending.as_mut().poll(&mut context).is_ready() {
                         break;
                     }
                     tokio::task::yield_now().await;
@@ -132,42 +132,42 @@ fn dropped_after_any_number_of_polls_nothing_stays_held() {
         }
         assert!(broker.settled(6 * SECOND).await);
         assert_eq!(acquire(&broker, "k").await.unwrap().release().await, Ok(true));
-        assert!(server.sessions() <= 2, "sessions were closed for what was dropped");
+        assert!(server.sessions() <= 2, "dropping a future closed a session");
         broker.close().await;
     });
 }
 
 #[test]
-fn what_was_not_written_is_not_when_a_server_does_not_read() {
+fn acquires_dropped_behind_a_full_socket_are_never_sent() {
     let server = LockServer::start();
     runtime().block_on(async {
         let broker = broker(&[&server]);
         assert!(broker.wait_ready(5 * SECOND).await);
         server.read(false);
-        // More than the kernel and one write hold.
-        let mut asked: Vec<_> = (0..30_000)
+        // These exceed the socket buffers plus one write batch.
+        let mut pending: Vec<_> = (0..30_000)
             .map(|number| {
                 let broker = broker.clone();
                 Box::pin(async move { acquire(&broker, &format!("{number:0>128}")).await.map(drop) })
             })
             .collect();
-        for one in &mut asked {
+        for one in &mut pending {
             assert!(one.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
-        drop(asked);
+        drop(pending);
         server.read(true);
-        until("all that was sent is given back", || server.acquires() > 0 && server.held() == 0).await;
+        until("all that was sent is released", || server.acquires() > 0 && server.held() == 0).await;
         // A slow machine may need more than five seconds for the answers to all of them.
         broker.settled(6 * SECOND).await;
-        until("all that was sent is given back", || server.held() == 0).await;
+        until("all that was sent is released", || server.held() == 0).await;
         assert!(server.acquires() < 30_000, "all of them were sent");
         broker.close().await;
     });
 }
 
 #[test]
-fn the_longest_wait_is_never_written_as_longer_whatever_threads_ask() {
+fn concurrent_callers_never_put_a_wait_above_255_on_the_wire() {
     let server = LockServer::start();
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().expect("a runtime");
     runtime.block_on(async {
@@ -197,9 +197,9 @@ fn a_broker_may_be_made_outside_a_runtime_and_outlive_one() {
     let server = LockServer::start();
     let broker = broker(&[&server]);
     {
-        let mut asked = pin!(acquire(&broker, "k"));
+        let mut pending = pin!(acquire(&broker, "k"));
         let mut context = Context::from_waker(Waker::noop());
-        let Poll::Ready(Err(error)) = asked.as_mut().poll(&mut context) else { panic!("no runtime runs") };
+        let Poll::Ready(Err(error)) = pending.as_mut().poll(&mut context) else { panic!("no runtime runs") };
         assert!(matches!(error, TicketError::InvalidInput { field: "runtime", .. }), "{error}");
     }
     let mut tokens = Vec::new();
@@ -208,7 +208,7 @@ fn a_broker_may_be_made_outside_a_runtime_and_outlive_one() {
         let (first, queued) = runtime.block_on(async {
             let first = acquire(&broker, "k").await.unwrap();
             tokens.push(first.token());
-            // Under way when the runtime ends.
+            // This acquire is pending when the runtime shuts down.
             let waiter = broker.clone();
             let queued = tokio::spawn(async move { acquire(&waiter, "k").await.map(drop) });
             until("it is queued", || server.waiting("k") == 1).await;
@@ -216,7 +216,7 @@ fn a_broker_may_be_made_outside_a_runtime_and_outlive_one() {
         });
         drop(queued);
         drop(runtime);
-        // Its sessions are gone with the runtime, and the next one begins anew.
+        // The next runtime opens new sessions.
         let runtime = self::runtime();
         runtime.block_on(async {
             assert_eq!(first.release().await, Ok(true));
@@ -227,7 +227,7 @@ fn a_broker_may_be_made_outside_a_runtime_and_outlive_one() {
 }
 
 #[test]
-fn what_ends_with_its_runtime_is_told_to_those_who_wait_elsewhere() {
+fn runtime_shutdown_fails_calls_waiting_on_other_runtimes() {
     let server = LockServer::start();
     let first = runtime();
     let broker = first.block_on(async {
@@ -248,7 +248,7 @@ fn what_ends_with_its_runtime_is_told_to_those_who_wait_elsewhere() {
 }
 
 #[test]
-fn addresses_that_cannot_be_are_told_by_every_use() {
+fn every_call_reports_an_invalid_address() {
     runtime().block_on(async {
         let broker = TicketBroker::connect(["localhost"]);
         assert!(!broker.wait_ready(SECOND).await);
@@ -296,19 +296,19 @@ fn bad_input_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn the_end_of_a_lease_reaches_the_holder_unasked() {
+fn a_lease_expires_while_the_machine_is_suspended() {
     let server = LockServer::start();
     let ahead = Arc::new(AtomicU64::new(0));
     runtime().block_on(async {
-        let made = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
-        let broker = made.connect().unwrap();
+        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
+        let broker = builder.connect().unwrap();
         let ticket = broker.acquire("k", 5 * SECOND, 60 * SECOND, 50 * SECOND).await.unwrap();
         let remaining = ticket.conservative_remaining();
         assert!(remaining <= Duration::from_millis(59_880) && remaining > 55 * SECOND, "{remaining:?}");
         let valid = ticket.conservative_valid_before();
         assert!(valid > std::time::Instant::now() + 50 * SECOND);
         assert!(!ticket.lost());
-        // The machine was suspended, say: timers stood still.
+        // Model a suspend: the elapsed clock advances, but timers do not.
         ahead.fetch_add(60 * NANOS, Ordering::SeqCst);
         assert!(ticket.lost());
         assert!(ticket.wait_lost().await);
@@ -318,7 +318,7 @@ fn the_end_of_a_lease_reaches_the_holder_unasked() {
 }
 
 #[test]
-fn awaiting_the_loss_ends_with_the_release() {
+fn wait_lost_returns_when_the_ticket_is_released() {
     let server = LockServer::start();
     runtime().block_on(async {
         let broker = broker(&[&server]);
@@ -328,7 +328,7 @@ fn awaiting_the_loss_ends_with_the_release() {
             ticket.release().await
         });
         assert_eq!((lost, released), (false, Ok(true)));
-        // And where somebody else ended it, it is lost.
+        // A revoked ticket counts as lost.
         let ticket = acquire(&broker, "k").await.unwrap();
         server.revoke("k");
         let (lost, released) = tokio::join!(ticket.wait_lost(), ticket.release());
@@ -338,9 +338,9 @@ fn awaiting_the_loss_ends_with_the_release() {
 }
 
 #[test]
-fn releases_at_once_share_one_frame_and_its_answer() {
+fn concurrent_releases_share_one_frame() {
     let server = LockServer::start();
-    // On one thread the connection's task runs after all three have been called, so no answer comes before.
+    // On one thread, the connection task runs only after all three calls have started.
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let broker = broker(&[&server]);
         let ticket = acquire(&broker, "k").await.unwrap();
@@ -350,7 +350,7 @@ fn releases_at_once_share_one_frame_and_its_answer() {
         assert_eq!(ticket.release().await, Ok(true));
         assert_eq!(broker.release("k", ticket.token()).await, Ok(false));
         assert_eq!(server.releases(), 2);
-        // Dropped half-way it goes on, and can be called again.
+        // A dropped release continues and can be awaited again.
         let ticket = acquire(&broker, "k").await.unwrap();
         {
             let mut release = pin!(ticket.release());
@@ -363,12 +363,12 @@ fn releases_at_once_share_one_frame_and_its_answer() {
 }
 
 #[test]
-fn settled_is_false_where_a_caller_left_before_its_release_or_extension_was_answered() {
+fn settled_is_false_after_an_unanswered_release_or_extension_is_dropped() {
     let server = LockServer::start();
     let ahead = Arc::new(AtomicU64::new(0));
     runtime().block_on(async {
-        let made = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
-        let broker = made.connect().unwrap();
+        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
+        let broker = builder.connect().unwrap();
         let mut context = Context::from_waker(Waker::noop());
         for extended in [false, true] {
             let ticket = broker.acquire("k", 5 * SECOND, 10 * SECOND, Duration::ZERO).await.unwrap();
@@ -380,8 +380,8 @@ fn settled_is_false_where_a_caller_left_before_its_release_or_extension_was_answ
             }
             drop(ticket);
             ahead.fetch_add(5 * NANOS, Ordering::SeqCst);
-            broker.look();
-            // At first as nothing is answered.
+            broker.check_deadlines();
+            // The first call sees the request fail; the second sees the recorded uncertainty.
             assert!(!broker.settled(60 * SECOND).await);
             assert!(!broker.settled(60 * SECOND).await);
             ahead.fetch_add(16 * NANOS, Ordering::SeqCst);
@@ -406,7 +406,7 @@ fn a_release_without_an_answer_is_an_error_after_five_seconds_and_can_be_repeate
         let error = ticket.release().await.unwrap_err();
         assert_eq!(error.kind(), TicketErrorKind::Io, "{error}");
         assert!(began.elapsed() >= Duration::from_millis(4_990) && began.elapsed() < 20 * SECOND);
-        // Told, and so no doubt to keep.
+        // The caller saw the error, so it does not count against `settled`.
         assert!(broker.settled(Duration::ZERO).await);
         server.listen_again().await;
         assert_eq!(ticket.release().await, Ok(true));
@@ -415,7 +415,7 @@ fn a_release_without_an_answer_is_an_error_after_five_seconds_and_can_be_repeate
 }
 
 #[test]
-fn nobody_listening_is_told_with_the_reason_when_the_wait_is_over() {
+fn a_timeout_reports_why_the_connection_failed() {
     let server = LockServer::start();
     server.stop_listening();
     runtime().block_on(async {

@@ -1,4 +1,4 @@
-//! A lock server on a thread and a runtime of its own, so that its tasks are not the test's.
+//! A lock server with its own runtime, so that tests can count the broker's tasks.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,7 +41,7 @@ pub(super) struct LockServer {
     runtime: Runtime,
 }
 
-/// With a small buffer, so that what a server does not read is soon not written.
+/// Uses a small receive buffer, so that the client blocks soon after the server stops reading.
 fn listener(runtime: &Runtime, address: &str) -> std::io::Result<std::net::TcpListener> {
     let address = address.parse().map_err(std::io::Error::other)?;
     let _inside = runtime.enter();
@@ -75,7 +75,7 @@ impl LockServer {
             while let Ok((stream, _)) = listener.accept().await {
                 let serving = serve(stream, state.clone(), reading.subscribe(), address.clone());
                 let link = tokio::spawn(async move {
-                    // However it ends: the session is over.
+                    // An I/O error only closes this session.
                     serving.await.ok();
                 });
                 locked(&state).links.push(link.abort_handle());
@@ -145,13 +145,13 @@ impl LockServer {
     }
 }
 
-/// What a session waits for is dropped with it, however it ends.
-struct Leaving {
+/// Removes a session's waiters when its task stops.
+struct SessionGuard {
     state: Arc<Mutex<State>>,
     session: u64,
 }
 
-impl Drop for Leaving {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         for queue in locked(&self.state).queues.values_mut() {
             queue.retain(|waiter| waiter.session != self.session);
@@ -175,7 +175,7 @@ async fn serve(
         state.sessions += 1;
         state.sessions
     };
-    let leaving = Leaving { state: state.clone(), session };
+    let guard = SessionGuard { state: state.clone(), session };
     let (answers, mut out) = mpsc::unbounded_channel::<Vec<u8>>();
     let (mut reader, mut writer) = stream.into_split();
     let mut data = Vec::new();
@@ -197,11 +197,11 @@ async fn serve(
             _ = alive.tick() => writer.write_all(b"\n").await?,
         }
     }
-    drop(leaving);
+    drop(guard);
     Ok(())
 }
 
-/// Answers all whole frames; returns how many bytes they are.
+/// Handles all complete frames and returns the number of bytes consumed.
 fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::UnboundedSender<Vec<u8>>) -> usize {
     let mut taken = 0;
     while let Some(&opcode) = data.get(taken) {
@@ -227,7 +227,7 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
             frames::CANCEL => state.cancel(number(1), &key, answers),
             frames::EXTEND => {
                 let held = state.held.get(&key).is_some_and(|held| held.1 == number(1));
-                say(answers, if held { frames::EXTENDED } else { frames::NOT_HELD }, &[number(1)], &key);
+                send(answers, if held { frames::EXTENDED } else { frames::NOT_HELD }, &[number(1)], &key);
             }
             frames::HELLO => state.hello = key,
             _ => {}
@@ -236,7 +236,7 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
     taken
 }
 
-fn say(answers: &mpsc::UnboundedSender<Vec<u8>>, opcode: u8, numbers: &[u64], key: &str) {
+fn send(answers: &mpsc::UnboundedSender<Vec<u8>>, opcode: u8, numbers: &[u64], key: &str) {
     let mut bytes = vec![opcode];
     numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_be_bytes()));
     if opcode == frames::GRANTED_WAITED {
@@ -259,7 +259,7 @@ impl State {
     ) {
         self.acquires += 1;
         if self.cancelled.contains(&owner) || (at_once && self.held.contains_key(&key)) {
-            say(answers, frames::TIMEOUT, &[owner], &key);
+            send(answers, frames::TIMEOUT, &[owner], &key);
         } else if self.held.contains_key(&key) {
             let waiter = Waiter { owner, session, answers: answers.clone() };
             self.queues.entry(key).or_default().push_back(waiter);
@@ -271,7 +271,7 @@ impl State {
     fn grant(&mut self, owner: u64, key: &str, answers: &mpsc::UnboundedSender<Vec<u8>>) {
         self.token += 1;
         self.held.insert(key.to_owned(), (owner, self.token));
-        say(answers, frames::GRANTED_WAITED, &[self.token, owner], key);
+        send(answers, frames::GRANTED_WAITED, &[self.token, owner], key);
     }
 
     fn free(&mut self, key: &str) {
@@ -284,7 +284,7 @@ impl State {
     fn release(&mut self, token: u64, key: &str, answers: &mpsc::UnboundedSender<Vec<u8>>) {
         self.releases += 1;
         let held = self.held.get(key).is_some_and(|held| held.1 == token);
-        say(answers, if held { frames::RELEASED } else { frames::NOT_HELD }, &[token], key);
+        send(answers, if held { frames::RELEASED } else { frames::NOT_HELD }, &[token], key);
         if held {
             self.free(key);
         }
@@ -297,7 +297,7 @@ impl State {
         queue.retain(|waiter| waiter.owner != owner);
         let waited = queue.len() < before;
         let held = self.held.get(key).is_some_and(|held| held.0 == owner);
-        say(answers, if held || waited { frames::RELEASED } else { frames::NOT_HELD }, &[owner], key);
+        send(answers, if held || waited { frames::RELEASED } else { frames::NOT_HELD }, &[owner], key);
         if held {
             self.free(key);
         }

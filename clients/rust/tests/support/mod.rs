@@ -1,4 +1,4 @@
-//! Real node processes on loopback, in folders as `ticketing init` writes them, and a proxy whose connections are cut.
+//! Starts real nodes on loopback, and proxies whose connections a test can break.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
 
@@ -25,8 +25,8 @@ pub(crate) fn ticketing() -> Option<PathBuf> {
     None
 }
 
-/// So that a test ends within a time that a busy machine has.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+/// A timeout that is long enough for a busy machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(crate) struct Node {
     pub(crate) address: String,
@@ -54,7 +54,7 @@ impl Node {
     }
 }
 
-/// The nodes of one folder. Dropped, they are killed and the folder is removed.
+/// A running cluster. Dropping it kills the nodes and removes their directory.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) token: String,
@@ -62,12 +62,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts so many nodes. `None` where nodes cannot be started here.
+    /// Starts `count` nodes. Returns `None` if the `ticketing` command is missing.
     pub(crate) fn start(count: usize, options: &[&str]) -> Option<Self> {
         Self::start_with(count, options, |config| config)
     }
 
-    /// The same, with each `node.toml` adjusted.
+    /// Like `start`, but edits each `node.toml` first.
     pub(crate) fn start_with(count: usize, options: &[&str], adjust: impl Fn(String) -> String) -> Option<Self> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let ticketing = ticketing()?;
@@ -89,7 +89,7 @@ impl Cluster {
             cluster.token = quoted_after(&text, "\nclient_tokens = ");
             std::fs::write(&config, text).expect("node.toml");
             let log = std::fs::File::create(folder.join("node.log")).expect("node.log");
-            let process = dying_with_us(&ticketing)
+            let process = child_command(&ticketing)
                 .args(["node", "start", "--config"])
                 .arg(&config)
                 .stdin(Stdio::null())
@@ -111,13 +111,14 @@ impl Cluster {
         self.folder.join("ca").join("ca.pem")
     }
 
-    /// The node that serves, as it says itself (without TLS).
+    /// Waits for a node that names itself leader. This does not support TLS.
     pub(crate) fn leader(&mut self) -> &mut Node {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for index in 0..self.nodes.len() {
                 let node = &self.nodes[index];
-                if node.process.is_some() && named_by(&node.address, &self.token).as_deref() == Some(&node.address)
+                if node.process.is_some()
+                    && leader_hint(&node.address, &self.token).as_deref() == Some(&node.address)
                 {
                     return &mut self.nodes[index];
                 }
@@ -139,8 +140,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Should the test run itself be killed, the kernel ends the nodes, where `setpriv` is there to ask for that.
-fn dying_with_us(program: &Path) -> Command {
+/// Uses `setpriv`, if available, so that the kernel kills the node when the test process dies.
+fn child_command(program: &Path) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     if !setpriv.exists() {
         return Command::new(program);
@@ -156,8 +157,8 @@ fn quoted_after(text: &str, name: &str) -> String {
     list.split('"').nth(1).unwrap_or_default().to_owned()
 }
 
-/// Whom the first line of a node names.
-fn named_by(address: &str, token: &str) -> Option<String> {
+/// Returns the leader hint in a node's first line.
+fn leader_hint(address: &str, token: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
     let mut lines = BufReader::new(stream.try_clone().ok()?);
@@ -172,7 +173,7 @@ fn named_by(address: &str, token: &str) -> Option<String> {
     first.trim_end().strip_prefix('L').map(str::to_owned)
 }
 
-/// A port from which `init` may count up: clients, peers + 1000, admins + 2000.
+/// Finds a base port with free client, peer (+1000) and admin (+2000) ports for every node.
 fn free_client_port(nodes: usize) -> u16 {
     for _ in 0..1_000 {
         let mut drawn = [0; 2];
@@ -187,7 +188,7 @@ fn free_client_port(nodes: usize) -> u16 {
     panic!("no free ports on loopback");
 }
 
-/// A TCP proxy on a thread and runtime of its own, so that its tasks are not the test's.
+/// A TCP proxy with its own runtime, so that tests can count the broker's tasks.
 pub(crate) struct Proxy {
     pub(crate) address: String,
     pairs: Arc<Mutex<Vec<tokio::task::AbortHandle>>>,
@@ -222,7 +223,7 @@ impl Proxy {
                 let target = target.clone();
                 let pair = tokio::spawn(async move {
                     if let Ok(mut far) = tokio::net::TcpStream::connect(target).await {
-                        // Whichever end goes first: the other one sees the end.
+                        // Closing either side closes the other.
                         drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
                     }
                 });
@@ -234,7 +235,7 @@ impl Proxy {
         Self { address, pairs, runtime: Some(runtime) }
     }
 
-    /// Ends one connection at once, whatever is on the way.
+    /// Breaks one connection and discards its bytes in flight.
     pub(crate) fn cut(&self, choice: u64) {
         let pairs = self.pairs.lock().expect("no panic in here");
         if !pairs.is_empty() {

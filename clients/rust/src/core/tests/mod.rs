@@ -1,8 +1,8 @@
-//! The core in virtual time, without sockets: bytes in, bytes out, and a clock that a test moves.
+//! Tests of the core in virtual time, without sockets.
 
-mod doubts;
-mod lifetimes;
-mod requests;
-mod rig;
+mod acquires;
+mod harness;
+mod retries;
 mod sessions;
-mod weather;
+mod settled;
+mod simulation;

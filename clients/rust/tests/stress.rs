@@ -1,7 +1,6 @@
-//! Thousands of drops, cuts and leader kills on a real cluster: no key stays stuck, no task is left.
+//! Stress test: dropped futures, broken connections and leader kills must leak no lock and no task.
 //!
-//! `TICKETING_ROUNDS` and `TICKETING_SEED` ask for another run. What is drawn comes from the seed; when things happen
-//! is up to the machine, so a seed is a kind of weather, not a transcript.
+//! `TICKETING_ROUNDS` and `TICKETING_SEED` vary the run. The seed fixes the random choices but not the timing.
 
 mod support;
 
@@ -10,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use support::{Cluster, PATIENCE, Proxy, Random};
+use support::{Cluster, Proxy, Random, TIMEOUT};
 use ticketing::{Ticket, TicketBroker, TicketErrorKind};
 use tokio::runtime::Handle;
 
@@ -19,7 +18,7 @@ const KEYS: u64 = 6;
 const LEASE: Duration = Duration::from_secs(200);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What the callers have seen of one another.
+/// The callers' shared observations.
 #[derive(Default)]
 struct Seen {
     holders: Mutex<HashMap<String, u64>>,
@@ -42,13 +41,13 @@ impl Seen {
         assert!(ticket.token() > before, "{} after {before}", ticket.token());
     }
 
-    /// Its release is about to be invoked.
+    /// Call this just before releasing.
     fn end(&self, ticket: &Ticket) {
         assert_eq!(self.holders.lock().unwrap().remove(ticket.key()), Some(ticket.token()));
     }
 }
 
-/// Drops a future after so many microseconds, if it is not done by then.
+/// Drops a future that has not finished after `micros` microseconds.
 async fn dropped_after<T>(micros: u64, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(Duration::from_micros(micros), work).await.ok()
 }
@@ -58,12 +57,12 @@ async fn caller(broker: TicketBroker, seen: Arc<Seen>, rounds: u64, mut random: 
         let key = format!("seat/{}", random.below(KEYS));
         let wait = if random.below(8) == 0 { Duration::ZERO } else { 3 * SECOND };
         let acquire = broker.acquire(&key, wait, LEASE, Duration::ZERO);
-        let asked = match random.below(3) {
+        let result = match random.below(3) {
             0 => Some(acquire.await),
             1 => dropped_after(random.below(400), acquire).await,
             _ => dropped_after(random.below(20_000), acquire).await,
         };
-        match asked {
+        match result {
             None => seen.count("dropped"),
             Some(Err(error)) => {
                 let fine = matches!(
@@ -82,22 +81,22 @@ async fn caller(broker: TicketBroker, seen: Arc<Seen>, rounds: u64, mut random: 
                     tokio::task::yield_now().await;
                 }
                 if random.below(6) == 0 {
-                    // Dropped or not: it goes on in the background.
+                    // The extension continues even if its future is dropped.
                     drop(dropped_after(random.below(1_000), ticket.extend(None)).await);
                 }
                 seen.end(&ticket);
-                give_back(ticket, &mut random, &seen).await;
+                release(ticket, &mut random, &seen).await;
             }
         }
         seen.done.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-async fn give_back(ticket: Ticket, random: &mut Random, seen: &Seen) {
+async fn release(ticket: Ticket, random: &mut Random, seen: &Seen) {
     match random.below(4) {
         0 => drop(ticket),
         1 => {
-            // Begun, dropped, begun again.
+            // Drop one release future, then release again.
             drop(dropped_after(random.below(500), ticket.release()).await);
             seen.count(if ticket.release().await.is_ok() { "held" } else { "unanswered" });
         }
@@ -105,13 +104,13 @@ async fn give_back(ticket: Ticket, random: &mut Random, seen: &Seen) {
     }
 }
 
-/// Connections are cut all the time, and a leader dies after each of so many rounds.
-struct Weather {
-    calm: Arc<AtomicBool>,
+/// Breaks connections continually and kills the leader at the given round counts.
+struct FaultInjector {
+    faults_stopped: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<(Cluster, Vec<Proxy>)>>,
 }
 
-impl Weather {
+impl FaultInjector {
     fn begin(
         mut cluster: Cluster,
         proxies: Vec<Proxy>,
@@ -119,8 +118,8 @@ impl Weather {
         mut kills: Vec<u64>,
         mut random: Random,
     ) -> Self {
-        let calm = Arc::new(AtomicBool::new(false));
-        let over = calm.clone();
+        let faults_stopped = Arc::new(AtomicBool::new(false));
+        let over = faults_stopped.clone();
         let thread = std::thread::spawn(move || {
             while !over.load(Ordering::Relaxed) || !kills.is_empty() {
                 std::thread::sleep(Duration::from_millis(random.below(200)));
@@ -133,28 +132,27 @@ impl Weather {
             }
             (cluster, proxies)
         });
-        Self { calm, thread: Some(thread) }
+        Self { faults_stopped, thread: Some(thread) }
     }
 
     fn end(mut self) -> (Cluster, Vec<Proxy>) {
-        self.calm.store(true, Ordering::Relaxed);
-        self.thread.take().expect("it was begun").join().expect("no fault in the weather")
+        self.faults_stopped.store(true, Ordering::Relaxed);
+        self.thread.take().expect("it was begun").join().expect("the fault injector panicked")
     }
 }
 
-impl Drop for Weather {
+impl Drop for FaultInjector {
     fn drop(&mut self) {
-        self.calm.store(true, Ordering::Relaxed);
+        self.faults_stopped.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A test that fails ends its nodes as well.
+            // Stop the nodes even if the test fails.
             thread.join().ok();
         }
     }
 }
 
-fn asked(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}: a number is wanted")))
+fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
 #[test]
@@ -162,18 +160,18 @@ fn thousands_of_drops_cuts_and_leader_kills_leave_no_key_stuck_and_no_task_behin
     let Some(cluster) = Cluster::start(5, &[]) else { return };
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    runtime.block_on(storm(cluster, asked("TICKETING_ROUNDS", 4_000), asked("TICKETING_SEED", 1)));
+    runtime.block_on(stress(cluster, env_number("TICKETING_ROUNDS", 4_000), env_number("TICKETING_SEED", 1)));
 }
 
-async fn storm(cluster: Cluster, rounds: u64, seed: u64) {
+async fn stress(cluster: Cluster, rounds: u64, seed: u64) {
     let random = Random(seed);
-    // Several ways to each node, so that another session is there when one is cut.
-    let ways = cluster.addresses().into_iter().cycle().take(3 * cluster.nodes.len());
-    let proxies: Vec<Proxy> = ways.map(Proxy::start).collect();
+    // Use several proxies per node, so that another session is open when one breaks.
+    let targets = cluster.addresses().into_iter().cycle().take(3 * cluster.nodes.len());
+    let proxies: Vec<Proxy> = targets.map(Proxy::start).collect();
     let before = Handle::current().metrics().num_alive_tasks();
     let addresses = proxies.iter().map(|proxy| proxy.address.clone());
     let broker = TicketBroker::builder().addrs(addresses).token(&*cluster.token).connect().expect("a broker");
-    assert!(broker.wait_ready(PATIENCE).await, "{}", cluster.logs());
+    assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
 
     let seen = Arc::new(Seen::default());
     let each = rounds / CALLERS;
@@ -184,16 +182,16 @@ async fn storm(cluster: Cluster, rounds: u64, seed: u64) {
         })
         .collect();
     let kills = vec![2 * each * CALLERS / 3, each * CALLERS / 3];
-    let weather = Weather::begin(cluster, proxies, seen.clone(), kills, random);
+    let faults = FaultInjector::begin(cluster, proxies, seen.clone(), kills, random);
     for caller in callers {
-        caller.await.expect("a caller that saw no fault");
+        caller.await.expect("a caller panicked");
     }
-    let (cluster, _proxies) = weather.end();
+    let (cluster, _proxies) = faults.end();
 
-    // False where an errand met no leader for as long as it is tried: then the judge tells whether anything is held.
+    // This is false if a request found no leader for five seconds. The check below decides whether a lock leaked.
     let settled = broker.settled(7 * SECOND).await;
     broker.close().await;
-    // A task ends a moment after it has told so.
+    // A task exits shortly after it notifies the core.
     for _ in 0..1_000 {
         if Handle::current().metrics().num_alive_tasks() <= before {
             break;
@@ -202,17 +200,17 @@ async fn storm(cluster: Cluster, rounds: u64, seed: u64) {
     }
     assert_eq!(Handle::current().metrics().num_alive_tasks(), before, "tasks are left");
 
-    // Judged by another client: whatever was held is free long before a lease could have ended.
+    // A second client must get every key long before any lease could expire.
     let addresses = cluster.addresses();
-    let judge = TicketBroker::builder().addrs(addresses).token(&*cluster.token).connect().expect("a broker");
-    assert!(judge.wait_ready(PATIENCE).await, "{}", cluster.logs());
+    let checker = TicketBroker::builder().addrs(addresses).token(&*cluster.token).connect().expect("a broker");
+    assert!(checker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
     for key in 0..KEYS {
         let key = format!("seat/{key}");
         let ticket =
-            judge.acquire(&key, 5 * SECOND, SECOND, Duration::ZERO).await.expect("a key that is not stuck");
+            checker.acquire(&key, 5 * SECOND, SECOND, Duration::ZERO).await.expect("a key that is not stuck");
         assert_eq!(ticket.release().await, Ok(true));
     }
-    judge.close().await;
+    checker.close().await;
     let outcomes = seen.outcomes.lock().unwrap();
     println!("{rounds} rounds, seed {seed}, settled: {settled}: {outcomes:?}");
     for what in ["dropped", "held", "indeterminate"] {

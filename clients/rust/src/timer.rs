@@ -1,4 +1,4 @@
-//! The task that looks at the deadlines of what is not a session's: acquires without a session, errands, closing.
+//! The timer task. It expires unsent acquires and retryable requests, and finishes closing the broker.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use crate::shared::TaskGuard;
 
 pub(crate) async fn run(guard: TaskGuard) {
     let shared = &guard.shared;
-    let keeper = shared.with(|core| core.keeper().clone());
+    let timer = shared.with(|core| core.effects.timer.clone());
     loop {
         let now = shared.clock.now();
         let next = shared.with(|core| {
-            core.look(now);
-            core.look_at()
+            core.check_deadlines(now);
+            core.wake_at()
         });
         let Some(next) = next else { return };
         tokio::select! {
-            () = keeper.notified() => {}
+            () = timer.notified() => {}
             () = tokio::time::sleep(Duration::from_nanos(next.saturating_sub(now))) => {}
         }
     }

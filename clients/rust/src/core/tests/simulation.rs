@@ -1,13 +1,13 @@
-//! Random rounds in virtual time: callers come and leave at any moment, sessions are cut, leaders change; in the end
-//! nothing may be left, neither here nor held at the servers. A seed is a transcript: the same seed, the same run.
+//! A deterministic simulation of dropped futures, broken connections and leader changes. At the end, the client
+//! must have no request state and the servers must hold no lock.
 //!
-//! `TICKETING_SEEDS=first..last` runs others.
+//! `TICKETING_SEEDS=first..last` selects other seeds.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
-use super::super::requests::{Errand, Grant, Outcome, RequestId, SessionId, State};
-use super::super::{Core, Deferred, ERRAND, Orders, Settings, gone_by};
-use super::rig::{Asked, FIRST_TOKEN, banner, domain, parse};
+use super::super::requests::{Grant, Outcome, RequestId, Retry, SessionId, State};
+use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, expires_by};
+use super::harness::{FIRST_TOKEN, Request, banner, domain, parse};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::random::Random;
 
@@ -21,7 +21,7 @@ fn address(node: usize) -> String {
     format!("node-{}:5225", node + 1)
 }
 
-/// What the nodes agree on, and the queue of the one that leads.
+/// The replicated lock table and the leader's wait queues.
 #[derive(Default)]
 struct Locks {
     /// By key: owner and token.
@@ -34,28 +34,28 @@ struct Locks {
 }
 
 struct Waiter {
-    asked: Asked,
+    frame: Request,
     link: usize,
     until: Nanos,
     since: Nanos,
 }
 
-/// One connection as both ends have it. Bytes are under way for a while, in order.
+/// A simulated connection that delays bytes and keeps their order.
 struct Link {
     node: usize,
     connection: usize,
     session: SessionId,
     open: bool,
-    shaken: bool,
+    authenticated: bool,
     to_server: VecDeque<(Nanos, Vec<u8>)>,
     to_client: VecDeque<(Nanos, Vec<u8>)>,
     buffer: Vec<u8>,
-    spoke: Nanos,
+    last_sent: Nanos,
 }
 
 enum Caller {
     Idle,
-    Asking { request: RequestId, key: String, leaves: Option<Nanos> },
+    PendingAcquire { request: RequestId, key: String, drop_at: Option<Nanos> },
     Holding { key: String, grant: Grant, until: Nanos },
 }
 
@@ -65,7 +65,7 @@ struct World {
     random: Random,
     leader: Option<usize>,
     elect_at: Nanos,
-    /// Without a leader, in milliseconds at most.
+    /// The longest time without a leader, in milliseconds.
     outage: u64,
     /// Seconds.
     lease: u16,
@@ -75,7 +75,7 @@ struct World {
     dial_at: Vec<Option<Nanos>>,
     callers: Vec<Caller>,
     rounds: u32,
-    calm: bool,
+    faults_stopped: bool,
     outcomes: BTreeSet<&'static str>,
     _runtime: tokio::runtime::Runtime,
 }
@@ -92,7 +92,7 @@ impl World {
             backoff: (5 * MILLISECOND, 20 * MILLISECOND),
         };
         let mut core = Core::new(settings, Random::from_seed(seed));
-        core.bind(runtime.handle().clone());
+        core.bind(runtime.handle().clone(), 1_000 * SECOND);
         core.take_deferred();
         Self {
             core,
@@ -107,7 +107,7 @@ impl World {
             dial_at: vec![Some(0); NODES],
             callers: (0..CALLERS).map(|_| Caller::Idle).collect(),
             rounds: ROUNDS,
-            calm: false,
+            faults_stopped: false,
             outcomes: BTreeSet::new(),
             _runtime: runtime,
         }
@@ -125,33 +125,35 @@ impl World {
     }
 
     fn dial(&mut self, connection: usize) {
-        let Some(session) = self.core.connected(self.core.connections[connection].id, self.now) else { return };
+        let Some(session) = self.core.pool.connected(self.core.pool.connections[connection].id, self.now) else {
+            return;
+        };
         let node = connection;
         self.links.push(Link {
             node,
             connection,
             session,
             open: true,
-            shaken: false,
+            authenticated: false,
             to_server: VecDeque::new(),
             to_client: VecDeque::new(),
             buffer: Vec::new(),
-            spoke: self.now,
+            last_sent: self.now,
         });
         let greeting = banner(&domain(FIRST_TOKEN, 1), &address(node));
-        self.say(self.links.len() - 1, greeting.into_bytes());
+        self.send(self.links.len() - 1, greeting.into_bytes());
     }
 
-    /// Not overtaking what was said before.
-    fn say(&mut self, link: usize, data: Vec<u8>) {
+    /// Queues bytes for the client, after any earlier bytes.
+    fn send(&mut self, link: usize, data: Vec<u8>) {
         let at = self.latency();
         let link = &mut self.links[link];
         let at = link.to_client.back().map_or(at, |last| last.0.max(at));
         link.to_client.push_back((at, data));
-        link.spoke = self.now;
+        link.last_sent = self.now;
     }
 
-    /// Nothing that is under way arrives, in either direction.
+    /// Breaks a connection and discards the bytes in flight.
     fn cut(&mut self, link: usize) {
         if std::mem::replace(&mut self.links[link].open, false) {
             for queue in self.locks.queues.values_mut() {
@@ -165,23 +167,25 @@ impl World {
 
     fn ended(&mut self, link: usize) {
         let connection = self.links[link].connection;
-        let id = self.core.connections[connection].id;
-        let pause = self.core.down(id, None, self.now).expect("a configured address");
+        let id = self.core.pool.connections[connection].id;
+        let pause = self.core.disconnected(id, None, self.now).expect("a configured address");
         self.dial_at[connection] = Some(self.now + pause);
     }
 
-    fn carry(&mut self) {
+    fn deliver(&mut self) {
         for link in 0..self.links.len() {
             if !self.links[link].open {
                 continue;
             }
             let mut out = Vec::new();
-            match self.core.orders(self.links[link].session, true, &mut out, self.now) {
-                Orders::Until(moment) if moment <= self.now => self.core.woken(self.links[link].session, self.now),
-                Orders::Until(_) => {}
-                Orders::Leave => unreachable!("no runtime ends here"),
-                Orders::Over { .. } => {
-                    // Closed by the client: what it had said before may arrive, what is said to it does not.
+            match self.core.poll_session(self.links[link].session, true, &mut out, self.now) {
+                Next::Continue(moment) if moment <= self.now => {
+                    self.core.on_timer(self.links[link].session, self.now)
+                }
+                Next::Continue(_) => {}
+                Next::Detach => unreachable!("no runtime ends here"),
+                Next::Close { .. } => {
+                    // The client closed the connection. Its bytes still arrive, but replies do not.
                     self.links[link].open = false;
                     while let Some((_, data)) = self.links[link].to_server.pop_front() {
                         self.serve(link, &data);
@@ -209,14 +213,14 @@ impl World {
                 let (_, data) = self.links[link].to_client.pop_front().unwrap_or_default();
                 self.core.received(self.links[link].session, &data, self.now);
             }
-            if self.links[link].open && self.now - self.links[link].spoke >= 3 * SECOND {
-                self.say(link, b"\n".to_vec());
+            if self.links[link].open && self.now - self.links[link].last_sent >= 3 * SECOND {
+                self.send(link, b"\n".to_vec());
             }
         }
-        self.core.look(self.now);
+        self.core.check_deadlines(self.now);
         for deferred in self.core.take_deferred() {
             if let Deferred::Reply(reply, answer) = deferred {
-                // Nobody may wait for it.
+                // The receiver may have been dropped.
                 reply.send(answer).ok();
             }
         }
@@ -230,90 +234,90 @@ impl World {
 
     // --- the servers
 
-    fn named(&self) -> Vec<u8> {
+    fn leader_hint(&self) -> Vec<u8> {
         self.leader.map_or(b"\n".to_vec(), |leader| format!("L{}\n", address(leader)).into_bytes())
     }
 
     fn serve(&mut self, link: usize, data: &[u8]) {
         self.links[link].buffer.extend_from_slice(data);
-        if !self.links[link].shaken {
+        if !self.links[link].authenticated {
             let Some(end) = self.links[link].buffer.iter().position(|byte| *byte == b'\n') else { return };
             self.links[link].buffer.drain(..=end);
-            self.links[link].shaken = true;
-            let named = self.named();
-            self.say(link, named);
+            self.links[link].authenticated = true;
+            let leader_hint = self.leader_hint();
+            self.send(link, leader_hint);
         }
         // The core writes whole frames.
         let frames = std::mem::take(&mut self.links[link].buffer);
-        for asked in parse(&frames) {
+        for frame in parse(&frames) {
             if self.leader == Some(self.links[link].node) {
-                self.lead(link, asked);
-            } else if asked.opcode == b'Q' {
-                self.say(link, asked.answered(b'V'));
-                let named = self.named();
-                self.say(link, named);
+                self.serve_as_leader(link, frame);
+            } else if frame.opcode == b'Q' {
+                self.send(link, frame.answered(b'V'));
+                let leader_hint = self.leader_hint();
+                self.send(link, leader_hint);
             } else {
                 let last = self.leader.map_or("Eno_leader\n".into(), |leader| format!("M{}\n", address(leader)));
-                self.say(link, last.into_bytes());
+                self.send(link, last.into_bytes());
             }
         }
     }
 
-    fn lead(&mut self, link: usize, asked: Asked) {
-        let key = asked.key.clone();
+    fn serve_as_leader(&mut self, link: usize, frame: Request) {
+        let key = frame.key.clone();
         let held = self.locks.held.get(&key).copied();
-        match asked.opcode {
-            b'Q' if self.locks.cancelled.contains(&asked.number) => self.say(link, asked.answered(b'T')),
-            b'Q' if held.is_none() => self.grant(link, &asked, 0),
-            b'Q' if asked.wait == 0 => self.say(link, asked.answered(b'T')),
+        match frame.opcode {
+            b'Q' if self.locks.cancelled.contains(&frame.number) => self.send(link, frame.answered(b'T')),
+            b'Q' if held.is_none() => self.grant(link, &frame, 0),
+            b'Q' if frame.wait == 0 => self.send(link, frame.answered(b'T')),
             b'Q' => {
-                let until = self.now + u64::from(asked.wait) * SECOND;
-                let waiter = Waiter { asked, link, until, since: self.now };
+                let until = self.now + u64::from(frame.wait) * SECOND;
+                let waiter = Waiter { frame, link, until, since: self.now };
                 self.locks.queues.entry(key).or_default().push_back(waiter);
             }
-            b'R' if held.is_some_and(|(_, token)| token == asked.number) => {
-                self.say(link, asked.answered(b'R'));
+            b'R' if held.is_some_and(|(_, token)| token == frame.number) => {
+                self.send(link, frame.answered(b'R'));
                 self.free(&key);
             }
-            b'X' if held.is_some_and(|(_, token)| token == asked.number) => self.say(link, asked.answered(b'X')),
-            b'C' => self.cancel(link, &asked, held),
-            _ => self.say(link, asked.answered(b'N')),
+            b'X' if held.is_some_and(|(_, token)| token == frame.number) => self.send(link, frame.answered(b'X')),
+            b'C' => self.cancel(link, &frame, held),
+            _ => self.send(link, frame.answered(b'N')),
         }
     }
 
-    fn cancel(&mut self, link: usize, asked: &Asked, held: Option<(u64, u64)>) {
-        self.locks.cancelled.insert(asked.number);
-        let queue = self.locks.queues.entry(asked.key.clone()).or_default();
+    fn cancel(&mut self, link: usize, frame: &Request, held: Option<(u64, u64)>) {
+        self.locks.cancelled.insert(frame.number);
+        let queue = self.locks.queues.entry(frame.key.clone()).or_default();
         let (gone, rest): (VecDeque<Waiter>, VecDeque<Waiter>) =
-            std::mem::take(queue).into_iter().partition(|one| one.asked.number == asked.number);
+            std::mem::take(queue).into_iter().partition(|one| one.frame.number == frame.number);
         *queue = rest;
         for waiter in &gone {
-            // As a server does it that finds the waiter on another session, or on this one.
+            // A server always answers a waiter on another session, and may answer one on this session.
             if waiter.link != link || self.random.below(2) == 0 {
-                self.say(waiter.link, waiter.asked.answered(b'T'));
+                self.send(waiter.link, waiter.frame.answered(b'T'));
             }
         }
-        if held.is_some_and(|(owner, _)| owner == asked.number) {
-            self.say(link, asked.answered(b'R'));
-            self.free(&asked.key);
+        if held.is_some_and(|(owner, _)| owner == frame.number) {
+            self.send(link, frame.answered(b'R'));
+            self.free(&frame.key);
         } else {
-            self.say(link, asked.answered(if gone.is_empty() { b'N' } else { b'R' }));
+            self.send(link, frame.answered(if gone.is_empty() { b'N' } else { b'R' }));
         }
     }
 
-    fn grant(&mut self, link: usize, asked: &Asked, waited: Nanos) {
+    fn grant(&mut self, link: usize, frame: &Request, waited: Nanos) {
         self.locks.tokens += 1;
         let token = self.locks.tokens;
-        self.locks.held.insert(asked.key.clone(), (asked.number, token));
-        self.locks.leases.insert(asked.key.clone(), self.now + u64::from(asked.lease) * SECOND);
-        self.say(link, asked.granted_after(token, (waited / MILLISECOND) as u32));
+        self.locks.held.insert(frame.key.clone(), (frame.number, token));
+        self.locks.leases.insert(frame.key.clone(), self.now + u64::from(frame.lease) * SECOND);
+        self.send(link, frame.granted_after(token, (waited / MILLISECOND) as u32));
     }
 
     fn free(&mut self, key: &str) {
         self.locks.held.remove(key);
         self.locks.leases.remove(key);
         if let Some(next) = self.locks.queues.get_mut(key).and_then(VecDeque::pop_front) {
-            self.grant(next.link, &next.asked, self.now - next.since);
+            self.grant(next.link, &next.frame, self.now - next.since);
         }
     }
 
@@ -331,11 +335,11 @@ impl World {
             over.extend(late);
         }
         for waiter in over {
-            self.say(waiter.link, waiter.asked.answered(b'T'));
+            self.send(waiter.link, waiter.frame.answered(b'T'));
         }
     }
 
-    /// The lead is lost or given away: its queue is answered `V`, or dies with the process.
+    /// Removes the leader. It either answers its waiters with `V` or crashes.
     fn depose(&mut self) {
         let Some(leader) = self.leader.take() else { return };
         self.elect_at = self.now + (50 + self.random.below(self.outage)) * MILLISECOND;
@@ -347,17 +351,17 @@ impl World {
             }
         }
         for waiter in std::mem::take(&mut self.locks.queues).into_values().flatten() {
-            self.say(waiter.link, waiter.asked.answered(b'V'));
+            self.send(waiter.link, waiter.frame.answered(b'V'));
         }
     }
 
     fn elect(&mut self) {
         if self.leader.is_none() && self.now >= self.elect_at {
             self.leader = Some(self.random.below(NODES as u64) as usize);
-            let named = self.named();
+            let leader_hint = self.leader_hint();
             for link in 0..self.links.len() {
-                if self.links[link].open && self.links[link].shaken {
-                    self.say(link, named.clone());
+                if self.links[link].open && self.links[link].authenticated {
+                    self.send(link, leader_hint.clone());
                 }
             }
         }
@@ -374,32 +378,33 @@ impl World {
                 let key = format!("key-{}", self.random.below(KEYS));
                 let wait = if self.random.below(8) == 0 { 0 } else { 3 };
                 let wait_end = if wait == 0 { 0 } else { self.now + wait * SECOND };
-                let request = self.core.ask(key.as_str().into(), wait_end, self.lease, false).expect("room");
-                let leaves = match self.random.below(3) {
+                let request =
+                    self.core.acquire(key.as_str().into(), wait_end, self.lease, false, self.now).expect("room");
+                let drop_at = match self.random.below(3) {
                     0 => Some(self.now + self.random.below(4) * MILLISECOND),
                     1 => Some(self.now + self.random.below(200) * MILLISECOND),
                     _ => None,
                 };
-                Caller::Asking { request, key, leaves }
+                Caller::PendingAcquire { request, key, drop_at }
             }
-            Caller::Asking { request, key, leaves } => self.wait(request, key, leaves),
+            Caller::PendingAcquire { request, key, drop_at } => self.wait(request, key, drop_at),
             Caller::Holding { key, grant, until } if self.now >= until => {
-                self.give_back(&key, &grant);
+                self.release(&key, &grant);
                 Caller::Idle
             }
             holding => holding,
         };
     }
 
-    fn wait(&mut self, request: RequestId, key: String, leaves: Option<Nanos>) -> Caller {
-        if leaves.is_some_and(|at| at <= self.now) {
-            self.core.leave(request, self.now);
+    fn wait(&mut self, request: RequestId, key: String, drop_at: Option<Nanos>) -> Caller {
+        if drop_at.is_some_and(|at| at <= self.now) {
+            self.core.cancel(request, self.now);
             self.count("left");
             return Caller::Idle;
         }
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         let std::task::Poll::Ready(outcome) = self.core.poll_acquire(request, &mut context) else {
-            return Caller::Asking { request, key, leaves };
+            return Caller::PendingAcquire { request, key, drop_at };
         };
         match outcome {
             Outcome::Granted(grant) => {
@@ -415,14 +420,15 @@ impl World {
             Outcome::NotLeading => {
                 self.count("not leading");
                 let wait_end = self.now + 3 * SECOND;
-                let request = self.core.ask(key.as_str().into(), wait_end, self.lease, true).expect("room");
-                Caller::Asking { request, key, leaves }
+                let request =
+                    self.core.acquire(key.as_str().into(), wait_end, self.lease, true, self.now).expect("room");
+                Caller::PendingAcquire { request, key, drop_at }
             }
             other => {
                 self.count(match other {
                     Outcome::Timeout => "timeout",
                     Outcome::Lost => "indeterminate",
-                    Outcome::WaitOver => "wait over",
+                    Outcome::WaitExpired => "wait over",
                     Outcome::NoSession => "not connected",
                     _ => panic!("{other:?}"),
                 });
@@ -431,29 +437,29 @@ impl World {
         }
     }
 
-    fn give_back(&mut self, key: &str, grant: &Grant) {
+    fn release(&mut self, key: &str, grant: &Grant) {
         if self.random.below(2) == 0 {
             self.core.compensate(grant.token, key.into(), grant.domain.clone(), self.lease, self.now);
         } else {
-            // As where its caller leaves at once.
-            let gone_by = gone_by(self.now, self.lease);
-            let release = Errand::release(grant.token, key.into(), grant.domain.clone(), self.now + ERRAND);
-            self.core.run(Errand { gone_by, ..release }, self.now).expect("room for a release");
+            // Model a `release` future that is dropped immediately.
+            let expires_by = expires_by(self.now, self.lease);
+            let release = Retry::release(grant.token, key.into(), grant.domain.clone(), self.now + RETRY_TIMEOUT);
+            self.core.submit(Retry { expires_by, ..release }, self.now).expect("room for a release");
         }
     }
 
-    /// Where `settled` says true, whatever is held or waits is a caller's that is there.
-    fn judge_settled(&mut self) {
-        let watch = self.core.errands.watch(self.now);
-        let settled = self.core.errands.settled(watch);
-        self.core.errands.unwatch(watch);
+    /// Invariant: if `settled` is true, every lock and waiter belongs to a live caller.
+    fn check_settled(&mut self) {
+        let watch = self.core.dispatcher.retries.watch(self.now);
+        let settled = self.core.dispatcher.retries.settled(watch);
+        self.core.dispatcher.retries.unwatch(watch);
         match settled {
             Some(true) => {}
             Some(false) => return self.count("in doubt"),
             None => return,
         }
         let mut theirs = HashSet::new();
-        for request in self.core.requests.values() {
+        for request in self.core.dispatcher.acquires.requests.values() {
             match &request.state {
                 State::Sent(_, owner) => theirs.insert(*owner),
                 State::Answered(Outcome::Granted(grant)) => theirs.insert(grant.token),
@@ -469,7 +475,7 @@ impl World {
             assert!(theirs.contains(owner) || theirs.contains(token), "{key} is held");
         }
         for waiter in self.locks.queues.values().flatten() {
-            assert!(theirs.contains(&waiter.asked.number), "{} may be granted", waiter.asked.key);
+            assert!(theirs.contains(&waiter.frame.number), "{} may be granted", waiter.frame.key);
         }
         self.count("settled");
     }
@@ -480,7 +486,7 @@ impl World {
         self.now += STEP;
         self.elect();
         self.time_out();
-        if !self.calm {
+        if !self.faults_stopped {
             if self.random.below(40) == 0 && !self.links.is_empty() {
                 let link = self.random.below(self.links.len() as u64) as usize;
                 self.cut(link);
@@ -489,33 +495,33 @@ impl World {
                 self.depose();
             }
         }
-        self.carry();
+        self.deliver();
         for caller in 0..CALLERS {
             self.call(caller);
         }
-        self.judge_settled();
+        self.check_settled();
         if self.links.iter().all(|link| !link.open) {
-            // Nobody names them any more.
+            // No waiter refers to these links.
             self.links.clear();
         }
     }
 
-    /// What calls came to.
+    /// Runs to completion and returns the kinds of outcome seen.
     fn run(mut self, seed: u64) -> impl Iterator<Item = &'static str> {
         let limit = self.now + 600 * SECOND;
         while self.rounds > 0 || self.callers.iter().any(|caller| !matches!(caller, Caller::Idle)) {
             self.step();
             assert!(self.now < limit, "seed {seed}: callers wait for ever");
         }
-        self.calm = true;
-        // An election, and all the time that an errand has.
+        self.faults_stopped = true;
+        // Allow for an election and the full retry timeout.
         for _ in 0..(7 * SECOND / STEP) {
             self.step();
         }
         assert_eq!(
-            self.core.left_behind(),
+            self.core.request_counts(),
             (0, 0, 0),
-            "seed {seed}: errands, requests, requests without a session"
+            "seed {seed}: retries, requests, requests without a session"
         );
         assert_eq!(self.locks.held, BTreeMap::new(), "seed {seed}: held");
         assert_eq!(self.locks.queues.values().map(VecDeque::len).sum::<usize>(), 0, "seed {seed}: waiting");
@@ -523,7 +529,7 @@ impl World {
     }
 }
 
-/// The first and the last: 1 and `last`, or what was asked for.
+/// Returns the range from `TICKETING_SEEDS`, or 1 to `last`.
 fn seeds(last: u64) -> (u64, u64) {
     let seeds = std::env::var("TICKETING_SEEDS").ok();
     match seeds.as_deref().and_then(|seeds| seeds.split_once("..")) {
@@ -533,18 +539,18 @@ fn seeds(last: u64) -> (u64, u64) {
 }
 
 #[test]
-fn settled_is_true_only_where_nothing_is_held_or_may_be_granted() {
+fn settled_implies_no_orphaned_lock_or_waiter() {
     let (first, last) = seeds(4);
     let mut outcomes = BTreeSet::new();
     for seed in first..=last {
         let mut world = World::new(seed);
-        // Without a leader for longer than an errand is tried, and held for longer than that.
+        // Outages and leases both outlast the retry timeout.
         (world.rounds, world.outage, world.lease) = (300, 9_000, 9);
         while world.rounds > 0 || world.callers.iter().any(|caller| !matches!(caller, Caller::Idle)) {
             world.step();
         }
         outcomes.append(&mut world.outcomes);
-        world.calm = true;
+        world.faults_stopped = true;
         let limit = world.now + 60 * SECOND;
         while !world.outcomes.contains("settled") {
             world.step();
@@ -555,7 +561,7 @@ fn settled_is_true_only_where_nothing_is_held_or_may_be_granted() {
 }
 
 #[test]
-fn whoever_leaves_and_whatever_is_cut_nothing_stays_held() {
+fn drops_and_disconnects_leave_no_lock_held() {
     let (first, last) = seeds(12);
     let outcomes: BTreeSet<&str> = (first..=last).flat_map(|seed| World::new(seed).run(seed)).collect();
     for what in ["held", "left", "indeterminate", "not leading"] {

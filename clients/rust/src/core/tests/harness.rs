@@ -1,24 +1,24 @@
-//! A core, and the servers that it believes to be connected to.
+//! A test harness that plays the servers and tasks around a core.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use tokio::runtime;
 
-use super::super::requests::{Errand, Outcome, RequestId, SessionId};
-use super::super::{Core, Deferred, ERRAND, Orders, Settings};
+use super::super::requests::{Outcome, RequestId, Retry, SessionId};
+use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::core::requests::Key;
+use crate::lease::LeaseState;
 use crate::protocol::frames;
 use crate::random::Random;
-use crate::ticket::TicketState;
 
 pub(super) const FIRST_TOKEN: u64 = 1_700_000_000 << 20;
 const NONCE: &str = "0123456789abcdef0123456789abcdef";
 
-/// A request as it was written.
+/// A decoded request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct Request {
     pub(super) opcode: u8,
     pub(super) wait: u16,
     pub(super) lease: u16,
@@ -27,8 +27,8 @@ pub(super) struct Asked {
     pub(super) key: String,
 }
 
-impl Asked {
-    /// The answer with so many bytes of header after the opcode.
+impl Request {
+    /// Encodes a reply with these header fields.
     fn reply(&self, opcode: u8, numbers: &[u64]) -> Vec<u8> {
         let mut bytes = vec![opcode];
         numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_be_bytes()));
@@ -55,9 +55,9 @@ impl Asked {
     }
 }
 
-/// Takes requests apart; all there is has to be whole.
-pub(super) fn parse(mut data: &[u8]) -> Vec<Asked> {
-    let mut asked = Vec::new();
+/// Decodes a sequence of complete request frames.
+pub(super) fn parse(mut data: &[u8]) -> Vec<Request> {
+    let mut frame = Vec::new();
     while let Some(&opcode) = data.first() {
         let header = match opcode {
             frames::ACQUIRE | frames::Q => 13,
@@ -76,35 +76,35 @@ pub(super) fn parse(mut data: &[u8]) -> Vec<Asked> {
             frames::EXTEND => (0, at(9, 2), at(1, 8)),
             _ => continue,
         };
-        asked.push(Asked { opcode, wait: wait as u16, lease: lease as u16, number, key });
+        frame.push(Request { opcode, wait: wait as u16, lease: lease as u16, number, key });
     }
-    asked
+    frame
 }
 
 pub(super) fn domain(first_token: u64, id: u64) -> String {
     format!("{first_token}.{id:016x}")
 }
 
-/// A banner of our servers; `node` is the address that it names itself by.
+/// An extended banner in which the node calls itself `node`.
 pub(super) fn banner(domain: &str, node: &str) -> String {
     format!("TICKETING/1+x+d={domain}+n={node} {NONCE}\n")
 }
 
-pub(super) fn published_banner() -> String {
+pub(super) fn legacy_banner() -> String {
     format!("TICKETING/1 {NONCE}\n")
 }
 
-pub(super) struct Rig {
+pub(super) struct Harness {
     pub(super) core: Core,
     pub(super) now: Nanos,
-    /// What was deferred and is of interest: the addresses that were to be dialled.
+    /// The addresses that the core asked to dial.
     pub(super) dialled: Vec<String>,
-    /// What was said as the runtime ended, and after that.
-    pub(super) last_words: Vec<Asked>,
+    /// Frames written during and after runtime shutdown.
+    pub(super) exit_frames: Vec<Request>,
     _runtime: runtime::Runtime,
 }
 
-impl Rig {
+impl Harness {
     pub(super) fn new(addresses: &[&str]) -> Self {
         Self::with(addresses, |_| {})
     }
@@ -119,24 +119,24 @@ impl Rig {
             backoff: (100 * MILLISECOND, 3_200 * MILLISECOND),
         };
         adjust(&mut settings);
-        // Never driven: the core only hands it on.
+        // The runtime never runs; the core only needs its handle.
         let runtime = runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut core = Core::new(settings, Random::from_seed(7));
-        core.bind(runtime.handle().clone());
-        let mut rig =
-            Self { core, now: 1_000 * SECOND, dialled: Vec::new(), last_words: Vec::new(), _runtime: runtime };
-        rig.act();
-        rig
+        core.bind(runtime.handle().clone(), 1_000 * SECOND);
+        let mut harness =
+            Self { core, now: 1_000 * SECOND, dialled: Vec::new(), exit_frames: Vec::new(), _runtime: runtime };
+        harness.run_effects();
+        harness
     }
 
-    /// Does what was deferred, as far as it means anything here.
-    pub(super) fn act(&mut self) {
+    /// Runs the deferred effects that tests observe.
+    pub(super) fn run_effects(&mut self) {
         for deferred in self.core.take_deferred() {
             match deferred {
                 Deferred::Dial(_, _, address, _) => self.dialled.push(address),
-                Deferred::Say(_, words) => self.last_words.extend(parse(&words)),
+                Deferred::ExitFrames(_, payload) => self.exit_frames.extend(parse(&payload)),
                 Deferred::Reply(reply, answer) => {
-                    // Nobody may wait for it.
+                    // The receiver may have been dropped.
                     reply.send(answer).ok();
                 }
                 _ => {}
@@ -146,91 +146,91 @@ impl Rig {
 
     // --- sessions
 
-    /// A session of the `number`th connection, as far as its TCP connection stands.
+    /// Starts a session on connection `number`, without the handshake.
     pub(super) fn connect(&mut self, number: usize) -> SessionId {
-        let id = self.core.connections[number].id;
-        self.core.connected(id, self.now).expect("a connection that is wanted")
+        let id = self.core.pool.connections[number].id;
+        self.core.pool.connected(id, self.now).expect("a connection that is wanted")
     }
 
-    /// An open session of the `number`th connection whose first line says `first`.
+    /// Opens a session on connection `number`. The server's first line is `first`.
     pub(super) fn open(&mut self, number: usize, banner: &str, first: &str) -> SessionId {
         let session = self.connect(number);
-        self.say(session, banner.as_bytes());
+        self.send(session, banner.as_bytes());
         let mut response = Vec::new();
-        self.core.orders(session, true, &mut response, self.now);
+        self.core.poll_session(session, true, &mut response, self.now);
         assert_eq!(response.len(), 44, "the response to the banner");
-        self.say(session, first.as_bytes());
+        self.send(session, first.as_bytes());
         session
     }
 
-    /// One address, whose node leads, with one session.
+    /// Returns a harness with one address and a session to the leader.
     pub(super) fn leading() -> (Self, SessionId) {
-        let mut rig = Self::new(&["a:1"]);
-        let session = rig.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
-        (rig, session)
+        let mut harness = Self::new(&["a:1"]);
+        let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
+        (harness, session)
     }
 
-    pub(super) fn say(&mut self, session: SessionId, data: &[u8]) {
+    pub(super) fn send(&mut self, session: SessionId, data: &[u8]) {
         self.core.received(session, data, self.now);
-        self.act();
+        self.run_effects();
     }
 
-    /// What is written on a session now.
-    pub(super) fn written(&mut self, session: SessionId) -> Vec<Asked> {
+    /// Drains the session's write queue.
+    pub(super) fn written(&mut self, session: SessionId) -> Vec<Request> {
         let mut out = Vec::new();
-        while matches!(self.core.orders(session, true, &mut out, self.now), Orders::Until(_)) {
+        while matches!(self.core.poll_session(session, true, &mut out, self.now), Next::Continue(_)) {
             let before = out.len();
-            self.core.orders(session, true, &mut out, self.now);
+            self.core.poll_session(session, true, &mut out, self.now);
             if out.len() == before {
                 break;
             }
         }
-        self.act();
-        let asked = parse(&out);
-        if out.starts_with(b"H") { asked.into_iter().filter(|one| one.opcode != b'H').collect() } else { asked }
+        self.run_effects();
+        let frame = parse(&out);
+        if out.starts_with(b"H") { frame.into_iter().filter(|one| one.opcode != b'H').collect() } else { frame }
     }
 
-    pub(super) fn is_over(&mut self, session: SessionId) -> bool {
-        !self.core.sessions.contains_key(&session)
+    pub(super) fn is_closed(&mut self, session: SessionId) -> bool {
+        !self.core.pool.sessions.contains_key(&session)
     }
 
-    /// Moves the clock and looks at every deadline, as the tasks would.
-    pub(super) fn pass(&mut self, time: Nanos) {
+    /// Advances the clock and fires timers.
+    pub(super) fn advance(&mut self, time: Nanos) {
         let end = self.now + time;
         while self.now < end {
             self.now = end.min(self.now + 50 * MILLISECOND);
-            self.look();
+            self.check_deadlines();
         }
     }
 
-    /// The same, with keep-alives of the server.
-    pub(super) fn pass_alive(&mut self, time: Nanos, sessions: &[SessionId]) {
+    /// Advances the clock while these sessions receive keep-alives.
+    pub(super) fn advance_alive(&mut self, time: Nanos, sessions: &[SessionId]) {
         let end = self.now + time;
         while self.now < end {
             let step = (end - self.now).min(2 * SECOND);
-            sessions.iter().for_each(|session| self.say(*session, b"\n"));
-            self.pass(step);
+            sessions.iter().for_each(|session| self.send(*session, b"\n"));
+            self.advance(step);
         }
     }
 
-    pub(super) fn look(&mut self) {
-        for id in self.core.sessions.keys().copied().collect::<Vec<_>>() {
-            self.core.woken(id, self.now);
+    pub(super) fn check_deadlines(&mut self) {
+        for id in self.core.pool.sessions.keys().copied().collect::<Vec<_>>() {
+            self.core.on_timer(id, self.now);
         }
-        self.core.look(self.now);
-        self.act();
+        self.core.check_deadlines(self.now);
+        self.run_effects();
     }
 
     // --- requests
 
-    pub(super) fn ask(&mut self, key: &str, wait_s: u64) -> RequestId {
-        self.ask_named(key, wait_s, false)
+    pub(super) fn acquire(&mut self, key: &str, wait_s: u64) -> RequestId {
+        self.acquire_with(key, wait_s, false)
     }
 
-    pub(super) fn ask_named(&mut self, key: &str, wait_s: u64, named: bool) -> RequestId {
+    pub(super) fn acquire_with(&mut self, key: &str, wait_s: u64, leader_only: bool) -> RequestId {
         let wait_end = if wait_s == 0 { 0 } else { self.now + wait_s * SECOND };
-        let id = self.core.ask(key.into(), wait_end, 30, named).expect("room for an acquire");
-        self.act();
+        let id = self.core.acquire(key.into(), wait_end, 30, leader_only, self.now).expect("room for an acquire");
+        self.run_effects();
         id
     }
 
@@ -241,32 +241,32 @@ impl Rig {
         }
     }
 
-    pub(super) fn leave(&mut self, id: RequestId) {
-        self.core.leave(id, self.now);
-        self.act();
+    pub(super) fn cancel(&mut self, id: RequestId) {
+        self.core.cancel(id, self.now);
+        self.run_effects();
     }
 
-    /// A ticket as it is handed out, with a lease of 30 s that began now.
-    pub(super) fn ticket(&self, key: &str, token: u64, domain: &str) -> Arc<TicketState> {
+    /// Returns the state of a 30 s lease that starts now.
+    pub(super) fn ticket(&self, key: &str, token: u64, domain: &str) -> Arc<LeaseState> {
         let end = self.now + 30 * SECOND * 998 / 1000;
-        Arc::new(TicketState::new(Key::from(key), token, Some(domain.into()), 30, end))
+        Arc::new(LeaseState::new(Key::from(key), token, Some(domain.into()), 30, end))
     }
 
-    pub(super) fn errand(&self, key: &str, token: u64) -> Errand {
-        let current = self.core.domains.current().cloned();
-        Errand::release(token, Key::from(key), current, self.now + ERRAND)
+    pub(super) fn retry(&self, key: &str, token: u64) -> Retry {
+        let current = self.core.pool.domains.current().cloned();
+        Retry::release(token, Key::from(key), current, self.now + RETRY_TIMEOUT)
     }
 
-    /// What `settled` says without waiting.
+    /// Returns the result of `settled` with a zero timeout.
     pub(super) fn settled(&mut self) -> bool {
-        let watch = self.core.errands.watch(self.now);
-        let settled = self.core.errands.settled(watch);
-        self.core.errands.unwatch(watch);
+        let watch = self.core.dispatcher.retries.watch(self.now);
+        let settled = self.core.dispatcher.retries.settled(watch);
+        self.core.dispatcher.retries.unwatch(watch);
         settled == Some(true)
     }
 
-    /// Nothing is left of the work of callers.
+    /// Asserts that no request state remains.
     pub(super) fn assert_clean(&self) {
-        assert_eq!(self.core.left_behind(), (0, 0, 0), "errands, requests, requests without a session");
+        assert_eq!(self.core.request_counts(), (0, 0, 0), "retries, requests, requests without a session");
     }
 }

@@ -1,4 +1,4 @@
-//! A broker that is left: with its runtime, closed, dropped. What its holders gave back by then is sent.
+//! Pending releases reach the server when a broker is closed or dropped, or its runtime shuts down.
 
 use std::future::Future;
 use std::net::TcpListener;
@@ -20,10 +20,10 @@ fn runtimes() -> [Runtime; 2] {
 }
 
 #[test]
-fn what_is_dropped_as_the_runtime_ends_is_released() {
+fn tickets_dropped_just_before_runtime_shutdown_are_released() {
     let server = LockServer::start();
     for runtime in runtimes() {
-        // As a program that returns from its `main`.
+        // Model a program that returns from `main`.
         runtime.block_on(async {
             let broker = broker(&[&server]);
             let mut tickets = Vec::new();
@@ -38,10 +38,10 @@ fn what_is_dropped_as_the_runtime_ends_is_released() {
 }
 
 #[test]
-fn what_tasks_hold_that_end_with_their_runtime_is_released() {
+fn tickets_held_by_tasks_are_released_at_runtime_shutdown() {
     let server = LockServer::start();
     for runtime in runtimes() {
-        // The broker outlives them, as in a static.
+        // The broker outlives the tasks, as a static would.
         let broker = runtime.block_on(async { broker(&[&server]) });
         runtime.block_on(async {
             for key in 0..6 {
@@ -52,7 +52,7 @@ fn what_tasks_hold_that_end_with_their_runtime_is_released() {
                 });
             }
             until("they hold", || server.held() == 6).await;
-            // And one that waits for what another one holds.
+            // Add a waiter for a held key.
             let waiter = broker.clone();
             tokio::spawn(async move { acquire(&waiter, "0").await.map(drop) });
             until("it is queued", || server.waiting("0") == 1).await;
@@ -77,14 +77,14 @@ fn a_ticket_that_outlives_the_runtime_of_its_broker_is_released_when_it_is_dropp
 }
 
 #[test]
-fn a_runtime_that_has_ended_already_is_told_and_nobody_waits_for_it() {
+fn calls_on_a_stopped_runtime_fail_immediately() {
     let server = LockServer::start();
     let first = runtime();
     let broker = first.block_on(async { broker(&[&server]) });
     let held = first.block_on(acquire(&broker, "k")).unwrap();
     let ended = first.handle().clone();
     drop(first);
-    // Inside of one that starts no task any more; Tokio allows it.
+    // Tokio allows entering a runtime that can no longer spawn tasks.
     let _inside = ended.enter();
     let mut context = Context::from_waker(Waker::noop());
     let Poll::Ready(Err(error)) = pin!(held.release()).poll(&mut context) else { panic!("it waits") };
@@ -97,7 +97,7 @@ fn a_runtime_that_has_ended_already_is_told_and_nobody_waits_for_it() {
 }
 
 #[test]
-fn one_who_waits_for_a_session_while_the_runtime_of_the_broker_ends_has_it_bound_anew() {
+fn wait_ready_rebinds_when_the_brokers_runtime_stops() {
     let server = LockServer::start();
     server.stop_listening();
     let first = runtime();
@@ -114,9 +114,9 @@ fn one_who_waits_for_a_session_while_the_runtime_of_the_broker_ends_has_it_bound
 }
 
 #[test]
-fn all_who_close_wait_for_the_end_and_one_who_does_not_is_no_hindrance() {
+fn close_can_be_repeated_and_dropped() {
     let server = LockServer::start();
-    // On one thread nothing is done before it is awaited.
+    // On one thread, background tasks run only while the test awaits.
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let before = Handle::current().metrics().num_alive_tasks();
         let broker = broker(&[&server]);
@@ -137,26 +137,26 @@ fn all_who_close_wait_for_the_end_and_one_who_does_not_is_no_hindrance() {
 }
 
 #[test]
-fn what_was_written_before_the_end_is_read_by_a_server_that_is_late() {
+fn a_slow_server_still_receives_the_releases_written_before_closing() {
     const TICKETS: usize = 1_000;
     let server = LockServer::start();
     let ahead = Arc::new(AtomicU64::new(0));
-    // On one thread they are queued before the first is taken.
+    // On one thread, all releases are queued before the first is written.
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let made = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
-        let broker = made.connect().unwrap();
+        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
+        let broker = builder.connect().unwrap();
         let mut tickets = Vec::new();
         for number in 0..TICKETS {
             tickets.push(acquire(&broker, &format!("{number:0>128}")).await.unwrap());
         }
         server.read(false);
-        // More than the server's kernel takes, in one write of the session.
+        // One write now exceeds the server's receive buffer.
         drop(tickets);
         let closing = broker.close();
         until("all are taken by the session", || broker.unwritten() == 0).await;
         // Nothing is answered within five seconds.
         ahead.fetch_add(5 * NANOS, Ordering::SeqCst);
-        broker.look();
+        broker.check_deadlines();
         until("the sessions are over", || broker.sessions() == 0).await;
         server.read(true);
         closing.await;
@@ -165,33 +165,24 @@ fn what_was_written_before_the_end_is_read_by_a_server_that_is_late() {
     assert_eq!(server.releases(), TICKETS);
 }
 
-/// Closes one broker in the middle of connecting, and ends a runtime with another; false where that took a step's time.
-fn ends_within_a_step(mute: &TcpListener, mode: &TlsMode) -> bool {
-    let address = mute.local_addr().unwrap().to_string();
-    let made = || {
-        let addrs = [address.clone(), "name.invalid:1".to_owned()];
-        TicketBroker::builder().addrs(addrs).tls(mode.clone()).connect().unwrap()
-    };
-    let runtime = runtime();
-    let began = Instant::now();
-    runtime.block_on(async {
-        let broker = made();
-        mute.accept().unwrap();
-        broker.close().await;
-        no_more_tasks_than(0).await;
-    });
-    let _left = runtime.block_on(async { made() });
-    mute.accept().unwrap();
-    drop(runtime);
-    began.elapsed() < 3 * SECOND
-}
-
 #[test]
-fn a_broker_is_closed_in_the_middle_of_connecting_and_a_runtime_ends_there() {
-    // Takes connections and says nothing, TLS or not.
-    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+fn closing_and_runtime_shutdown_do_not_wait_for_a_handshake() {
     for mode in [TlsMode::Off, TlsMode::InsecureSkipVerify] {
-        // Once is enough on a busy machine: a step that is waited for always takes its time.
-        assert!((0..5).any(|_| ends_within_a_step(&mute, &mode)), "a step of connecting was waited for");
+        // Accepts connections and never writes.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        let connect = || TicketBroker::builder().addrs([&address]).tls(mode.clone()).connect().unwrap();
+        let runtime = runtime();
+        let began = Instant::now();
+        runtime.block_on(async {
+            let broker = connect();
+            let _accepted = silent.accept().unwrap();
+            broker.close().await;
+            no_more_tasks_than(0).await;
+        });
+        let _open = runtime.block_on(async { connect() });
+        let _accepted = silent.accept().unwrap();
+        drop(runtime);
+        assert!(began.elapsed() < 3 * SECOND, "shutdown waited for the handshake timeout");
     }
 }

@@ -1,7 +1,7 @@
-//! The last words of a broker whose runtime ends: what its tasks did not get to write, and what is given back after them.
+//! Writes final releases and cancels after the runtime has shut down.
 //!
-//! Tasks are dropped with their runtime, in any order with those who hold tickets. The socket of one session, the
-//! leader's, stays behind; it is written to without waiting, and by nobody's task. Nothing is read: no answer is told.
+//! A runtime drops connection tasks and ticket holders in any order. The leader's socket is therefore detached and
+//! kept here. Writes to it never block, and replies are ignored.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -10,59 +10,59 @@ use rustls::ClientConnection;
 
 use crate::core::requests::SessionId;
 
-/// What is read of a socket before it is closed, at most.
+/// Limit on bytes drained from a socket before it closes.
 const UNREAD_MAX: usize = 64 * READ_BUFFER;
 const READ_BUFFER: usize = 4 * 1024;
 
-/// The session on which last words are said, if any. Words and socket may come in any order.
+/// The detached socket and the frames for it. Either may arrive first.
 #[derive(Default)]
-pub(crate) struct Parting {
-    /// The greatest that was named, and so the latest; 0 is none.
+pub(crate) struct ExitFlush {
+    /// The newest session seen, or 0.
     session: SessionId,
-    /// Said before its task had to leave the socket.
-    words: Vec<u8>,
+    /// Frames that arrived before the socket.
+    payload: Vec<u8>,
     socket: Option<Socket>,
-    /// The socket is closed once it is there and all is said.
-    over: bool,
+    /// Close the socket as soon as it has arrived and the frames are written.
+    closed: bool,
 }
 
-impl Parting {
+impl ExitFlush {
     fn begin(&mut self, session: SessionId) {
         if session > self.session {
             *self = Self { session, ..Self::default() };
         }
     }
 
-    pub(crate) fn say(&mut self, session: SessionId, words: &[u8]) {
+    pub(crate) fn send(&mut self, session: SessionId, payload: &[u8]) {
         self.begin(session);
         if session < self.session {
             return;
         }
         match &mut self.socket {
-            Some(socket) => socket.say(words),
-            None => self.words.extend_from_slice(words),
+            Some(socket) => socket.send(payload),
+            None => self.payload.extend_from_slice(payload),
         }
     }
 
-    /// The task of a session leaves its socket, which is closed unless it `stays`.
+    /// Takes a dropped task's socket. Closes it unless it belongs to the session that `stays`.
     pub(crate) fn take(&mut self, session: SessionId, mut socket: Socket, stays: bool) {
         if stays {
             self.begin(session);
         }
         if session == self.session {
-            socket.say(&std::mem::take(&mut self.words));
-            self.socket = Some(socket).filter(|_| !self.over);
+            socket.send(&std::mem::take(&mut self.payload));
+            self.socket = Some(socket).filter(|_| !self.closed);
         }
     }
 
-    /// The broker has another runtime.
-    pub(crate) fn rejoin(&mut self) {
-        self.over = true;
+    /// Closes the socket, because the broker has bound to a new runtime.
+    pub(crate) fn close(&mut self) {
+        self.closed = true;
         self.socket = None;
     }
 }
 
-/// The socket of a session whose task is gone.
+/// A socket detached from its runtime.
 pub(crate) struct Socket {
     tcp: TcpStream,
     tls: Option<Box<ClientConnection>>,
@@ -70,18 +70,18 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// `tcp` does not block. `unwritten`: what the task had taken and not written.
+    /// `tcp` must be non-blocking. `unwritten` is the rest of the task's output buffer.
     pub(crate) fn new(tcp: TcpStream, tls: Option<Box<ClientConnection>>, unwritten: Vec<u8>) -> Self {
         let mut socket = Self { tcp, tls, unwritten };
-        socket.say(&[]);
+        socket.send(&[]);
         socket
     }
 
-    fn say(&mut self, words: &[u8]) {
-        self.unwritten.extend_from_slice(words);
-        // What the kernel does not take now may go with the next words; otherwise leases end what it was about.
+    fn send(&mut self, payload: &[u8]) {
+        self.unwritten.extend_from_slice(payload);
+        // Unwritten bytes go out with the next frames, if any. Otherwise the leases expire.
         if let Err(error) = self.write() {
-            log::debug!("{} bytes of last words are left: {error}", self.unwritten.len());
+            log::debug!("could not write the final {} bytes: {error}", self.unwritten.len());
         }
     }
 
@@ -114,7 +114,7 @@ impl Socket {
         }
         self.write()?;
         self.tcp.shutdown(Shutdown::Write)?;
-        // A socket that is closed with bytes unread is reset, and takes what the server has yet to read along.
+        // Closing with unread bytes resets the connection, which discards frames that the server has not read.
         let mut buffer = [0; READ_BUFFER];
         let mut unread = 0;
         while unread < UNREAD_MAX {
@@ -129,7 +129,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // That there is nothing more to read is an error of its own kind; whatever it is, this is the end.
+        // `WouldBlock` is expected, and no other error can be handled here.
         self.close().ok();
     }
 }
@@ -140,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    /// A socket as a task leaves it, and the server's end.
+    /// Returns a detached socket and the server's end of it.
     fn pair(unwritten: &[u8]) -> (Socket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -149,57 +149,57 @@ mod tests {
     }
 
     fn read_to_end(server: &mut TcpStream) -> String {
-        let mut said = String::new();
-        server.read_to_string(&mut said).unwrap();
-        said
+        let mut received = String::new();
+        server.read_to_string(&mut received).unwrap();
+        received
     }
 
     #[test]
-    fn words_and_socket_come_in_any_order_and_what_the_task_left_is_first() {
-        let mut parting = Parting::default();
+    fn the_tasks_buffer_is_written_before_early_and_late_frames() {
+        let mut exit_flush = ExitFlush::default();
         let (socket, mut server) = pair(b"left ");
-        parting.say(5, b"early ");
-        parting.take(5, socket, true);
-        parting.say(5, b"late");
-        parting.rejoin();
+        exit_flush.send(5, b"early ");
+        exit_flush.take(5, socket, true);
+        exit_flush.send(5, b"late");
+        exit_flush.close();
         assert_eq!(read_to_end(&mut server), "left early late");
     }
 
     #[test]
-    fn a_socket_that_is_left_after_the_broker_has_another_runtime_is_closed_with_all_said() {
-        let mut parting = Parting::default();
+    fn a_socket_that_arrives_after_rebinding_is_flushed_and_closed() {
+        let mut exit_flush = ExitFlush::default();
         let (socket, mut server) = pair(b"");
-        parting.say(5, b"early");
-        parting.rejoin();
-        parting.take(5, socket, false);
+        exit_flush.send(5, b"early");
+        exit_flush.close();
+        exit_flush.take(5, socket, false);
         assert_eq!(read_to_end(&mut server), "early");
-        // And one of another session at once.
+        // Another session's socket closes immediately.
         let (socket, mut server) = pair(b"left");
-        parting.take(6, socket, false);
+        exit_flush.take(6, socket, false);
         assert_eq!(read_to_end(&mut server), "left");
     }
 
     #[test]
-    fn the_latest_session_takes_the_place_of_an_earlier_one() {
-        let mut parting = Parting::default();
+    fn a_newer_session_replaces_an_older_one() {
+        let mut exit_flush = ExitFlush::default();
         let (first, mut server) = pair(b"");
-        parting.take(5, first, true);
+        exit_flush.take(5, first, true);
         let (second, mut next) = pair(b"");
-        parting.take(9, second, true);
-        parting.say(5, b"too late");
-        parting.say(9, b"in time");
+        exit_flush.take(9, second, true);
+        exit_flush.send(5, b"too late");
+        exit_flush.send(9, b"in time");
         assert_eq!(read_to_end(&mut server), "");
-        drop(parting);
+        drop(exit_flush);
         assert_eq!(read_to_end(&mut next), "in time");
     }
 
     #[test]
-    fn what_is_unread_does_not_take_the_last_words_along() {
+    fn unread_replies_do_not_discard_the_final_frames() {
         let (mut socket, mut server) = pair(b"");
         server.write_all(b"unread").unwrap();
         let mut peeked = [0; 1];
         while socket.tcp.peek(&mut peeked).is_err() {}
-        socket.say(b"words");
+        socket.send(b"words");
         drop(socket);
         assert_eq!(read_to_end(&mut server), "words");
     }

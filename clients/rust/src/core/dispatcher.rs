@@ -1,0 +1,238 @@
+//! Sends requests over the pool's sessions, delivers replies, and cleans up after dropped futures and closed sessions.
+
+use super::acquires::Acquires;
+use super::effects::Deferred;
+use super::env::Env;
+use super::requests::{
+    DomainName, Key, Operation, Outcome, RequestId, Response, Retry, SessionId, State, expires_by,
+};
+use super::retries::{RETRY_TIMEOUT, Retries};
+use super::session::{CloseKind, Item, Lost, ReplyEvent, Session};
+use crate::protocol::frames;
+
+/// Limit on frames per write, so that a connection task also gets to read and check deadlines.
+const BATCH: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct Dispatcher {
+    pub(super) acquires: Acquires,
+    pub(crate) retries: Retries,
+    /// The session whose socket outlives the runtime; see `crate::exit_flush`.
+    pub(super) exit_session: Option<SessionId>,
+}
+
+impl Dispatcher {
+    /// Encodes a batch of a session's queue into `out`.
+    ///
+    /// `env.now` must be later than every queued call, or a wait of 255 s could round up to 256.
+    pub(super) fn write(&mut self, env: &mut Env, id: SessionId, out: &mut Vec<u8>) {
+        let Some(session) = env.pool.sessions.get_mut(&id) else { return };
+        session.take_handshake_output(out);
+        let mut frames = 0;
+        while frames < BATCH {
+            let Some(session) = env.pool.sessions.get_mut(&id).filter(|session| session.open) else { return };
+            let before = out.len();
+            match session.queue.pop_front() {
+                None => return,
+                Some(Item::Cancel(owner, key)) => session.write_cancel(out, owner, key, env.now),
+                Some(Item::Retry(retry_id)) => {
+                    if let Some(retry) = self.retries.open().get(&retry_id).filter(|one| one.session == Some(id)) {
+                        session.write_retry(out, retry_id, retry, env.now);
+                    }
+                }
+                Some(Item::Acquire(request)) => self.acquires.write(env, id, request, out),
+            }
+            // Dropped requests do not count: after an empty batch the task would not poll again.
+            frames += usize::from(out.len() > before);
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, env: &mut Env, id: SessionId, event: ReplyEvent) {
+        match event {
+            ReplyEvent::Acquire(request, outcome) => self.acquires.complete(env.effects, request, outcome),
+            ReplyEvent::Orphaned(token, key, lease) => {
+                let domain = env.pool.sessions.get(&id).and_then(|session| session.domain.clone());
+                self.compensate(env, token, key, domain, lease);
+            }
+            ReplyEvent::Answered(retries, response) => {
+                for retry in retries {
+                    self.retries.complete(env, retry, response);
+                }
+            }
+            ReplyEvent::Extended { candidates, response, moment, lease } => {
+                self.retries.extended(env, &candidates, response, moment, lease);
+            }
+        }
+    }
+
+    pub(super) fn on_routes_changed(&mut self, env: &mut Env) {
+        if env.pool.leader.has_route() {
+            self.acquires.route_waiting(env);
+        }
+        if env.pool.is_ready() {
+            self.retries.route_waiting(env);
+        }
+    }
+
+    pub(super) fn on_domain_superseded(&mut self, env: &mut Env) {
+        self.retries.complete_if(env, Response::NotHeld, |env, retry| {
+            env.pool.domains.is_superseded(retry.domain.as_ref())
+        });
+    }
+
+    /// Cancels and fails a closed session's sent acquires, and reroutes everything else.
+    pub(super) fn on_session_closed(&mut self, env: &mut Env, mut session: Session) {
+        let (lost, unanswered) = session.drain(env.now);
+        let deadline = env.now + RETRY_TIMEOUT;
+        for Lost { request, owner, key, expires_by } in lost {
+            if let Some(reason) = session.close_reason.as_ref().filter(|reason| reason.kind == CloseKind::Auth) {
+                // A legacy server rejects the client token late, but it has processed no request.
+                self.acquires.complete(env.effects, request, Outcome::Refused(reason.clone()));
+                continue;
+            }
+            if session.extended {
+                self.retries.submit(env, Retry::cancel(owner, key, session.domain.clone(), deadline, expires_by));
+            } else {
+                self.retries.mark_uncertain(expires_by);
+            }
+            self.acquires.complete(env.effects, request, Outcome::Lost);
+        }
+        for item in session.queue.into_iter().chain(unanswered.into_iter().map(Item::Retry)) {
+            match item {
+                Item::Acquire(request) => self.acquires.route(env, request),
+                Item::Retry(retry) => self.retries.route(env, retry),
+                Item::Cancel(owner, key) => {
+                    // This cancel was marked uncertain when it overflowed the table.
+                    self.retries.submit(env, Retry::cancel(owner, key, session.domain.clone(), deadline, 0));
+                }
+            }
+        }
+    }
+
+    /// Handles a dropped acquire future: removes an unsent request, cancels a sent one, and releases a grant.
+    pub(super) fn cancel(&mut self, env: &mut Env, id: RequestId) {
+        let Some(request) = self.acquires.remove(env.effects, id) else { return };
+        match request.state {
+            State::Queued(Some(session)) => self.compact_queue(env, session),
+            State::Sent(session, owner) => self.cancel_sent(env, session, owner, request.key),
+            State::Answered(Outcome::Granted(grant)) => {
+                self.compensate(env, grant.token, request.key, grant.domain, request.lease);
+            }
+            State::Queued(None) | State::Answered(_) => {}
+        }
+    }
+
+    /// Keeps dropped requests from accumulating in a blocked write queue.
+    fn compact_queue(&self, env: &mut Env, id: SessionId) {
+        let Some(session) = env.pool.sessions.get_mut(&id) else { return };
+        if session.queue.len() > 2 * (self.acquires.unsent() + self.retries.len()) + BATCH {
+            session.queue.retain(|item| match item {
+                Item::Acquire(id) => self.acquires.requests.contains_key(id),
+                Item::Retry(id) => self.retries.open().contains_key(id),
+                Item::Cancel(..) => true,
+            });
+        }
+    }
+
+    /// Cancels a sent acquire on its own session. A legacy server cancels only when the session closes.
+    fn cancel_sent(&mut self, env: &mut Env, id: SessionId, owner: u64, key: Key) {
+        let Some(session) = env.pool.sessions.get_mut(&id) else { return };
+        let expires_by = session.abandon(owner, env.now);
+        if !session.extended {
+            self.retries.mark_uncertain(expires_by);
+            return env.pool.close_session(id, CloseKind::Closed, "a request was cancelled");
+        }
+        let cancel =
+            Retry::cancel(owner, key.clone(), session.domain.clone(), env.now + RETRY_TIMEOUT, expires_by);
+        if self.retries.submit(env, Retry { fatal: true, session: Some(id), ..cancel }).is_none() {
+            log::warn!("too many pending requests: sending a cancel without retries");
+            env.pool.enqueue(id, Item::Cancel(owner, key));
+        }
+    }
+
+    /// Releases, in the background, a grant that no caller holds.
+    pub(super) fn compensate(
+        &mut self,
+        env: &mut Env,
+        token: u64,
+        key: Key,
+        domain: Option<DomainName>,
+        lease: u16,
+    ) {
+        let expires_by = expires_by(env.now, lease);
+        if env.pool.is_running() {
+            let release = Retry { expires_by, ..Retry::release(token, key, domain, env.now + RETRY_TIMEOUT) };
+            if self.retries.submit(env, release).is_none() {
+                log::warn!("too many pending requests: a lock stays held until its lease expires");
+            }
+        } else if !env.pool.domains.is_superseded(domain.as_ref()) {
+            // No task remains to read the reply.
+            self.retries.mark_uncertain(expires_by);
+            if let Some(session) = self.exit_session {
+                let mut frame = Vec::new();
+                frames::encode_release(&mut frame, token, key.as_bytes());
+                env.effects.push(Deferred::ExitFrames(session, frame));
+            }
+        }
+    }
+
+    /// Fails all acquires when the broker closes. Cancels the sent ones and releases grants that no caller has taken.
+    pub(super) fn close(&mut self, env: &mut Env) {
+        let mut ids: Vec<RequestId> = self.acquires.requests.keys().copied().collect();
+        ids.sort_unstable();
+        for id in ids {
+            let Some(request) = self.acquires.requests.get_mut(&id) else { continue };
+            let (key, lease) = (request.key.clone(), request.lease);
+            match request.state {
+                State::Queued(_) => {}
+                State::Sent(session, owner) => self.cancel_sent(env, session, owner, key),
+                State::Answered(ref mut outcome) => {
+                    if let Outcome::Granted(grant) = std::mem::replace(outcome, Outcome::Lost) {
+                        self.compensate(env, grant.token, key, grant.domain, lease);
+                    }
+                }
+            }
+        }
+        self.acquires.fail_all(env.effects);
+    }
+
+    /// Writes all pending cleanup to the leader as the runtime shuts down. Repeating a frame is harmless.
+    pub(super) fn flush_on_exit(&mut self, env: &mut Env) {
+        let Some(session) = env.pool.leader.choose(true) else { return };
+        let extended = env.pool.sessions.get(&session).is_some_and(|session| session.extended);
+        let mut out = Vec::new();
+        for request in self.acquires.requests.values() {
+            match request.state {
+                State::Sent(_, owner) if extended => {
+                    frames::encode_cancel(&mut out, owner, request.key.as_bytes())
+                }
+                // A legacy server cancels only when the session closes, so its socket must not stay open.
+                State::Sent(..) => return,
+                _ => {}
+            }
+        }
+        for retry in self.retries.open().values() {
+            match retry.operation {
+                Operation::Release => frames::encode_release(&mut out, retry.number, retry.key.as_bytes()),
+                Operation::Cancel if extended => {
+                    frames::encode_cancel(&mut out, retry.number, retry.key.as_bytes())
+                }
+                Operation::Cancel | Operation::Extend(_) => {}
+            }
+        }
+        self.exit_session = Some(session);
+        env.effects.push(Deferred::ExitFrames(session, out));
+    }
+
+    /// Stops the pool and fails every remaining request.
+    pub(super) fn stop(&mut self, env: &mut Env) {
+        for mut session in env.pool.stop().into_values() {
+            // Their cancels are unconfirmed at best. Acquires without a caller are covered by the retry table.
+            for lost in session.drain(env.now).0 {
+                self.retries.mark_uncertain(lost.expires_by);
+            }
+        }
+        self.acquires.fail_all(env.effects);
+        self.retries.complete_if(env, Response::Missing, |_, _| true);
+    }
+}

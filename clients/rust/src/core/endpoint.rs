@@ -1,0 +1,52 @@
+//! The reconnect state of one connection. Its task is `crate::connection`.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::requests::{ConnectionId, SessionId};
+use super::session::{CloseKind, CloseReason};
+use crate::clock::{Nanos, SECOND};
+use crate::random::Random;
+
+#[derive(Default)]
+pub(super) struct Endpoint {
+    pub(super) id: ConnectionId,
+    pub(super) address: String,
+    /// False for an address learned from a leader hint.
+    pub(super) configured: bool,
+    pub(super) session: Option<SessionId>,
+    /// Set if the last attempt failed for a reason that retrying cannot fix.
+    pub(super) refusal: Option<CloseReason>,
+    /// Consecutive attempts that opened no session.
+    pub(super) failures: u32,
+    pub(super) backoff: Nanos,
+    pub(super) last_error: Option<CloseReason>,
+    /// When the session that just closed had opened.
+    pub(super) opened: Option<Nanos>,
+    pub(super) wake: Arc<Notify>,
+}
+
+impl Endpoint {
+    /// Records a failed attempt or a closed session, and returns the delay before the next attempt.
+    pub(super) fn back_off(&mut self, (first, longest): (Nanos, Nanos), random: &mut Random, now: Nanos) -> Nanos {
+        self.session = None;
+        let lasted = self.opened.take().map(|opened| now.saturating_sub(opened));
+        // A shorter session does not reset the back-off, so a flapping server is not flooded.
+        if lasted.is_some_and(|lasted| lasted >= SECOND) {
+            self.backoff = first;
+        }
+        self.failures = if lasted.is_some() { 0 } else { self.failures + 1 };
+        self.refusal = self
+            .last_error
+            .clone()
+            .filter(|error| matches!(error.kind, CloseKind::Auth | CloseKind::Protocol | CloseKind::Tls));
+        // Apply jitter after the cap, so that clients stay spread out during a long outage.
+        let delay = random.jitter(self.backoff);
+        self.backoff = (self.backoff * 2).min(longest);
+        let level = if self.failures <= 1 { log::Level::Warn } else { log::Level::Info };
+        let detail = self.last_error.as_ref().map_or("", |error| &error.detail);
+        log::log!(level, "{}: {detail}; reconnecting in {:.1} s", self.address, delay as f64 / SECOND as f64);
+        delay
+    }
+}

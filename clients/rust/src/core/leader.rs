@@ -1,0 +1,115 @@
+//! Tracks the leader from hints and picks the session for each request.
+//!
+//! A node is the leader if a hint (`L`) names it. The latest hint wins, and a `V` reply withdraws one.
+
+use std::collections::BTreeMap;
+
+use super::domain::Domains;
+use super::requests::SessionId;
+use super::session::{Role, Session};
+use crate::clock::Nanos;
+
+pub(super) type Sessions = BTreeMap<SessionId, Session>;
+
+#[derive(Default)]
+pub(super) struct LeaderTracker {
+    address: Option<String>,
+    /// The session to the leader.
+    session: Option<SessionId>,
+    /// Usable sessions whose role is unknown.
+    unknown: Vec<SessionId>,
+    /// The legacy sessions in `unknown`. Legacy servers send no hints, so any of them can stand in for the leader.
+    legacy: Vec<SessionId>,
+    rotation: usize,
+}
+
+impl LeaderTracker {
+    /// The address in the latest hint.
+    pub(super) fn address(&self) -> Option<&str> {
+        self.address.as_deref()
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.session.is_some() || !self.legacy.is_empty()
+    }
+
+    /// Applies a hint from session `source`. Returns whether a usable session reaches the named node.
+    pub(super) fn hint(
+        &mut self,
+        sessions: &mut Sessions,
+        domains: &Domains,
+        source: SessionId,
+        address: &str,
+        now: Nanos,
+    ) -> bool {
+        if self.address() != Some(address) {
+            log::info!("the leader is {address}");
+            self.address = Some(address.to_owned());
+        }
+        let names_itself = sessions.get(&source).is_some_and(|session| session.node() == address);
+        let mut reached = false;
+        for (id, session) in sessions.iter_mut().filter(|(_, session)| usable(session, domains)) {
+            if session.node() == address {
+                session.role = Role::Leader;
+                session.clear_deposed();
+                reached = true;
+            } else if *id == source {
+                session.role = Role::Follower;
+                session.mark_deposed(now);
+            } else if names_itself {
+                // The rival claim may be stale, so shorten this node's deadlines but keep its role.
+                session.mark_deposed(now);
+            }
+        }
+        reached
+    }
+
+    /// Applies a `V` reply from session `source`.
+    pub(super) fn not_leader(&mut self, sessions: &mut Sessions, source: SessionId) {
+        let Some(session) = sessions.get_mut(&source) else { return };
+        session.role = Role::Follower;
+        if self.address() == Some(session.node()) {
+            self.address = None;
+            sessions.values_mut().filter(|other| other.role == Role::Leader).for_each(Session::clear_deposed);
+        }
+    }
+
+    /// Recomputes the routes after a change of sessions, roles or domain.
+    pub(super) fn update(&mut self, sessions: &Sessions, domains: &Domains) {
+        let with_role =
+            |role| sessions.iter().filter(move |(_, session)| session.role == role && usable(session, domains));
+        // Keep the current session among equals: switching between two sessions to one leader reorders requests.
+        self.session = with_role(Role::Leader)
+            .min_by_key(|(id, session)| {
+                (self.address() != Some(session.node()), Some(**id) != self.session, session.opened)
+            })
+            .map(|(id, _)| *id);
+        self.unknown = with_role(Role::Unknown).map(|(id, _)| *id).collect();
+        self.legacy = self.unknown.iter().copied().filter(|id| !sessions[id].extended).collect();
+    }
+
+    /// Picks the leader's session. Without one, and unless `leader_only`, rotates over nodes of unknown role.
+    pub(super) fn choose(&mut self, leader_only: bool) -> Option<SessionId> {
+        let candidates = if leader_only { &self.legacy } else { &self.unknown };
+        if self.session.is_some() || candidates.is_empty() {
+            return self.session;
+        }
+        self.rotation = self.rotation.wrapping_add(1);
+        Some(candidates[self.rotation % candidates.len()])
+    }
+
+    pub(super) fn has_route(&self) -> bool {
+        self.session.is_some() || !self.unknown.is_empty()
+    }
+}
+
+/// Whether a session is open and belongs to the current domain.
+fn usable(session: &Session, domains: &Domains) -> bool {
+    if !session.open || domains.is_superseded(session.domain.as_ref()) {
+        return false;
+    }
+    if session.extended {
+        return session.domain.is_some() || session.banner.as_ref().is_some_and(|banner| banner.standalone);
+    }
+    domains.current().is_none()
+}

@@ -1,0 +1,332 @@
+//! The connection pool: which addresses are dialled, which sessions are open, and which one reaches the leader.
+//!
+//! The pool knows nothing about callers. It reports changes as [`PoolEvent`]s.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::domain::{Domains, Verdict};
+use super::endpoint::Endpoint;
+use super::leader::{LeaderTracker, Sessions};
+use super::requests::{ConnectionId, SessionId};
+use super::session::{CloseKind, CloseReason, Item, Role, Session, StatusEvent};
+use crate::clock::Nanos;
+use crate::random::Random;
+
+/// Limit on connections to addresses learned from leader hints.
+const HINTED_MAX: usize = 8;
+/// A hinted address is dropped after this many consecutive failures, unless it is the current leader.
+const HINTED_FAILURES_MAX: u32 = 5;
+
+/// A broker's options. This has no `Debug`, because the client token is a secret.
+pub(crate) struct Settings {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) token: String,
+    /// The client description sent in `H`.
+    pub(crate) hello: Vec<u8>,
+    /// Whether TLS verifies server names.
+    pub(crate) verified: bool,
+    pub(crate) allow_future_domain: bool,
+    /// The first and the longest reconnect delay.
+    pub(crate) backoff: (Nanos, Nanos),
+}
+
+pub(super) enum PoolEvent {
+    /// A new connection needs a task.
+    Dial(ConnectionId, String, Arc<Notify>),
+    /// A connection's task has work to do.
+    Wake(Arc<Notify>),
+    /// Requests that wait for a session may now get one.
+    RoutesChanged,
+    /// Acquires that wait for a session may now have to fail.
+    Unavailable,
+    DomainSuperseded,
+    /// The session still holds its queued and unanswered requests.
+    SessionClosed(Box<Session>),
+}
+
+pub(crate) struct Pool {
+    pub(crate) settings: Settings,
+    pub(crate) domains: Domains,
+    /// The broker accepts no new requests and dials no new addresses.
+    pub(crate) closing: bool,
+    pub(super) connections: Vec<Endpoint>,
+    pub(super) sessions: Sessions,
+    pub(super) leader: LeaderTracker,
+    /// Set while every configured address rejects this client.
+    refusal: Option<CloseReason>,
+    events: VecDeque<PoolEvent>,
+    random: Random,
+    next_id: u64,
+}
+
+impl Pool {
+    pub(super) fn new(settings: Settings, random: Random) -> Self {
+        Self {
+            settings,
+            domains: Domains::default(),
+            closing: false,
+            connections: Vec::new(),
+            sessions: Sessions::new(),
+            leader: LeaderTracker::default(),
+            refusal: None,
+            events: VecDeque::new(),
+            random,
+            next_id: 0,
+        }
+    }
+
+    pub(super) fn next_event(&mut self) -> Option<PoolEvent> {
+        self.events.pop_front()
+    }
+
+    pub(super) fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    pub(crate) fn jittered(&mut self, delay: Nanos) -> Nanos {
+        self.random.jitter(delay)
+    }
+
+    // --- status
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
+    /// Whether a session reaches a serving leader.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.leader.is_ready()
+    }
+
+    /// Whether this connection's task should keep running.
+    pub(crate) fn is_wanted(&self, id: ConnectionId) -> bool {
+        self.connections.iter().any(|connection| connection.id == id)
+    }
+
+    pub(super) fn refusal(&self) -> Option<&CloseReason> {
+        self.refusal.as_ref()
+    }
+
+    /// The refusal, if its cause is the client token.
+    pub(crate) fn refused_token(&self) -> Option<&CloseReason> {
+        self.refusal().filter(|reason| reason.kind == CloseKind::Auth)
+    }
+
+    /// Each address's latest error, as a suffix for error messages.
+    pub(crate) fn last_problems(&self) -> String {
+        let describe = |one: &Endpoint| Some(format!("{}: {}", one.address, one.last_error.as_ref()?.detail));
+        let mut problems: Vec<String> = self.connections.iter().filter_map(describe).collect();
+        problems.dedup();
+        if problems.is_empty() { String::new() } else { format!(" ({})", problems.join("; ")) }
+    }
+
+    // --- connections
+
+    /// Dials every configured address.
+    pub(super) fn start(&mut self) {
+        let mut addresses = self.settings.addresses.clone();
+        if addresses.len() == 1 {
+            // A spare connection takes over if the first one fails silently.
+            addresses.extend_from_within(..);
+        }
+        for address in addresses {
+            self.dial(address, true);
+        }
+    }
+
+    /// Removes all connections and returns their sessions.
+    pub(super) fn stop(&mut self) -> Sessions {
+        self.events.extend(self.connections.drain(..).map(|connection| PoolEvent::Wake(connection.wake)));
+        self.leader = LeaderTracker::default();
+        self.refusal = None;
+        std::mem::take(&mut self.sessions)
+    }
+
+    fn dial(&mut self, address: String, configured: bool) {
+        let (id, backoff) = (self.new_id(), self.settings.backoff.0);
+        let connection = Endpoint { id, address, configured, backoff, ..Endpoint::default() };
+        self.events.push_back(PoolEvent::Dial(id, connection.address.clone(), connection.wake.clone()));
+        self.connections.push(connection);
+    }
+
+    fn dial_hinted(&mut self, address: &str) {
+        if !self.settings.verified || self.closing || self.connections.iter().any(|one| one.address == address) {
+            return;
+        }
+        // Hinted connections follow the configured ones, oldest first.
+        let oldest = self.connections.partition_point(|connection| connection.configured);
+        if self.connections.len() - oldest >= HINTED_MAX {
+            let evicted = self.connections.remove(oldest);
+            self.events.push_back(PoolEvent::Wake(evicted.wake));
+            if let Some(session) = evicted.session {
+                self.close_session(session, CloseKind::Closed, "evicted for a newer leader hint");
+            }
+        }
+        log::info!("connecting to the leader at {address}, which is not a configured address");
+        self.dial(address.to_owned(), false);
+    }
+
+    /// Starts a session after TCP and TLS are established. Returns `None` if the connection was removed.
+    pub(crate) fn connected(&mut self, id: ConnectionId, now: Nanos) -> Option<SessionId> {
+        let session_id = self.new_id();
+        let connection = find(&mut self.connections, id)?;
+        connection.session = Some(session_id);
+        let (token, hello) = (self.settings.token.clone(), self.settings.hello.clone());
+        self.sessions.insert(session_id, Session::new(id, connection.address.clone(), token, hello, now));
+        Some(session_id)
+    }
+
+    /// Records a failed dial, or a closed session if `error` is `None`. Returns the reconnect delay, or `None` to stop.
+    pub(super) fn disconnected(
+        &mut self,
+        id: ConnectionId,
+        error: Option<CloseReason>,
+        now: Nanos,
+    ) -> Option<Nanos> {
+        let connection = find(&mut self.connections, id)?;
+        connection.last_error = error.or(connection.last_error.take());
+        let delay = connection.back_off(self.settings.backoff, &mut self.random, now);
+        if !connection.configured
+            && connection.failures >= HINTED_FAILURES_MAX
+            && self.leader.address() != Some(&connection.address)
+        {
+            self.connections.retain(|connection| connection.id != id);
+            return None;
+        }
+        let all_refuse = self.connections.iter().all(|one| !one.configured || one.refusal.is_some())
+            && !self.sessions.values().any(|session| session.open);
+        self.refusal = self.connections[0].refusal.clone().filter(|_| all_refuse);
+        if all_refuse {
+            self.events.push_back(PoolEvent::Unavailable);
+        }
+        Some(delay)
+    }
+
+    // --- sessions
+
+    /// Adds an item to a session's write queue.
+    pub(super) fn enqueue(&mut self, id: SessionId, item: Item) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        if session.queue.is_empty() {
+            let connection = find(&mut self.connections, session.connection);
+            self.events.extend(connection.map(|connection| PoolEvent::Wake(connection.wake.clone())));
+        }
+        session.queue.push_back(item);
+    }
+
+    pub(super) fn close_session(&mut self, id: SessionId, kind: CloseKind, detail: &str) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.fail(kind, detail);
+            self.remove_if_closed(id);
+        }
+    }
+
+    pub(super) fn remove_if_closed(&mut self, id: SessionId) {
+        if self.sessions.get(&id).is_none_or(|session| session.close_reason.is_none()) {
+            return;
+        }
+        let Some(session) = self.sessions.remove(&id) else { return };
+        if let Some(connection) = find(&mut self.connections, session.connection) {
+            connection.last_error.clone_from(&session.close_reason);
+            connection.opened = session.opened;
+            self.events.push_back(PoolEvent::Wake(connection.wake.clone()));
+        }
+        self.update_routes();
+        self.events.push_back(PoolEvent::SessionClosed(Box::new(session)));
+    }
+
+    // --- leader and domain
+
+    pub(super) fn on_status(&mut self, id: SessionId, event: StatusEvent, now: Nanos) {
+        match event {
+            StatusEvent::Ready => self.on_ready(id, now),
+            StatusEvent::LeaderHint(address) => self.on_hint(id, &address, now),
+            StatusEvent::Moved(address) => {
+                self.on_hint(id, &address, now);
+                self.close_session(id, CloseKind::Io, &format!("the server redirected to {address}"));
+            }
+            // A deposed leader sends one `V` per waiter. Only the first changes the routes.
+            StatusEvent::NotLeader if self.sessions.get(&id).is_some_and(|one| one.role == Role::Follower) => {
+                return;
+            }
+            StatusEvent::NotLeader => self.leader.not_leader(&mut self.sessions, id),
+            StatusEvent::Serves => {
+                self.follow_domain(id);
+            }
+        }
+        self.update_routes();
+    }
+
+    fn update_routes(&mut self) {
+        self.leader.update(&self.sessions, &self.domains);
+        self.events.push_back(PoolEvent::RoutesChanged);
+    }
+
+    fn on_ready(&mut self, id: SessionId, now: Nanos) {
+        let Some(session) = self.sessions.get(&id) else { return };
+        let Some(connection) = find(&mut self.connections, session.connection) else { return };
+        log::debug!(
+            "{}: session open, leader {}",
+            session.address,
+            session.leader.as_deref().unwrap_or("unknown")
+        );
+        connection.refusal = None;
+        self.refusal = None;
+        // A banner's domain counts only once its node names a serving leader.
+        if let Some(leader) = session.leader.clone() {
+            self.on_hint(id, &leader, now);
+        }
+    }
+
+    fn on_hint(&mut self, id: SessionId, address: &str, now: Nanos) {
+        if !self.follow_domain(id) {
+            return;
+        }
+        if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now) {
+            self.dial_hinted(address);
+        }
+        // The hint may have shortened the deadlines of other sessions.
+        self.events.extend(self.connections.iter().map(|connection| PoolEvent::Wake(connection.wake.clone())));
+    }
+
+    /// Adopts a serving session's domain if it is newer. Returns whether the session is in the current domain.
+    fn follow_domain(&mut self, id: SessionId) -> bool {
+        let Some(banner) = self.sessions.get(&id).and_then(|session| session.banner.as_ref()) else {
+            return false;
+        };
+        if banner.extended && banner.domain.is_none() && !banner.standalone {
+            // The node joined a domain after it sent its banner. Reconnect to learn which one.
+            self.close_session(id, CloseKind::Io, "the node has joined a domain");
+            return false;
+        }
+        match self.domains.observe(banner, self.settings.allow_future_domain) {
+            Verdict::Followed => true,
+            Verdict::Older => false,
+            Verdict::Refused(reason) => {
+                self.close_session(id, CloseKind::Protocol, &reason);
+                false
+            }
+            Verdict::Newer => {
+                let detail =
+                    format!("the cluster started the new domain {}", banner.domain.as_deref().unwrap_or_default());
+                log::warn!("{detail}; all earlier tickets are lost");
+                self.leader = LeaderTracker::default();
+                let superseded =
+                    self.sessions.iter().filter(|(_, one)| self.domains.is_superseded(one.domain.as_ref()));
+                for id in superseded.map(|(id, _)| *id).collect::<Vec<_>>() {
+                    self.close_session(id, CloseKind::Io, &detail);
+                }
+                self.events.push_back(PoolEvent::DomainSuperseded);
+                true
+            }
+        }
+    }
+}
+
+fn find(connections: &mut [Endpoint], id: ConnectionId) -> Option<&mut Endpoint> {
+    connections.iter_mut().find(|connection| connection.id == id)
+}

@@ -1,0 +1,194 @@
+//! The table of retryable requests: releases, extensions and cancels.
+//!
+//! All three are idempotent, because they name an exact fencing token or a single-use owner. Each is retried until it
+//! is answered or five seconds have passed since the call.
+//!
+//! Invariant: every cleanup whose outcome no caller sees is open in this table, was answered, or expires by
+//! `uncertain_until`. If nothing is open and that time has passed, no abandoned lock is held or can still be granted.
+//! `TicketBroker::settled` reports exactly this.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::effects::Deferred;
+use super::env::Env;
+use super::requests::{Operation, Response, Retry, RetryId, SessionId};
+use super::session::Item;
+use crate::clock::{Nanos, SECOND};
+
+/// The total time for all attempts of one request.
+pub(crate) const RETRY_TIMEOUT: Nanos = 5 * SECOND;
+/// Limit on a broker's open retryable requests.
+pub(super) const RETRIES_MAX: usize = 65_536;
+
+#[derive(Default)]
+pub(crate) struct Retries {
+    open: HashMap<RetryId, Retry>,
+    /// The open requests that have no session.
+    waiting: BTreeSet<RetryId>,
+    uncertain_until: Nanos,
+    watches: HashMap<u64, Watch>,
+    next_id: u64,
+}
+
+/// The progress of one `settled` call.
+struct Watch {
+    remaining: BTreeSet<RetryId>,
+    /// A watched request, or an earlier one, got no reply.
+    failed: bool,
+}
+
+impl Retries {
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn open(&self) -> &HashMap<RetryId, Retry> {
+        &self.open
+    }
+
+    /// Adds a request and sends it on `retry.session`, or else to the leader. Returns `None` if the table is full.
+    pub(super) fn submit(&mut self, env: &mut Env, retry: Retry) -> Option<RetryId> {
+        if !env.pool.is_running() || self.open.len() >= RETRIES_MAX {
+            self.mark_uncertain(retry.expires_by);
+            return None;
+        }
+        self.next_id += 1;
+        let (id, session) = (self.next_id, retry.session);
+        env.effects.wake_by(retry.deadline);
+        self.open.insert(id, retry);
+        match session {
+            Some(session) => env.pool.enqueue(session, Item::Retry(id)),
+            None => self.route(env, id),
+        }
+        Some(id)
+    }
+
+    /// Starts a new attempt at the leader, or lets the request wait for one.
+    pub(super) fn route(&mut self, env: &mut Env, id: RetryId) {
+        let Some(retry) = self.open.get_mut(&id) else { return };
+        if env.pool.domains.is_superseded(retry.domain.as_ref()) {
+            // A superseded domain never returns, so it holds no locks.
+            return self.complete(env, id, Response::NotHeld);
+        }
+        // Legacy servers support only releases.
+        let supports = |id: &SessionId| {
+            retry.operation == Operation::Release || env.pool.sessions.get(id).is_some_and(|one| one.extended)
+        };
+        retry.session = env.pool.leader.choose(true).filter(supports);
+        retry.fatal = false;
+        match retry.session {
+            Some(session) => env.pool.enqueue(session, Item::Retry(id)),
+            None => {
+                self.waiting.insert(id);
+            }
+        }
+    }
+
+    pub(super) fn route_waiting(&mut self, env: &mut Env) {
+        for id in std::mem::take(&mut self.waiting) {
+            self.route(env, id);
+        }
+    }
+
+    /// Applies a reply to the first of these extensions that is still open.
+    pub(super) fn extended(
+        &mut self,
+        env: &mut Env,
+        ids: &[RetryId],
+        response: Response,
+        sent: Nanos,
+        lease: u16,
+    ) {
+        let Some((&id, retry)) = ids.iter().find_map(|id| self.open.get_key_value(id)) else { return };
+        if let Some(ticket) = retry.ticket.as_ref().filter(|_| response == Response::Extended) {
+            ticket.apply_extension(response, sent, lease, env.now);
+        }
+        self.complete(env, id, response);
+    }
+
+    /// Removes a request and reports its response to the ticket, the caller and any watch.
+    pub(super) fn complete(&mut self, env: &mut Env, id: RetryId, response: Response) {
+        let Some(retry) = self.open.remove(&id) else { return };
+        self.waiting.remove(&id);
+        if response == Response::Missing {
+            self.mark_uncertain(retry.expires_by);
+            if let Some(session) = retry.session.and_then(|id| env.pool.sessions.get_mut(&id)) {
+                session.forget(id, &retry);
+            }
+        }
+        if let Some(ticket) = retry.ticket {
+            match retry.operation {
+                Operation::Release => ticket.release_answered(id, response),
+                // `extended` has already applied a successful extension.
+                Operation::Extend(_) if response != Response::Extended => {
+                    ticket.apply_extension(response, 0, 0, env.now)
+                }
+                _ => {}
+            }
+            env.effects.push(Deferred::Ticket(ticket));
+        }
+        if let Some(reply) = retry.reply {
+            env.effects.push(Deferred::Reply(reply, response));
+        }
+        for watch in self.watches.values_mut() {
+            watch.failed |= watch.remaining.remove(&id) && response == Response::Missing;
+        }
+        if !self.watches.is_empty() {
+            env.effects.notify_all(env.effects.retry_finished.clone());
+        }
+        if env.pool.closing && self.open.is_empty() {
+            env.effects.wake_timer();
+        }
+    }
+
+    /// Completes every matching request, oldest first.
+    pub(super) fn complete_if(
+        &mut self,
+        env: &mut Env,
+        response: Response,
+        matches: impl Fn(&Env, &Retry) -> bool,
+    ) {
+        let ids = self.open.iter().filter(|(_, retry)| matches(env, retry)).map(|(id, _)| *id);
+        for id in ids.collect::<BTreeSet<_>>() {
+            self.complete(env, id, response);
+        }
+    }
+
+    pub(super) fn expire(&mut self, env: &mut Env) {
+        self.complete_if(env, Response::Missing, |env, retry| env.now >= retry.deadline);
+        env.effects.schedule_scan(self.open.values().map(|retry| retry.deadline), env.now);
+    }
+
+    // --- `TicketBroker::settled`
+
+    /// Records that an abandoned lock may be held until `until`.
+    pub(super) fn mark_uncertain(&mut self, until: Nanos) {
+        self.uncertain_until = self.uncertain_until.max(until);
+    }
+
+    /// Records that no caller will see the outcome of this release, or (`None`) of one that has already failed.
+    pub(crate) fn mark_unobserved(&mut self, id: Option<RetryId>, expires_by: Nanos) {
+        match id.and_then(|id| self.open.get_mut(&id)) {
+            Some(retry) => retry.expires_by = expires_by,
+            None => self.mark_uncertain(expires_by),
+        }
+    }
+
+    /// Starts watching the requests that are open now.
+    pub(crate) fn watch(&mut self, now: Nanos) -> u64 {
+        self.next_id += 1;
+        let remaining = self.open.keys().copied().collect();
+        self.watches.insert(self.next_id, Watch { remaining, failed: now < self.uncertain_until });
+        self.next_id
+    }
+
+    /// Whether every watched request was answered, or `None` while that is undecided.
+    pub(crate) fn settled(&self, watch: u64) -> Option<bool> {
+        let watch = self.watches.get(&watch)?;
+        if watch.failed { Some(false) } else { watch.remaining.is_empty().then_some(true) }
+    }
+
+    pub(crate) fn unwatch(&mut self, watch: u64) {
+        self.watches.remove(&watch);
+    }
+}

@@ -1,0 +1,117 @@
+//! The state of one lease, shared by its ticket and the core.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use crate::clock::{Nanos, SECOND};
+use crate::core::requests::{DomainName, Key, Response, RetryId};
+use crate::protocol::fields::LEASE_MAX;
+
+/// Lease state shared by a `Ticket` and its pending releases and extensions, which can outlive it.
+#[derive(Debug)]
+pub(crate) struct LeaseState {
+    pub(crate) key: Key,
+    pub(crate) token: u64,
+    /// `None` for a legacy server.
+    pub(crate) domain: Option<DomainName>,
+    inner: Mutex<Inner>,
+    /// Notified when a release or extension finishes.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Debug)]
+pub(crate) struct Inner {
+    pub(crate) expiry: Nanos,
+    /// Seconds.
+    pub(crate) lease: u16,
+    /// The longest lease requested. An unanswered extension may have been applied.
+    pub(crate) longest: u16,
+    pub(crate) lost: bool,
+    /// The result of the first answered release.
+    pub(crate) result: Option<bool>,
+    /// The release in progress.
+    pub(crate) releasing: Option<RetryId>,
+    /// The number of releases that got no reply.
+    pub(crate) failures: u64,
+    /// A release was started, so dropping the ticket must not start another.
+    pub(crate) release_started: bool,
+}
+
+impl LeaseState {
+    pub(crate) fn new(key: Key, token: u64, domain: Option<DomainName>, lease: u16, expiry: Nanos) -> Self {
+        let inner = Inner {
+            expiry,
+            lease,
+            longest: lease,
+            lost: false,
+            result: None,
+            releasing: None,
+            failures: 0,
+            release_started: false,
+        };
+        Self { key, token, domain, inner: Mutex::new(inner), changed: Notify::new() }
+    }
+
+    /// State for a release by key and token. It has no provable lease, and dropping its ticket does nothing.
+    pub(crate) fn from_token(key: Key, token: u64) -> Self {
+        let state = Self::new(key, token, None, LEASE_MAX as u16, 0);
+        state.inner().release_started = true;
+        state
+    }
+
+    pub(crate) fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn notify(&self) {
+        self.changed.notify_waiters();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn expiry(&self) -> Nanos {
+        self.inner().expiry
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_lost(&self, now: Nanos) -> bool {
+        self.inner().is_lost(now)
+    }
+
+    pub(crate) fn release_answered(&self, retry: RetryId, response: Response) {
+        let mut inner = self.inner();
+        if inner.releasing == Some(retry) {
+            inner.releasing = None;
+        }
+        match response {
+            Response::Released => inner.result = Some(true),
+            Response::NotHeld => {
+                inner.result = Some(false);
+                inner.lost = true;
+            }
+            Response::Extended | Response::Missing => inner.failures += 1,
+        }
+    }
+
+    /// `moment` is the send time of the earliest unanswered extension.
+    pub(crate) fn apply_extension(&self, response: Response, moment: Nanos, lease: u16, now: Nanos) {
+        let mut inner = self.inner();
+        if inner.is_lost(now) {
+            // The caller may have seen the lease expire, so a late reply must not revive it.
+            inner.lost = true;
+        } else if response == Response::Extended {
+            // The server never shortens a lease: it keeps the longer one.
+            inner.lease = inner.lease.max(lease);
+            inner.expiry = inner.expiry.max(moment + u64::from(inner.lease) * SECOND / 1000 * 998);
+        } else if response == Response::NotHeld {
+            inner.lost = true;
+        }
+    }
+}
+
+impl Inner {
+    /// A ticket that was released in time does not become lost at its expiry.
+    pub(crate) fn is_lost(&self, now: Nanos) -> bool {
+        self.lost || (self.result != Some(true) && now >= self.expiry)
+    }
+}
