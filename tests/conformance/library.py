@@ -1,9 +1,8 @@
-"""The libraries under test, and the processes that drive them (the line protocol of README.md, from our side)."""
+"""The libraries under test, and the harness side of the driver protocol in README.md."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import json
 import os
@@ -15,27 +14,25 @@ from typing import Any, NamedTuple
 PROJECT = Path(__file__).parents[2]
 LINE_BYTES = 1024 * 1024
 ANSWER_S = 60.0
-"""No call takes longer in these scenarios; a driver that does not answer by then hangs."""
+"""A driver that takes longer than this to answer is considered hung."""
 
 
 class Library(NamedTuple):
-    """A client library, and the command that drives it; no command where it is not built here."""
+    """A client library. `command` starts its driver, and is empty if the driver is not built."""
 
     name: str
     command: Sequence[str]
     missing: str = ""
     """Why there is no command."""
     blocking: bool = False
-    """It has blocking calls as well."""
+    """Whether the library also has blocking calls."""
 
 
 def python_library() -> Library:
-    """This project's own."""
     return Library("python", (sys.executable, "-m", "tests.conformance.driver"), blocking=True)
 
 
 def rust_library() -> Library:
-    """The crate's driver, where somebody built it."""
     named = os.environ.get("TICKETING_RUST_DRIVER")
     target = PROJECT / "clients" / "rust" / "target"
     found = (
@@ -69,7 +66,7 @@ class Driver:
     """One driver process."""
 
     def __init__(self, library: Library, log: Path) -> None:
-        """`log`: where its standard error goes."""
+        """`log` receives the driver's standard error."""
         self.library = library
         self._numbers = itertools.count(1)
         self._open: dict[int, tuple[dict[str, Any], asyncio.Future[dict[str, Any]]]] = {}
@@ -94,12 +91,12 @@ class Driver:
         assert self._process.stdout is not None
         async with asyncio.timeout(ANSWER_S):
             first = await self._process.stdout.readline()
-        assert first, f"the driver ended before it was ready:\n{self.said()}"
+        assert first, f"the driver ended before it was ready:\n{self.stderr()}"
         assert json.loads(first) == {"ready": True, "library": self.library.name}, first
         self._reading = asyncio.create_task(self._read())
 
-    def begin(self, do: str, **arguments: Any) -> Asked:
-        """Hands over a call."""
+    def begin(self, do: str, **arguments: Any) -> Call:
+        """Send a call without waiting for its result."""
         assert self._process is not None
         assert self._process.stdin is not None
         number = next(self._numbers)
@@ -110,7 +107,7 @@ class Driver:
             self._fail(self.fault)
         else:
             self._process.stdin.write(json.dumps(call).encode() + b"\n")
-        return Asked(number, call, future)
+        return Call(number, call, future)
 
     async def _read(self) -> None:
         assert self._process is not None
@@ -118,29 +115,29 @@ class Driver:
         while line := await self._process.stdout.readline():
             answer = json.loads(line)
             if "fault" in answer:
-                self._fail(f"the {self.library.name} library has a fault: {answer['fault']}")
+                self._fail(f"internal error in the {self.library.name} library: {answer['fault']}")
                 continue
             found = self._open.pop(answer["id"], None)
             if found is None:
-                self._fail(f"an answer to no call: {line!r}")
+                self._fail(f"the driver answered an unknown call: {line!r}")
             elif not found[1].done():
                 found[1].set_result(answer)
-        self._fail("the driver ended")
+        self._fail("the driver exited")
 
     def _fail(self, fault: str) -> None:
         self.fault = self.fault or fault
         for _, future in self._open.values():
             if not future.done():
                 future.set_exception(AssertionError(self.fault))
-                future.exception()  # heard, whether or not somebody awaits it
+                future.exception()  # Avoid a "never retrieved" warning.
         self._open.clear()
 
-    def said(self) -> str:
-        """The last of what the process wrote to its standard error."""
+    def stderr(self) -> str:
+        """Return the end of the driver's standard error."""
         return self._log.read_bytes()[-6000:].decode(errors="replace") if self._log.exists() else ""
 
     async def end(self) -> int:
-        """Ends its input, and returns its exit status."""
+        """Close the driver's input and return its exit status."""
         process = self._process
         if process is None:
             return 0
@@ -152,7 +149,7 @@ class Driver:
         except TimeoutError:
             process.kill()
             await process.wait()
-            raise AssertionError("the driver did not end at the end of its input") from None
+            raise AssertionError("the driver did not exit after its input closed") from None
         finally:
             if self._reading is not None:
                 await asyncio.wait([self._reading], timeout=5)
@@ -162,8 +159,8 @@ class Driver:
         return status
 
 
-class Asked:
-    """A call under way. Awaited, it returns what the library answered; CallError where that is an error."""
+class Call:
+    """A pending driver call."""
 
     def __init__(self, number: int, call: dict[str, Any], future: asyncio.Future[dict[str, Any]]) -> None:
         self.number = number
@@ -172,22 +169,21 @@ class Asked:
 
     @property
     def done(self) -> bool:
-        """Whether it was answered."""
         return self._future.done()
 
     async def answer(self) -> dict[str, Any]:
-        """What it brought."""
+        """Return the call's result, or raise CallError."""
         async with asyncio.timeout(ANSWER_S):
             answer = await asyncio.shield(self._future)
         if "error" in answer:
             raise CallError(self._call, answer)
-        brought: dict[str, Any] = answer["ok"]
-        return brought
+        result: dict[str, Any] = answer["ok"]
+        return result
 
     async def failure(self) -> CallError:
-        """The error that it ends with."""
+        """Assert that the call fails, and return the error."""
         try:
-            brought = await self.answer()
+            result = await self.answer()
         except CallError as error:
             return error
-        raise AssertionError(f"{self._call['do']} succeeded: {brought}")
+        raise AssertionError(f"{self._call['do']} succeeded: {result}")

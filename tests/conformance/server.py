@@ -1,10 +1,9 @@
-"""A server that speaks the wire and does as a scenario tells it, misbehaviour included."""
+"""A scripted server that speaks the wire protocol and misbehaves on request."""
 
 from __future__ import annotations
 
 import asyncio
 import base64
-import contextlib
 import secrets
 import socket
 import ssl
@@ -18,21 +17,21 @@ from tests.conformance.wire import Frame
 FIRST_TOKEN = 1_700_000_000 << 20
 DOMAIN = f"{FIRST_TOKEN}.00000000000000aa"
 OWN = "own"
-"""In place of an address: the server's own."""
+"""A placeholder for the server's own address."""
 NEXT_S = 30.0
-"""What a client does at once is there by then, however busy the machine is."""
+"""How long to wait for something that a client should do immediately."""
 KEEP_ALIVE_S = 3.0
 
 
 class Request(NamedTuple):
-    """A frame of a client, the session that it came by, and when."""
+    """A client frame, with its session and arrival time."""
 
     session: Session
     frame: Frame
     at: float
 
     def grant(self, token: int, waited_ms: int = 0) -> None:
-        """`G`, or `A` where `A` was asked."""
+        """Reply with `G`, or with `A` to a legacy acquire."""
         number, key = self.frame.number, self.frame.key
         if self.frame.opcode == "Q":
             self.session.send(wire.granted_waited(token, number, waited_ms, key))
@@ -41,9 +40,9 @@ class Request(NamedTuple):
             self.session.send(wire.granted(token, number, key))
 
     def answer(self, opcode: str) -> None:
-        """`T`, `B`, `V` to an acquire; `R`, `N` to a release or a cancel; `X`, `N` to an extension.
+        """Reply with an opcode that echoes the request's number and key.
 
-        A release or a cancel that comes again, as its answer was slow on a busy machine, gets the same answer.
+        Clients resend slow releases and cancels, so a repeat automatically gets the same reply.
         """
         if self.frame.opcode in "RC":
             self.session.server.answered[self.frame.raw] = opcode
@@ -51,7 +50,7 @@ class Request(NamedTuple):
 
 
 class Session(asyncio.Protocol):
-    """One connection as the server has it."""
+    """The server side of one connection."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -70,7 +69,7 @@ class Session(asyncio.Protocol):
 
     @property
     def open(self) -> bool:
-        """Between the first line and the end."""
+        """Whether the handshake has finished and the connection is still open."""
         return self.opened.is_set() and not self.ended.is_set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -87,7 +86,6 @@ class Session(asyncio.Protocol):
             )
 
     def usual_banner(self) -> bytes:
-        """As section 3 has it."""
         server = self.server
         head = "TICKETING/1"
         if server.extended:
@@ -130,7 +128,7 @@ class Session(asyncio.Protocol):
                 self.server.take(Request(self, frame, time.monotonic()))
 
     def first_line(self) -> None:
-        """The client is in. Published servers say nothing."""
+        """Finish the handshake. A legacy server sends no first line."""
         server = self.server
         if server.extended:
             leader = server.address if server.leader == OWN else server.leader
@@ -140,43 +138,42 @@ class Session(asyncio.Protocol):
         server.changed.set()
 
     def eof_received(self) -> None:
-        # Under TLS the transport would wait for a farewell that not every client sends.
-        self._over()
+        # A TLS transport would wait for close_notify, which not every client sends.
+        self._mark_closed()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._over()
+        self._mark_closed()
 
-    def _over(self) -> None:
+    def _mark_closed(self) -> None:
         if not self.ended.is_set():
             self.ended_at = time.monotonic()
             self.ended.set()
             self.server.changed.set()
 
     def send(self, data: bytes) -> None:
-        """Writes these bytes; nothing where the connection is gone."""
+        """Write bytes, unless the connection has closed."""
         assert self._transport is not None
         if not self.ended.is_set():
             self._transport.write(data)
 
     def end(self) -> None:
-        """Closes the connection."""
         assert self._transport is not None
         self._transport.close()
 
-    async def over(self, within_s: float = NEXT_S) -> float:
-        """Waits for the end of the connection; when that was."""
+    async def wait_closed(self, within_s: float = NEXT_S) -> float:
+        """Wait for the connection to close and return the time at which it did."""
         async with asyncio.timeout(within_s):
             await self.ended.wait()
         return self.ended_at
 
 
 class Server:
-    """Listens on a free port of loopback. By default it leads, accepts anybody, and answers what it is told to."""
+    """Listens on a free loopback port. By default it is the leader and accepts any client token."""
 
     def __init__(self, **options: Any) -> None:
         self.address = ""
         self.extended = True
-        """`+x`"""
+        """False models a legacy (0.3.0) server, whose banner has no `+x`."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN
@@ -186,14 +183,14 @@ class Server:
         self.silent = False
         """Sends no banner."""
         self.deaf = False
-        """Keeps what it hears and understands none of it."""
+        """Records bytes without parsing them."""
         self.holds_first_line = False
         self.behind_first_line = b""
-        """Goes out in one piece with the next first line."""
+        """Bytes to send in the same write as the next first line."""
         self.refuses_connections = False
         self.keeps_alive = True
         self.answers: Callable[[Request], None] | None = None
-        """Where it is set, requests go there and not to `next`."""
+        """If set, handles requests instead of queueing them for `next`."""
         for name, value in options.items():
             assert hasattr(self, name), name
             setattr(self, name, value)
@@ -202,15 +199,14 @@ class Server:
         self.answered: dict[bytes, str] = {}
         """Releases and cancels that were answered."""
         self.fault = ""
-        """What a client sent that no client may send."""
+        """A protocol violation by a client."""
         self._inbox: asyncio.Queue[Request] = asyncio.Queue()
         self._listening: asyncio.Server | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self.changed = asyncio.Event()
-        """Set whenever a connection comes, says something, or ends."""
+        """Set whenever a connection opens, sends data or closes."""
 
     async def start(self) -> None:
-        """Listens."""
         sock = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{sock.getsockname()[1]}"
         loop = asyncio.get_running_loop()
@@ -220,7 +216,6 @@ class Server:
         self._tasks.append(asyncio.create_task(self._keep_alive()))
 
     async def stop(self) -> None:
-        """Stops listening and ends all connections."""
         for task in self._tasks:
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -235,11 +230,10 @@ class Server:
     async def _keep_alive(self) -> None:
         while True:
             await asyncio.sleep(KEEP_ALIVE_S)
-            if self.keeps_alive:  # never in the middle of what a scenario writes byte by byte
-                self.tell(wire.KEEP_ALIVE)
+            if self.keeps_alive:  # Scenarios that write partial frames turn this off.
+                self.broadcast(wire.KEEP_ALIVE)
 
     def take(self, request: Request) -> None:
-        """A request was read."""
         self.log.append(request)
         if request.frame.raw in self.answered:
             request.answer(self.answered[request.frame.raw])
@@ -250,7 +244,7 @@ class Server:
             self._inbox.put_nowait(request)
 
     async def next(self, opcode: str, within_s: float = NEXT_S) -> Request:
-        """The next request, which must be of this kind."""
+        """Return the next request and assert its opcode."""
         async with asyncio.timeout(within_s):
             request = await self._unanswered()
         assert request.frame.opcode == opcode, f"{opcode} was expected: {request.frame}"
@@ -258,49 +252,47 @@ class Server:
 
     async def _unanswered(self) -> Request:
         request = await self._inbox.get()
-        while request.frame.raw in self.answered:  # it came twice before it was answered
+        while request.frame.raw in self.answered:  # The client resent it before the reply.
             request.answer(self.answered[request.frame.raw])
             request = await self._inbox.get()
         return request
 
     @property
     def unread(self) -> list[Frame]:
-        """What was asked and not taken by `next` yet."""
+        """The requests that `next` has not returned yet."""
         return [request.frame for request in self._inbox._queue]  # type: ignore[attr-defined]
 
-    async def nothing(self, for_s: float) -> None:
-        """Nothing is asked for so long."""
+    async def expect_silence(self, for_s: float) -> None:
+        """Assert that no request arrives for this long."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(for_s):
                 request = await self._unanswered()
-                raise AssertionError(f"nothing was expected: {request.frame}")
+                raise AssertionError(f"unexpected request: {request.frame}")
 
-    def tell(self, data: bytes) -> None:
-        """To all open sessions."""
+    def broadcast(self, data: bytes) -> None:
         for session in self.open_sessions:
             session.send(data)
 
     def name_leader(self, address: str) -> None:
-        """`L`, on all open sessions and in first lines from now on."""
+        """Send a leader hint to open sessions, and to later ones in their first line."""
         self.leader = address
-        self.tell(wire.text("L", address))
+        self.broadcast(wire.text("L", address))
 
     @property
     def open_sessions(self) -> list[Session]:
         return [session for session in self.sessions if session.open]
 
     async def session(self, number: int = 0) -> Session:
-        """The `number`th connection, once it is there."""
+        """Wait for the connection with this index."""
         await self.until(lambda: len(self.sessions) > number, f"connection {number}")
         return self.sessions[number]
 
     async def opened(self, count: int = 1) -> list[Session]:
-        """Waits until so many sessions are open."""
+        """Wait until `count` sessions are open."""
         await self.until(lambda: len(self.open_sessions) >= count, f"{count} open sessions")
         return self.open_sessions
 
     async def until(self, condition: Callable[[], bool], what: str, within_s: float = NEXT_S) -> None:
-        """Waits for what a client does."""
         deadline = time.monotonic() + within_s
         while not condition():
             left = deadline - time.monotonic()

@@ -1,12 +1,11 @@
-"""The conformance list, played against each client library. See README.md, and docs/internals/conformance.md
-for the list."""
+"""Runs every scenario against each client library. See docs/internals/conformance.md."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.conformance.library import LIBRARIES, Library
-from tests.conformance.perform import Outcomes, perform
+from tests.conformance.runner import Outcomes, run_scenarios
 from tests.conformance.scenarios import SCENARIOS, Scenario
 
 pytestmark = pytest.mark.process
@@ -14,14 +13,14 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture(scope="module")
 def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
-    """All scenarios that are selected for a library are played at once, before the first one is told."""
+    """Run all of a library's selected scenarios concurrently, before the first test reports."""
     library: Library = request.param
     selected = []
     for item in request.session.items:
         parameters = getattr(item, "callspec", None)
         if item.path == request.path and parameters and parameters.params.get("outcomes") is library:
             selected.append(parameters.params["scenario"])
-    return perform(library, selected, tmp_path_factory.mktemp(library.name))
+    return run_scenarios(library, selected, tmp_path_factory.mktemp(library.name))
 
 
 def _parameter(library: Library) -> object:

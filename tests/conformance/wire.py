@@ -1,6 +1,6 @@
-"""The client wire, byte by byte, as a server has it. Written from sections 2 and 3 of the specification.
+"""The server side of the client wire protocol, written from the specification.
 
-It shares no code with the product: what is checked here must not be checked against itself.
+It shares no code with the product, so that the product is not checked against itself.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13}
 
 
 class Frame(NamedTuple):
-    """A frame of a client: `raw` are its very bytes."""
+    """A decoded client frame."""
 
     opcode: str
     raw: bytes
@@ -29,13 +29,13 @@ class Frame(NamedTuple):
 
 
 def frames(buffer: bytearray) -> list[Frame]:
-    """Takes the whole frames out of the buffer. ValueError for what no client may send."""
+    """Remove and return the buffer's complete frames. Raise ValueError for an unknown opcode."""
     found = []
     while buffer:
         opcode = chr(buffer[0])
         header = ID_HEADERS.get(opcode, 1)
         if opcode not in ID_HEADERS and opcode not in ("H", "\n"):
-            raise ValueError(f"no frame of a client begins with {opcode!r}: {bytes(buffer[:40])!r}")
+            raise ValueError(f"unknown client opcode {opcode!r}: {bytes(buffer[:40])!r}")
         end = 0 if opcode == "\n" else buffer.find(b"\n", header)
         if end < 0:
             break

@@ -1,4 +1,4 @@
-"""One standalone node for a module's tests: a real process, whose keys each test names after itself."""
+"""One real standalone node per test module. Each test uses its own keys."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     cluster = Cluster(tmp_path_factory.mktemp("standalone") / "cluster", 1)
     config = cluster.nodes[0].config
-    # Little of the log is kept, so that it is compacted all the time.
+    # A small log makes the node compact continually.
     written = config.read_text()
     assert "\n[raft]\n" in written
     config.write_text(written.replace("\n[raft]\n", "\n[raft]\nlog_keep_bytes = 1_048_576\n"))
     try:
         cluster.start()
         yield asyncio.run(cluster.leader())
-        said = cluster.nodes[0].log.read_text(errors="replace")
-        assert "Traceback" not in said, cluster.logs()
+        log = cluster.nodes[0].log.read_text(errors="replace")
+        assert "Traceback" not in log, cluster.logs()
     finally:
         cluster.end()
 
@@ -48,7 +48,7 @@ async def broker(node: NodeProcess) -> AsyncIterator[TicketBroker]:
 
 @pytest.fixture
 async def other(node: NodeProcess) -> AsyncIterator[TicketBroker]:
-    """Another program's."""
+    """A second client."""
     async with TicketBroker([node.client], token=node.client_token) as broker:
         assert await broker.wait_ready(15)
         yield broker
@@ -56,7 +56,7 @@ async def other(node: NodeProcess) -> AsyncIterator[TicketBroker]:
 
 @pytest.fixture
 async def open_session(node: NodeProcess) -> AsyncIterator[OpenSession]:
-    """Opens sessions that speak the wire alone; they end with the test."""
+    """Opens raw wire sessions and closes them after the test."""
     opened: list[WireSession] = []
 
     async def open_one() -> WireSession:

@@ -1,4 +1,4 @@
-"""What a node says of the queue of a key."""
+"""Reads a key's wait queue through the admin API."""
 
 from __future__ import annotations
 
@@ -7,13 +7,12 @@ from tests.e2e.waiting import until_told
 
 
 async def waiters(node: NodeProcess, key: str) -> int:
-    """How many wait for the key."""
     shown = await node.ask_admin("GET", f"/v1/locks/{key}")
     return len(shown["waiters"])
 
 
 async def until_waiting(node: NodeProcess, key: str, count: int) -> None:
-    """Returns once exactly so many wait for the key."""
+    """Wait until the key has exactly `count` waiters."""
 
     async def counted() -> bool:
         return await waiters(node, key) == count

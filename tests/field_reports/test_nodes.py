@@ -1,7 +1,4 @@
-"""What became of servers elsewhere: memory for every key ever seen, replayed proofs, a stop that hangs.
-
-Field reports F022, F104, F107.
-"""
+"""Nodes do not leak memory per key, accept replayed handshakes or hang on shutdown."""
 
 from __future__ import annotations
 
@@ -24,16 +21,15 @@ BATCH = 500
 
 
 def resident_bytes(pid: int) -> int:
-    """Of the process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
-async def test_a_key_that_is_free_again_takes_no_memory(node: NodeProcess, open_session: OpenSession) -> None:
+async def test_released_keys_use_no_memory(node: NodeProcess, open_session: OpenSession) -> None:
     session = await open_session()
 
     async def pairs(number: int) -> None:
-        """Takes and gives back so many keys that nobody has named before."""
+        """Acquire and release `number` new keys."""
         for first in range(0, number, BATCH):
             names = [os.urandom(20).hex().encode() for _ in range(first, first + BATCH)]
             granted = await asyncio.gather(*(session.acquire(name, 0, 30) for name in names))
@@ -41,31 +37,31 @@ async def test_a_key_that_is_free_again_takes_no_memory(node: NodeProcess, open_
             ended = await asyncio.gather(*(session.release(answer.token, answer.key) for answer in granted))
             assert {answer.what for answer in ended} == {"R"}
 
-    await pairs(KEYS)  # buffers and the log find their size
+    await pairs(KEYS)  # Let the buffers and the log reach their steady size.
     before = resident_bytes(node.pid)
     await pairs(2 * KEYS)
-    # A record of 200 bytes a key would be 8 MB.
+    # A leak of 200 bytes per key would add 8 MB.
     assert resident_bytes(node.pid) - before < 4 * 1024 * 1024
     status = await node.ask_admin("GET", "/v1/status")
     assert status["locks"]["held"] == 0
 
 
-async def test_a_proof_that_was_recorded_opens_no_second_session(node: NodeProcess) -> None:
-    async def greeted() -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
+async def test_a_replayed_handshake_is_rejected(node: NodeProcess) -> None:
+    async def read_banner() -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
         host, _, port = node.client.rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         banner = parse_banner((await reader.readline())[:-1])
         return reader, writer, banner.nonce
 
     async with asyncio.timeout(15):
-        reader, writer, nonce = await greeted()
+        reader, writer, nonce = await read_banner()
         recorded = digest(node.client_token, nonce)
         writer.write(recorded)
         assert (await reader.readline()).startswith(b"L")
         for _ in range(3):
-            other_reader, other_writer, other_nonce = await greeted()
+            other_reader, other_writer, other_nonce = await read_banner()
             assert other_nonce != nonce
-            other_writer.write(recorded + frames.encode_q(0, 30, 1 << 63 | 1, b"F104"))
+            other_writer.write(recorded + frames.encode_q(0, 30, 1 << 63 | 1, b"replay"))
             assert await other_reader.read() == b"Eauth_failed\n"
             other_writer.close()
             await other_writer.wait_closed()
@@ -74,33 +70,33 @@ async def test_a_proof_that_was_recorded_opens_no_second_session(node: NodeProce
 
 
 @pytest.mark.parametrize("signal", [SIGTERM, SIGINT], ids=["term", "int"])
-async def test_a_stop_waits_for_no_client(tmp_path: Path, signal: Signals) -> None:
+async def test_shutdown_does_not_wait_for_clients(tmp_path: Path, signal: Signals) -> None:
     cluster = Cluster(tmp_path / "cluster", 1)
     try:
         cluster.start()
         node = await cluster.leader()
-        await _stopped_among_clients(node, signal)
-        # Its port is free at once.
+        await _stop_with_clients(node, signal)
+        # The port must be reusable immediately.
         cluster.start()
         assert (await cluster.leader()).client == node.client
     finally:
         cluster.end()
 
 
-async def _stopped_among_clients(node: NodeProcess, signal: Signals) -> None:
+async def _stop_with_clients(node: NodeProcess, signal: Signals) -> None:
     host, _, port = node.client.rpartition(":")
-    strangers = [await asyncio.open_connection(host, int(port)) for _ in range(5)]  # never answer the banner
+    unauthenticated = [await asyncio.open_connection(host, int(port)) for _ in range(5)]
     idle = [await WireSession.open(node.client, node.client_token) for _ in range(20)]
-    held = await idle[0].acquire(b"F107", 0, 250)
+    held = await idle[0].acquire(b"shutdown", 0, 250)
     assert held.what == "G"
-    waiting = [session.acquire(b"F107", 100, 30) for session in idle[1:5]]
-    await until_waiting(node, "F107", 4)
+    waiting = [session.acquire(b"shutdown", 100, 30) for session in idle[1:5]]
+    await until_waiting(node, "shutdown", 4)
     node.signal(signal)
     assert await node.ended(10) == 0
     for session in idle:
         await asyncio.wait_for(session.over, 5)
     for answer in waiting:
-        # Never proposed, or the session ended under it: never a grant.
+        # Each waiter is refused or disconnected, never granted.
         assert answer.exception() is not None or answer.result().what in "VB"
-    for _, writer in strangers:
+    for _, writer in unauthenticated:
         writer.close()

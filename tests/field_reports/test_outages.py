@@ -1,4 +1,4 @@
-"""What an outage did to leases elsewhere: all over at once, or none of them (field report F085)."""
+"""An outage neither expires all leases at once nor freezes them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from ticketing.client import TicketBroker, TicketError
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path / "cluster")
+    cluster = Cluster(tmp_path / "cluster")
     try:
-        made.start()
-        yield made
+        cluster.start()
+        yield cluster
     finally:
-        made.end()
+        cluster.end()
 
 
-async def test_an_outage_ends_the_leases_that_end_in_it_and_no_other(cluster: Cluster) -> None:
+async def test_only_leases_that_run_out_during_an_outage_expire(cluster: Cluster) -> None:
     leader = await cluster.whole()
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         assert await broker.wait_ready(15)
@@ -32,7 +32,7 @@ async def test_an_outage_ends_the_leases_that_end_in_it_and_no_other(cluster: Cl
         for node in others:
             await node.pause()
         await asyncio.sleep(3)
-        # Nobody leads. What each holder can know by itself is right.
+        # Without a leader, each holder still knows the state of its own lease.
         assert all(ticket.lost for ticket in short)
         assert not any(ticket.lost for ticket in long)
         for node in others:
@@ -49,7 +49,7 @@ async def test_an_outage_ends_the_leases_that_end_in_it_and_no_other(cluster: Cl
         with pytest.raises(TicketError):
             await broker.acquire("long/0", 0, 30, 0)
         for ticket in long:
-            # False only where an election on a busy machine made it a second try, which found nothing any more.
+            # The result can be False if an election cluster the client resend a release that had succeeded.
             await ticket.release()
             async with await broker.acquire(ticket.key, 15, 30, 0) as following:
                 assert following.token > ticket.token

@@ -1,4 +1,4 @@
-"""Where POSIX is missing elsewhere ends the program (field report F150)."""
+"""The client does not depend on POSIX-only functions."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from ticketing.client import TicketBroker
 async def main(address, token):
     async with TicketBroker([address], token=token) as broker:
         assert await broker.wait_ready(15)
-        async with await broker.acquire("F150", 5, 30, 2) as ticket:
+        async with await broker.acquire("portable", 5, 30, 2) as ticket:
             assert await ticket.extend()
             assert 20 < ticket.conservative_remaining() <= 30
     with TicketBroker([address], token=token) as broker:
-        with broker.acquire_sync("F150", 5, 30, 2) as after:
+        with broker.acquire_sync("portable", 5, 30, 2) as after:
             assert after.token > ticket.token
 
 
@@ -48,7 +48,7 @@ print("done")
 """
 
 
-def test_the_client_works_where_posix_is_missing(node: NodeProcess) -> None:
+def test_the_client_works_without_posix_functions(node: NodeProcess) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", PROGRAM, node.client],
         cwd=PROJECT,

@@ -1,7 +1,4 @@
-"""What became of queues elsewhere: entries left behind, order lost, leases eaten by the wait.
-
-Field reports F001, F002, F008, F041, F047, F160.
-"""
+"""Wait queues keep their order, leak no entries and do not consume the lease."""
 
 from __future__ import annotations
 
@@ -18,45 +15,45 @@ from tests.field_reports.queueing import until_waiting, waiters
 from ticketing.client import TicketBroker, TicketError
 
 
-async def test_connections_cut_right_behind_their_acquire_leave_no_entry(
+async def test_disconnecting_right_after_an_acquire_leaves_no_waiter(
     node: NodeProcess, broker: TicketBroker, open_session: OpenSession
 ) -> None:
-    held = await broker.acquire("F001", 0, 60, 0)
+    held = await broker.acquire("disconnect", 0, 60, 0)
     for number in range(200):
         session = await open_session()
-        session.acquire(b"F001", 0 if number % 2 else 200, 250)
+        session.acquire(b"disconnect", 0 if number % 2 else 200, 250)
         if number % 3:
             await asyncio.sleep(0)
         await session.close()
-    await until_waiting(node, "F001", 0)
+    await until_waiting(node, "disconnect", 0)
     assert await held.release() is True
-    # Nobody of them holds it, nobody of them will: a single try has it.
-    async with await broker.acquire("F001", 0, 30, 0) as ticket:
+    # A try-acquire succeeds only if no disconnected client got the key.
+    async with await broker.acquire("disconnect", 0, 30, 0) as ticket:
         assert ticket.token > held.token
 
 
-async def test_a_wait_that_ran_out_leaves_no_entry(node: NodeProcess, broker: TicketBroker) -> None:
-    held = await broker.acquire("F002", 0, 60, 0)
+async def test_an_expired_wait_leaves_no_waiter(node: NodeProcess, broker: TicketBroker) -> None:
+    held = await broker.acquire("timeout", 0, 60, 0)
     began = time.monotonic()
-    ends = await asyncio.gather(
-        *(broker.acquire("F002", 1, 250, 0) for _ in range(3)), return_exceptions=True
+    results = await asyncio.gather(
+        *(broker.acquire("timeout", 1, 250, 0) for _ in range(3)), return_exceptions=True
     )
     assert time.monotonic() - began >= 1
-    assert [isinstance(end, TicketError) and str(end.kind) for end in ends] == ["timeout"] * 3
-    assert await waiters(node, "F002") == 0
+    assert [isinstance(end, TicketError) and str(end.kind) for end in results] == ["timeout"] * 3
+    assert await waiters(node, "timeout") == 0
     assert await held.release() is True
-    async with await broker.acquire("F002", 0, 30, 0):
+    async with await broker.acquire("timeout", 0, 30, 0):
         pass
 
 
-async def test_the_wait_takes_nothing_from_the_lease(broker: TicketBroker, other: TicketBroker) -> None:
-    first = await broker.acquire("F008", 0, 2, 0)
-    # Two seconds of waiting behind a lease that is never released; a lease of two seconds all the same.
-    second = await other.acquire("F008", 30, 2, 1.5)
+async def test_waiting_does_not_shorten_the_lease(broker: TicketBroker, other: TicketBroker) -> None:
+    first = await broker.acquire("full-lease", 0, 2, 0)
+    # The second caller waits two seconds and still gets its full two-second lease.
+    second = await other.acquire("full-lease", 30, 2, 1.5)
     granted = time.monotonic()
     assert second.token > first.token
     assert first.lost
-    third = await broker.acquire("F008", 30, 2, 0)
+    third = await broker.acquire("full-lease", 30, 2, 0)
     assert time.monotonic() - granted >= 1.5
     assert second.lost
     assert await third.release() is True
@@ -64,21 +61,21 @@ async def test_the_wait_takes_nothing_from_the_lease(broker: TicketBroker, other
     assert await second.release() is False
 
 
-async def test_whoever_releases_and_asks_again_stands_last(
+async def test_a_holder_that_reacquires_goes_to_the_back_of_the_queue(
     node: NodeProcess, open_session: OpenSession
 ) -> None:
     sessions = [await open_session() for _ in range(8)]
-    held = await sessions[0].acquire(b"F041", 60, 60)
+    held = await sessions[0].acquire(b"fifo", 60, 60)
     waiting = []
     for number, session in enumerate(sessions[1:], 1):
-        waiting.append(session.acquire(b"F041", 60, 60))
-        await until_waiting(node, "F041", number)
+        waiting.append(session.acquire(b"fifo", 60, 60))
+        await until_waiting(node, "fifo", number)
     order = []
     for turn in itertools.islice(itertools.cycle(range(8)), 80):
         session = sessions[turn]
-        # In one piece: nobody can come in between, and still the one asking again goes to the end.
-        released = session.release(held.token, b"F041")
-        waiting.append(session.acquire(b"F041", 60, 60))
+        # Even an acquire sent together with the release must not overtake the waiters.
+        released = session.release(held.token, b"fifo")
+        waiting.append(session.acquire(b"fifo", 60, 60))
         assert (await released).what == "R"
         following = waiting.pop(0)
         granted = await following
@@ -90,9 +87,7 @@ async def test_whoever_releases_and_asks_again_stands_last(
     assert order[-1] - order[0] == len(order) - 1  # and nothing was granted in between
 
 
-async def test_two_keys_in_opposite_order_end_by_the_wait_and_give_back(
-    broker: TicketBroker, other: TicketBroker
-) -> None:
+async def test_a_lock_order_deadlock_ends_in_a_timeout(broker: TicketBroker, other: TicketBroker) -> None:
     rng = random.Random(160)
     ended = {"both": 0, "timeout": 0}
 
@@ -109,15 +104,17 @@ async def test_two_keys_in_opposite_order_end_by_the_wait_and_give_back(
                 ended["timeout"] += 1
 
     async with asyncio.timeout(30):
-        await asyncio.gather(pairs(broker, "F160a", "F160b"), pairs(other, "F160b", "F160a"))
+        await asyncio.gather(
+            pairs(broker, "deadlock-a", "deadlock-b"), pairs(other, "deadlock-b", "deadlock-a")
+        )
     assert sum(ended.values()) == 8
-    for key in ("F160a", "F160b"):
+    for key in ("deadlock-a", "deadlock-b"):
         async with await broker.acquire(key, 0, 30, 0):
             pass
 
 
 @pytest.mark.parametrize("held", ["job1", "job/1", "JOB", "jo\u0308b"])
-async def test_keys_are_equal_or_independent(broker: TicketBroker, held: str) -> None:
+async def test_similar_keys_are_independent(broker: TicketBroker, held: str) -> None:
     async with await broker.acquire(held, 0, 30, 0):
         for key in ("job", "job/", "j\u00f6b"):
             async with await broker.acquire(key, 0, 30, 0):

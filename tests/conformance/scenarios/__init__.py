@@ -1,36 +1,11 @@
-"""The scenarios, one file a subject. Importing the files puts them on the list."""
+"""The scenarios, in one module per subject. Importing a module registers its scenarios."""
 
-from tests.conformance.play import SCENARIOS, Scenario
-from tests.conformance.scenarios import (
-    answers,
-    cancelling,
-    closing,
-    clusters,
-    domains,
-    frames,
-    handshake,
-    leader,
-    leases,
-    ranges,
-    releasing,
-    tls,
-    waiting,
-)
+import importlib
+import pkgutil
 
-SUBJECTS = (
-    handshake,
-    tls,
-    frames,
-    ranges,
-    waiting,
-    leader,
-    answers,
-    cancelling,
-    leases,
-    releasing,
-    domains,
-    closing,
-    clusters,
-)
+from tests.conformance.context import SCENARIOS, Scenario
 
-__all__ = ["SCENARIOS", "SUBJECTS", "Scenario"]
+for _module in pkgutil.iter_modules(__path__):
+    importlib.import_module(f"{__name__}.{_module.name}")
+
+__all__ = ["SCENARIOS", "Scenario"]

@@ -1,20 +1,20 @@
-"""The end of a broker (section 10)."""
+"""Closing and dropping a broker."""
 
 from __future__ import annotations
 
 import asyncio
 
-from tests.conformance.play import Play, now, scenario
-from tests.conformance.scenarios.tls import context
-from tests.conformance.scenarios.waiting import NOBODY
+from tests.conformance.context import Context, now, scenario
+from tests.conformance.scenarios.tls import tls_context
+from tests.conformance.scenarios.waiting import UNREACHABLE
 from tests.conformance.server import Request
 
 
-@scenario("10: close: drain, end connections")
-async def closing_waits_for_what_is_being_given_back(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
-    ticket = await play.held(server, broker, token=95)
+@scenario("client-library")
+async def closing_waits_for_pending_releases(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
+    ticket = await ctx.held(server, broker, token=95)
     await ticket.abandon()
     close = broker.begin("close")
     request = await server.next("R")
@@ -24,29 +24,29 @@ async def closing_waits_for_what_is_being_given_back(play: Play) -> None:
     request.answer("R")
     await close.answer()
     for session in server.sessions:
-        await session.over()
+        await session.wait_closed()
 
 
-@scenario("10: an unreleased ticket that is dropped is released: by whatever way its broker is left")
-async def releases_said_just_before_the_broker_is_left_are_written(play: Play) -> None:
+@scenario("client-library")
+async def pending_releases_are_written_however_the_broker_stops(ctx: Context) -> None:
     ways = (("close", False), ("leave", False), ("return", False), ("return", True))
     for way, secured in ways:
-        for blocking in (False, True) if play.library.blocking else (False,):
-            await _left(play, way, secured=secured, blocking=blocking)
+        for blocking in (False, True) if ctx.library.blocking else (False,):
+            await _stop_broker(ctx, way, secured=secured, blocking=blocking)
 
 
-async def _left(play: Play, way: str, *, secured: bool, blocking: bool) -> None:
-    authority = play.authority(f"ca-{way}-{secured}-{blocking}")
-    server = await play.server(tls=context(authority) if secured else None)
-    driver = await play.own_driver()
-    broker = await play.ready_broker(
-        server, driver=driver, tls=str(authority.ca) if secured else "off", blocking=blocking
+async def _stop_broker(ctx: Context, way: str, *, secured: bool, blocking: bool) -> None:
+    issuer = ctx.ca(f"ca-{way}-{secured}-{blocking}")
+    server = await ctx.server(tls=tls_context(issuer) if secured else None)
+    driver = await ctx.own_driver()
+    broker = await ctx.ready_broker(
+        server, driver=driver, tls=str(issuer.ca) if secured else "off", blocking=blocking
     )
     tokens = range(1, 9)
-    tickets = [await play.held(server, broker, token=token, key=f"key-{token}") for token in tokens]
-    # A call under way keeps a broker that is left; a blocking one is over before its program returns.
+    tickets = [await ctx.held(server, broker, token=token, key=f"key-{token}") for token in tokens]
+    # A pending call keeps a dropped broker alive, and a blocking call finishes before its program returns.
     called = not blocking and way != "leave"
-    # In one piece, so that little or nothing is done in between.
+    # Send the calls together, so that the library has no time to work between them.
     for ticket in tickets:
         if called and ticket.token % 3 == 0:
             ticket.begin("release")
@@ -56,8 +56,8 @@ async def _left(play: Play, way: str, *, secured: bool, blocking: bool) -> None:
     else:
         broker.begin(way)
     if way != "close":
-        play.left(broker)
-    # Answered once all are there: what a connection that is gone does to answers is not what this is about.
+        ctx.forget(broker)
+    # Reply only after all have arrived, because a reply to a closed socket resets the connection.
     requests: dict[int, Request] = {}
     while len(requests) < len(tickets):
         request = await server.next("R")
@@ -66,27 +66,27 @@ async def _left(play: Play, way: str, *, secured: bool, blocking: bool) -> None:
         request.answer("R")
     assert set(requests) == set(tokens)
     for session in server.sessions:
-        await session.over()
+        await session.wait_closed()
 
 
-@scenario("10: close: drain at most 5 s")
-async def closing_drains_for_five_seconds_at_most(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
-    ticket = await play.held(server, broker)
+@scenario("client-library")
+async def closing_drains_for_five_seconds_at_most(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
+    ticket = await ctx.held(server, broker)
     await ticket.abandon()
     await server.next("R")
     began = now()
     await broker.close()
     assert 3 < now() - began < 21
     for session in server.sessions:
-        await session.over()
+        await session.wait_closed()
 
 
-@scenario("10: close: end connections, workers, thread")
-async def closing_leaves_no_task_behind(play: Play) -> None:
-    server = await play.server(answers=lambda request: request.answer("T"))
-    driver = await play.own_driver()
+@scenario("client-library")
+async def closing_leaves_no_task_behind(ctx: Context) -> None:
+    server = await ctx.server(answers=lambda request: request.answer("T"))
+    driver = await ctx.own_driver()
 
     async def tasks() -> int:
         alive: int = (await driver.begin("tasks").answer())["tasks"]
@@ -94,32 +94,32 @@ async def closing_leaves_no_task_behind(play: Play) -> None:
 
     before = await tasks()
     for _ in range(3):
-        broker = await play.ready_broker(server, driver=driver)
+        broker = await ctx.ready_broker(server, driver=driver)
         assert await broker.acquire().kind() == "timeout"
         assert await tasks() > before
         await broker.close()
     assert await tasks() == before
-    assert not server.open_sessions or await server.open_sessions[0].over()
+    assert not server.open_sessions or await server.open_sessions[0].wait_closed()
 
 
-@scenario("10: a broker that is closed while it dials leaves nothing behind")
-async def closing_while_dialling_leaves_no_task_behind(play: Play) -> None:
-    silent = await play.server(silent=True)
-    driver = await play.own_driver()
+@scenario("client-library")
+async def closing_while_dialling_leaves_no_task_behind(ctx: Context) -> None:
+    silent = await ctx.server(silent=True)
+    driver = await ctx.own_driver()
     before = (await driver.begin("tasks").answer())["tasks"]
-    broker = await play.broker(addrs=[silent.address, NOBODY], driver=driver)
+    broker = await ctx.broker(addrs=[silent.address, UNREACHABLE], driver=driver)
     assert not await broker.ready(0.1)
     began = now()
     await broker.close()
     assert now() - began < 4
     assert (await driver.begin("tasks").answer())["tasks"] == before
-    await (await silent.session()).over()
+    await (await silent.session()).wait_closed()
 
 
-@scenario("10: `TicketError.kind` `closed`: not sent")
-async def a_closed_broker_takes_nothing_new(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-library")
+async def a_closed_broker_rejects_calls(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     await broker.close()
     assert await broker.acquire().kind() == "closed"
     assert (await broker.begin("wait_ready", timeout_ms=1000).failure()).kind == "closed"
@@ -127,21 +127,21 @@ async def a_closed_broker_takes_nothing_new(play: Play) -> None:
     assert not server.log
 
 
-@scenario("10: close: what was not sent is `closed`; what was sent is `indeterminate` and cancelled")
-async def closing_ends_the_acquires_under_way(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
-    sent = broker.acquire("sent", wait=200)
-    asked = await server.next("Q")
+@scenario("client-library")
+async def closing_fails_unsent_acquires_and_cancels_sent_ones(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
+    acquire = broker.acquire("sent", wait=200)
+    sent = await server.next("Q")
     close = broker.begin("close")
-    assert await sent.kind() == "indeterminate"
+    assert await acquire.kind() == "indeterminate"
     cancel = await server.next("C")
-    assert cancel.frame.number == asked.frame.number
+    assert cancel.frame.number == sent.frame.number
     cancel.answer("R")
     await close.answer()
 
-    waiting = await play.server(leader=NOBODY)
-    broker = await play.broker(waiting)
+    waiting = await ctx.server(leader=UNREACHABLE)
+    broker = await ctx.broker(waiting)
     unsent = broker.acquire("unsent", wait=200)
     await waiting.opened(2)
     await broker.close()
@@ -149,11 +149,11 @@ async def closing_ends_the_acquires_under_way(play: Play) -> None:
     assert not waiting.log
 
 
-@scenario("10: a ticket outlives its broker's end: its lease goes on, it is not lost by the close")
-async def a_ticket_of_a_closed_broker_keeps_its_end(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
-    ticket = await play.held(server, broker, lease=30)
+@scenario("client-library")
+async def closing_does_not_end_a_tickets_lease(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
+    ticket = await ctx.held(server, broker, lease=30)
     await broker.close()
     assert not await ticket.lost()
     assert 20 < await ticket.remaining() <= 30

@@ -1,11 +1,11 @@
-"""What is on the wire, byte by byte (sections 2 and 3)."""
+"""Exact frame bytes and reply matching."""
 
 from __future__ import annotations
 
 import asyncio
 
 from tests.conformance import wire
-from tests.conformance.play import Play, scenario
+from tests.conformance.context import Context, scenario
 from tests.conformance.server import Session
 
 GREATEST_TOKEN = (1 << 62) - 1
@@ -14,17 +14,17 @@ LINE_BREAKS = 0x0A0A0A0A0A0A0A0A
 
 
 async def in_single_bytes(session: Session, data: bytes) -> None:
-    """Mostly a segment each; a few with a pause behind them, as the whole must not take long."""
+    """Write one byte at a time. Pause after only a few, to stay within the client's deadlines."""
     for at, byte in enumerate(data):
         session.send(bytes([byte]))
         if at in (0, 5, len(data) - 2):
             await asyncio.sleep(0.01)
 
 
-@scenario("3: `Q` wait:u16 lease:u16 owner:u64 key `\\n`")
-async def an_acquire_is_a_q_frame(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def an_acquire_is_a_q_frame(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     for key in ("k", "event:7/seat:12", "좌석:A-12", "tab\tnul\0end", "x" * 128, "é" * 64):
         acquire = broker.acquire(key, wait=255, lease=250)
         frame = (await server.next("Q")).frame
@@ -33,10 +33,10 @@ async def an_acquire_is_a_q_frame(play: Play) -> None:
         assert await acquire.kind() == "timeout"
 
 
-@scenario("3: to a server without `+x`: `A` wait:u16 lease:u16 owner:u64 key `\\n`")
-async def an_acquire_at_a_published_server_is_an_a_frame(play: Play) -> None:
-    server = await play.server(extended=False)
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def an_acquire_to_a_legacy_server_is_an_a_frame(ctx: Context) -> None:
+    server = await ctx.server(extended=False)
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire("좌석", wait=0, lease=1)
     request = await server.next("A")
     assert request.frame.raw == wire.acquire("A", 0, 1, request.frame.number, "좌석".encode())
@@ -44,27 +44,27 @@ async def an_acquire_at_a_published_server_is_an_a_frame(play: Play) -> None:
     assert await acquire.kind() == "busy"
 
 
-@scenario("2: owner: 63 bits from the system's random source for every request, top bit set, never re-used")
-async def every_request_has_an_owner_of_its_own_with_the_top_bit_set(play: Play) -> None:
-    server = await play.server(answers=lambda request: request.answer("T"))
-    broker = await play.ready_broker(server)
+@scenario("fields")
+async def owners_are_unique_and_random_with_the_top_bit_set(ctx: Context) -> None:
+    server = await ctx.server(answers=lambda request: request.answer("T"))
+    broker = await ctx.ready_broker(server)
     acquires = [broker.acquire("key") for _ in range(300)]
     for acquire in acquires:
         assert await acquire.kind() == "timeout"
     owners = [request.frame.number for request in server.log]
     assert len(set(owners)) == 300
     assert all(owner & wire.TOP_BIT for owner in owners)
-    # No counter, no clock: every bit below is set about every other time.
+    # Unlike in a counter or timestamp, each lower bit is set about half the time.
     for bit in range(63):
         assert 75 < sum(owner >> bit & 1 for owner in owners) < 225, bit
 
 
-@scenario("3: `R` token:u64 key `\\n`")
-async def a_release_carries_the_exact_token(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def a_release_carries_the_exact_token(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     for token in (1, GREATEST_TOKEN, LINE_BREAKS, (1 << 53) + 1):
-        ticket = await play.held(server, broker, token=token, key="좌석")
+        ticket = await ctx.held(server, broker, token=token, key="좌석")
         assert ticket.token == token
         release = ticket.begin("release")
         request = await server.next("R")
@@ -73,11 +73,11 @@ async def a_release_carries_the_exact_token(play: Play) -> None:
         assert await release.answer() == {"released": True}
 
 
-@scenario("3: `X` token:u64 lease:u16 key `\\n`")
-async def an_extension_carries_token_and_lease(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
-    ticket = await play.held(server, broker, token=LINE_BREAKS, lease=30)
+@scenario("client-wire-protocol")
+async def an_extension_carries_token_and_lease(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
+    ticket = await ctx.held(server, broker, token=LINE_BREAKS, lease=30)
     for lease, sent in ((None, 30), (250, 250), (59.2, 60)):
         extend = ticket.begin("extend", lease_ms=None if lease is None else round(lease * 1000))
         request = await server.next("X")
@@ -87,25 +87,25 @@ async def an_extension_carries_token_and_lease(play: Play) -> None:
         assert await extend.answer() == {"extended": True}
 
 
-@scenario("3: `C` owner:u64 key `\\n`")
-async def a_cancel_carries_the_owner_of_the_request(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def a_cancel_carries_the_owner_of_the_request(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire("좌석")
-    asked = await server.next("Q")
+    sent = await server.next("Q")
     await acquire.drop()
     request = await server.next("C")
-    assert request.frame.raw == wire.numbered("C", asked.frame.number, "좌석".encode())
+    assert request.frame.raw == wire.numbered("C", sent.frame.number, "좌석".encode())
     request.answer("R")
 
 
-@scenario("3: headers are consumed by count (they may contain 0x0a)")
-async def line_breaks_inside_headers_end_no_frame(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def newlines_inside_a_header_do_not_end_the_frame(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
     request = await server.next("Q")
-    # 10 ms waited: the last field of the header ends in a line break, too.
+    # A wait of 10 ms makes the header's last byte a newline too.
     await asyncio.sleep(0.05)
     request.grant(LINE_BREAKS, waited_ms=10)
     ticket = await acquire.ticket()
@@ -115,10 +115,10 @@ async def line_breaks_inside_headers_end_no_frame(play: Play) -> None:
     assert await release.answer() == {"released": False}
 
 
-@scenario("3: text runs to `\\n`; frames are read whatever way their bytes arrive")
-async def answers_in_single_bytes_are_understood(play: Play) -> None:
-    server = await play.server(keeps_alive=False)
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def replies_may_arrive_one_byte_at_a_time(ctx: Context) -> None:
+    server = await ctx.server(keeps_alive=False)
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire("좌석")
     request = await server.next("Q")
     await in_single_bytes(
@@ -132,10 +132,10 @@ async def answers_in_single_bytes_are_understood(play: Play) -> None:
     assert await release.answer() == {"released": True}
 
 
-@scenario("3: replies are matched by echoed id and key, never by order; requests are pipelined")
-async def answers_in_any_order_find_their_requests(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def replies_may_arrive_in_any_order(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquires = {f"key-{number}": broker.acquire(f"key-{number}") for number in range(200)}
     requests = [await server.next("Q") for _ in range(200)]
     session = requests[0].session
@@ -160,10 +160,10 @@ async def answers_in_any_order_find_their_requests(play: Play) -> None:
             assert await acquire.kind() == expected[name]
 
 
-@scenario("3: requests of one key under way together are told apart by their owners")
-async def many_acquires_of_one_key_are_told_apart(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def acquires_of_one_key_are_matched_by_owner(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquires = []
     requests = []
     for _ in range(5):

@@ -1,19 +1,19 @@
-"""How long is waited, and for what (section 10)."""
+"""Waits, try-acquires and readiness."""
 
 from __future__ import annotations
 
 import asyncio
 
-from tests.conformance.play import Play, now, scenario
+from tests.conformance.context import Context, now, scenario
 
-NOBODY = "127.0.0.1:1"
-"""Where nobody listens."""
+UNREACHABLE = "127.0.0.1:1"
+"""An address with no listener."""
 
 
-@scenario("10: wire wait = what is left of the wait at the moment of writing, rounded up")
-async def the_wait_on_the_wire_is_what_is_left_of_it(play: Play) -> None:
-    server = await play.server(leader=NOBODY)
-    broker = await play.broker(server)
+@scenario("client-library")
+async def the_wire_carries_the_remaining_wait_rounded_up(ctx: Context) -> None:
+    server = await ctx.server(leader=UNREACHABLE)
+    broker = await ctx.broker(server)
     began = now()
     acquire = broker.acquire(wait=20)
     await server.opened(2)
@@ -25,76 +25,76 @@ async def the_wait_on_the_wire_is_what_is_left_of_it(play: Play) -> None:
     assert await acquire.kind() == "timeout"
 
 
-@scenario("10: nothing left of the wait: `timeout`, nothing sent")
-async def without_a_leader_the_wait_runs_out_and_nothing_is_sent(play: Play) -> None:
-    server = await play.server(leader=NOBODY)
-    broker = await play.broker(server)
+@scenario("client-library")
+async def without_a_leader_the_wait_runs_out_and_nothing_is_sent(ctx: Context) -> None:
+    server = await ctx.server(leader=UNREACHABLE)
+    broker = await ctx.broker(server)
     began = now()
     acquire = broker.acquire(wait=1.5)
     assert await acquire.kind() == "timeout"
     assert 1.4 < now() - began < 16
     server.name_leader(server.address)
-    await server.nothing(0.5)
+    await server.expect_silence(0.5)
 
 
-@scenario("10: connections are the broker's business: nobody listening is no error before the wait is over")
-async def an_acquire_waits_for_a_server_that_is_not_there(play: Play) -> None:
-    broker = await play.broker(addrs=[NOBODY])
+@scenario("client-library")
+async def an_acquire_waits_for_an_unreachable_server(ctx: Context) -> None:
+    broker = await ctx.broker(addrs=[UNREACHABLE])
     began = now()
     assert await broker.acquire(wait=1).kind() == "timeout"
     assert 0.9 < now() - began < 16
     assert not await broker.ready(0.1)
 
 
-@scenario("10: wait=0 without a session to the leader: `not_connected`")
-async def a_try_without_wait_and_without_a_leader_is_not_connected(play: Play) -> None:
-    server = await play.server(leader=NOBODY)
-    broker = await play.broker(server)
+@scenario("client-library")
+async def a_try_acquire_without_a_leader_is_not_connected(ctx: Context) -> None:
+    server = await ctx.server(leader=UNREACHABLE)
+    broker = await ctx.broker(server)
     assert await broker.acquire(wait=0).kind() == "not_connected"
     await server.opened(2)
     assert await broker.acquire(wait=0).kind() == "not_connected"
     server.name_leader(server.address)
-    await server.nothing(0.5)
+    await server.expect_silence(0.5)
 
 
-@scenario("2: wait 0 = one immediate try, never queued")
-async def a_try_without_wait_is_one_frame_with_a_wait_of_0(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("fields")
+async def a_try_acquire_sends_one_frame_with_wait_zero(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=0)
     request = await server.next("Q")
     assert request.frame.wait == 0
     request.answer("T")
     assert await acquire.kind() == "timeout"
-    await server.nothing(0.3)
+    await server.expect_silence(0.3)
 
 
-@scenario("10: `B` goes to the caller at once")
-async def busy_is_told_at_once_and_not_asked_again(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-library")
+async def busy_is_returned_without_a_retry(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
     (await server.next("Q")).answer("B")
     assert await acquire.kind() == "busy"
-    await server.nothing(0.5)
+    await server.expect_silence(0.5)
     assert len(server.open_sessions) == 2
 
 
-@scenario("3 Server to client: T: wait ran out, or wait=0 and not free: not acquired")
-async def a_t_is_a_timeout_and_not_asked_again(play: Play) -> None:
-    server = await play.server()
-    broker = await play.ready_broker(server)
+@scenario("client-wire-protocol")
+async def timeout_is_returned_without_a_retry(ctx: Context) -> None:
+    server = await ctx.server()
+    broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
     (await server.next("Q")).answer("T")
     assert await acquire.kind() == "timeout"
-    await server.nothing(0.5)
+    await server.expect_silence(0.5)
     assert len(server.open_sessions) == 2
 
 
-@scenario("10: `wait_ready`: True: an authenticated session to a serving leader exists; False at the timeout")
-async def ready_is_a_session_to_a_serving_leader(play: Play) -> None:
-    server = await play.server(leader=NOBODY)
-    broker = await play.broker(server)
+@scenario("client-library")
+async def ready_requires_a_session_to_a_serving_leader(ctx: Context) -> None:
+    server = await ctx.server(leader=UNREACHABLE)
+    broker = await ctx.broker(server)
     began = now()
     assert not await broker.ready(0.7)
     assert 0.6 < now() - began < 15

@@ -1,0 +1,93 @@
+"""Runs scenarios concurrently, because most of them wait for real timeouts. Each runs exactly once."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from tests.conformance.clusters import Clusters
+from tests.conformance.context import Context, Scenario
+from tests.conformance.library import Driver, Library
+
+CONCURRENCY = 32
+SCENARIO_S = 120.0
+REAL = "clusters"
+"""The subject whose scenarios use real nodes."""
+Outcomes = dict[str, Exception | None]
+"""Each scenario's failure, or None, by name."""
+
+
+def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path) -> Outcomes:
+    """Run the scenarios against one library.
+
+    Real-node scenarios get their own event loop. Starting and killing processes blocks the loop, which
+    would make scripted servers miss their clients' deadlines.
+    """
+    real = [scenario for scenario in scenarios if scenario.subject == REAL]
+    scripted = [scenario for scenario in scenarios if scenario.subject != REAL]
+
+    def run(group: Sequence[Scenario]) -> Outcomes:
+        return asyncio.run(_run_group(library, group, folder))
+
+    with ThreadPoolExecutor(2) as threads:
+        outcomes: Outcomes = {}
+        for part in threads.map(run, (real, scripted)):
+            outcomes |= part
+    return outcomes
+
+
+async def _run_group(library: Library, scenarios: Sequence[Scenario], folder: Path) -> Outcomes:
+    """Run the scenarios with one driver process per subject."""
+    outcomes: Outcomes = {}
+    clusters = Clusters(folder)
+    slots = asyncio.Semaphore(CONCURRENCY)
+    subjects = dict.fromkeys(scenario.subject for scenario in scenarios)
+
+    async def run_subject(subject: str) -> None:
+        driver = Driver(library, folder / f"{subject}.log")
+        own = [scenario for scenario in scenarios if scenario.subject == subject]
+
+        async def run(scenario: Scenario) -> None:
+            async with slots:
+                outcomes[scenario.name] = await _outcome(scenario, driver, folder / scenario.name, clusters)
+
+        try:
+            await driver.start()
+            await asyncio.gather(*map(run, own))
+        finally:
+            status = await driver.end()
+        if status != 0:
+            failure = AssertionError(f"the driver ended with status {status}:\n{driver.stderr()}")
+            outcomes.update({scenario.name: outcomes.get(scenario.name) or failure for scenario in own})
+
+    try:
+        await asyncio.gather(*map(run_subject, subjects))
+    finally:
+        clusters.end()
+    return outcomes
+
+
+async def _outcome(scenario: Scenario, driver: Driver, folder: Path, clusters: Clusters) -> Exception | None:
+    ctx = Context(driver, folder, clusters)
+    began = time.monotonic()
+    failure: Exception | None = None
+    try:
+        async with asyncio.timeout(SCENARIO_S):
+            await scenario.run(ctx)
+    except Exception as error:  # The scenario's test raises it.
+        failure = error
+    try:
+        async with asyncio.timeout(SCENARIO_S):
+            await ctx.end()
+    except Exception as error:
+        failure = failure or error
+    if failure is None and driver.fault:
+        failure = AssertionError(driver.fault)
+    if failure is not None:
+        failure.add_note(
+            f"after {time.monotonic() - began:.1f} s:\n{driver.stderr()}{ctx.stderr()}\n{clusters.logs()}"
+        )
+    return failure
