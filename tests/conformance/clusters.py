@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 from tests.e2e.cluster import Cluster
 
 STARTUP_S = 60.0
+STABLE_RAFT = """
+[raft]
+election_timeout_min_ms = 4000
+election_timeout_max_ms = 6000
+quorum_check_ms = 8000
+"""
+"""Timeouts long enough that CPU contention causes no election in the stable cluster."""
 
 
 class Clusters:
@@ -22,7 +30,7 @@ class Clusters:
 
     async def stable(self) -> Cluster:
         """Return the stable cluster once it serves."""
-        return await self._cluster("stable", ("--tls",))
+        return await self._cluster("stable", ("--tls",), STABLE_RAFT)
 
     @contextlib.asynccontextmanager
     async def for_faults(self) -> AsyncIterator[Cluster]:
@@ -39,12 +47,15 @@ class Clusters:
                     elif not node.running:
                         node.start()
 
-    async def _cluster(self, name: str, options: tuple[str, ...]) -> Cluster:
+    async def _cluster(self, name: str, options: tuple[str, ...], raft: str = "\n[raft]\n") -> Cluster:
         async with self._locks.setdefault(name, asyncio.Lock()):
             cluster = self._started.get(name)
             if cluster is None:
                 self._folders += 1
                 cluster = Cluster(self._folder / f"{name}-{self._folders}", 3, options)
+                for node in cluster.nodes:
+                    before, _, after = node.config.read_text().partition("\n[raft]\n")
+                    node.config.write_text(before + raft + after)
                 try:
                     cluster.start()
                     await cluster.leader(within_s=STARTUP_S)

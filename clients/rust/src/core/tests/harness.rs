@@ -57,7 +57,7 @@ impl Request {
 
 /// Decodes a sequence of complete request frames.
 pub(super) fn parse(mut data: &[u8]) -> Vec<Request> {
-    let mut frame = Vec::new();
+    let mut requests = Vec::new();
     while let Some(&opcode) = data.first() {
         let header = match opcode {
             frames::ACQUIRE | frames::Q => 13,
@@ -76,9 +76,9 @@ pub(super) fn parse(mut data: &[u8]) -> Vec<Request> {
             frames::EXTEND => (0, at(9, 2), at(1, 8)),
             _ => continue,
         };
-        frame.push(Request { opcode, wait: wait as u16, lease: lease as u16, number, key });
+        requests.push(Request { opcode, wait: wait as u16, lease: lease as u16, number, key });
     }
-    frame
+    requests
 }
 
 pub(super) fn domain(first_token: u64, id: u64) -> String {
@@ -186,8 +186,7 @@ impl Harness {
             }
         }
         self.run_effects();
-        let frame = parse(&out);
-        if out.starts_with(b"H") { frame.into_iter().filter(|one| one.opcode != b'H').collect() } else { frame }
+        parse(&out)
     }
 
     pub(super) fn is_closed(&mut self, session: SessionId) -> bool {
