@@ -149,7 +149,7 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch)
     cluster.world.run(10 * SECOND)
     state = late.up.state
     assert state is not None
-    assert state.in_quarantine(formed_ns + 249 * SECOND)
+    assert state.quarantine_left_ns(formed_ns + 249 * SECOND)
     cluster.world.run(formed_ns + 249 * SECOND - cluster.world.now_ns)
     assert cluster.serving() == []
     assert not any(client.said(frames.LEADER) for client in clients)
