@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container, Iterator
 
+from ticketing.inputs.values import token_spellings
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.table.index import HeldKeys
 from ticketing.node.session import ClientSession
@@ -47,9 +48,10 @@ class Clients:
 
     def __init__(self, settings: NodeSettings, shell: Shell, address: str) -> None:
         self._shell = shell
-        self._settings = settings
+        self.reload(settings)
         self._address = address
-        self.tokens = settings.client_tokens
+        self.legacy_count = 0
+        """Open sessions that have sent the legacy `A` frame."""
         self._domain: str | None = None
         """`<first token>.<domain id>` once this process is a member of a domain."""
         self.lock_manager: LockManager | None = None
@@ -89,7 +91,14 @@ class Clients:
             "bad_frame": 0,
             "too_many_sessions": 0,
             "overtaken": 0,
+            "legacy_sessions": 0,
+            "legacy_refused": 0,
         }
+
+    def reload(self, settings: NodeSettings) -> None:
+        """Apply new client tokens and the legacy-client policy. Open sessions stay authenticated."""
+        self._settings = settings
+        self.tokens = tuple(form for token in settings.client_tokens for form in token_spellings(token))
 
     # --- status
 
@@ -156,17 +165,36 @@ class Clients:
             data = rest
         session.heard_ns = now_ns
         requests = session.decoder.feed(data)
+        refused = False
+        for request in requests:
+            if request[0] == frames.ACQUIRE:
+                refused = not self._allow_legacy(session)
+                if refused:
+                    requests = requests[: requests.index(request)]
+                break
         if requests:
             if self.lock_manager is not None:
                 dispatch(self.lock_manager, session, requests, now_ns)
             else:
                 self._defer_or_reject(session, requests, now_ns)
+        if refused and not session.ended:
+            self.end(session, frames.encode_error(frames.LEGACY_REFUSED))
         problem = session.decoder.problem
         if problem is not None and not session.ended:
             self.counters["bad_frame"] += 1
             detail = session.decoder.detail
             self._shell.log("warning", "bad frame", remote=session.remote, reason=problem, detail=detail)
             self.end(session, frames.encode_error(problem))
+
+    def _allow_legacy(self, session: ClientSession) -> bool:
+        """Record a legacy acquire, and return whether the settings allow it."""
+        if not session.legacy:
+            session.legacy = True
+            self.legacy_count += 1
+            self.counters["legacy_sessions"] += 1
+            message = "A client uses the legacy protocol. Check that it is not the unsafe npm client 0.1.0."
+            self._shell.log("info", "legacy client", message=message, remote=session.remote)
+        return True
 
     def rest(self, session: ClientSession, data: bytes, now_ns: int) -> None:
         """Process input left over from a closed session. Only releases and cancels count, and get no response."""
@@ -196,6 +224,7 @@ class Clients:
         """Handle a closed connection. Its waiters leave their queues; locks delivered to it stay held."""
         self._opening.pop(session, None)
         if self._ready.pop(session, False) is None:
+            self.legacy_count -= int(session.legacy)
             source = self._by_source[session.source]
             del source.sessions[session]
             if not source.sessions:

@@ -18,6 +18,7 @@ class ClientSession(ManagerSession):
         "handshake",
         "heard_ns",
         "io",
+        "legacy",
         "probed_ns",
         "remote",
         "unreachable",
@@ -35,6 +36,8 @@ class ClientSession(ManagerSession):
         self.heard_ns = now_ns
         self.written_ns = now_ns
         self.probed_ns = 0
+        self.legacy = False
+        """The session has sent the legacy `A` frame; see docs/reference/clients.md."""
         self.unreachable = False
         """Set by the shell when a write sent nothing and no later one can. `session_ended` follows."""
         self.io: Any = None

@@ -11,7 +11,8 @@ options=$*
 # shellcheck disable=SC2086
 kube() { kubectl --namespace <<namespace>> $options "$@"; }
 field() { kube get "$1" -o "jsonpath={$2}"; }
-is_current() { [ "$(field "pod/$1" .metadata.labels.controller-revision-hash)" = "$revision" ]; }
+revision_of() { field "pod/$1" .metadata.labels.controller-revision-hash; }
+is_current() { [ "$(revision_of "$1")" = "$revision" ]; }
 is_ready() { is_current "$1" && [ "$(field "pod/$1" '.status.conditions[?(@.type=="Ready")].status')" = True ]; }
 is_observed() { [ "$(field statefulset/node .status.observedGeneration)" -ge "$generation" ]; }
 
@@ -54,7 +55,8 @@ revision=$(field statefulset/node .status.updateRevision)
 for _ in $pods; do
     outdated=
     for pod in $pods; do
-        is_current "$pod" || outdated="$outdated $pod"
+        hash=$(wait_for "$pod to exist" revision_of "$pod")
+        [ "$hash" = "$revision" ] || outdated="$outdated $pod"
     done
     [ -n "$outdated" ] || break
     echo "Outdated:$outdated"

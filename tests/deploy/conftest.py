@@ -1,0 +1,20 @@
+"""Fixtures for the deployment tests."""
+
+import os
+import shutil
+
+import pytest
+
+from tests.deploy.containers import Network
+from tests.e2e.conftest import make_cluster, open_session
+from tests.operations.needs import missing
+
+__all__ = ["make_cluster", "open_session"]
+
+
+@pytest.fixture
+def network(tmp_path):
+    if os.geteuid() != 0 or not all(map(shutil.which, ("ip", "unshare", "setpriv"))):
+        missing("containers are emulated with namespaces, which need root, iproute2 and util-linux")
+    with Network(tmp_path / "containers") as network:
+        yield network

@@ -1,0 +1,94 @@
+"""The generated manifests: schema, safety rules, and their container commands run for real."""
+
+import base64
+import json
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from tests.deploy.containers import Pod
+from tests.deploy.generate import deploy, init, pod_hosts
+from tests.e2e.waiting import until
+from ticketing.config.load import load_node
+
+
+def manifests(directory):
+    """Generate the objects. Secrets are keyed by name, and everything else by kind."""
+    out = deploy(directory, "kubernetes", "--image", "ticketing:test")
+    objects = [item for path in out.glob("*.yaml") for item in yaml.safe_load_all(path.read_text())]
+    return {item["metadata"]["name"] if item["kind"] == "Secret" else item["kind"]: item for item in objects}
+
+
+@pytest.mark.parametrize(("count", "version"), [(1, "1.31"), (3, "1.29"), (5, "1.31")])
+def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
+    directory = init(tmp_path, pod_hosts(count, "locks.shop.svc"))
+    objects = manifests(directory)
+    for item in objects.values():
+        kubernetes_validate.validate(item, version, strict=True)
+        assert item["metadata"]["namespace"] == "shop"
+    spec = objects["StatefulSet"]["spec"]
+    assert (spec["replicas"], spec["serviceName"], spec["ordinals"]) == (count, "locks", {"start": 1})
+    assert set(objects["locks-client"]["data"]) == {"client.toml", "client.ca.pem"}
+    for name, content in objects["locks-nodes"]["data"].items():
+        (tmp_path / name).write_bytes(base64.b64decode(content))
+        assert base64.b64decode(content) != (directory / "ca/ca.key").read_bytes()
+    mounted, original = (
+        load_node(path).settings for path in (tmp_path / "node-1.toml", directory / "node-1")
+    )
+    assert (mounted.node, mounted.admin_tokens) == (original.node, original.admin_tokens)
+
+
+def test_kubernetes_cannot_cost_the_cluster_its_majority(tmp_path):
+    objects = manifests(init(tmp_path, pod_hosts()))
+    spec, service, budget = (
+        objects[kind]["spec"] for kind in ("StatefulSet", "Service", "PodDisruptionBudget")
+    )
+    pod, labels = spec["template"]["spec"], spec["template"]["metadata"]["labels"]
+    (container,) = pod["containers"]
+    assert (spec["updateStrategy"]["type"], spec["podManagementPolicy"]) == ("OnDelete", "Parallel")
+    assert budget == {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
+    assert (service["clusterIP"], service["publishNotReadyAddresses"], service["selector"]) == (
+        "None",
+        True,
+        labels,
+    )
+    assert pod["terminationGracePeriodSeconds"] == 60
+    (rule,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert rule == {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": labels}}
+    liveness = container["livenessProbe"]
+    assert liveness["httpGet"]["path"] == "/livez"
+    assert liveness["periodSeconds"] * liveness["failureThreshold"] >= 30
+    assert "cpu" not in container["resources"]["limits"]
+
+
+@pytest.mark.process
+async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, network):
+    directory = init(tmp_path, pod_hosts())
+    objects = manifests(directory)
+    spec = objects["StatefulSet"]["spec"]["template"]["spec"]
+    pods = [Pod(network, host, spec, objects["ticketing-nodes"]) for host in pod_hosts()]
+    for pod in pods:
+        pod.initialise()  # The init container may run again before the node has ever started.
+        pod.start()
+    first, second, _ = pods
+    await until(first.main.is_healthy, "the cluster is healthy", 60)
+    assert first.probe("livenessProbe")
+    assert first.probe("readinessProbe")
+    grant = json.loads(first.main.check("ticketing", "acquire", "seat", "--lease", "250", "-o", "json"))
+
+    second.main.process.terminate()
+    assert second.main.process.wait(40) == 0
+    second.initialise()
+    assert not (second.volumes["node"] / "state/permit.json").exists()
+    second.start()
+    await until(second.main.is_healthy, "the restarted pod rejoins", 60)
+
+    (old_token,) = load_node(directory / "node-1").settings.node.client_tokens
+    for path in directory.rglob("*.toml"):
+        path.write_text(path.read_text().replace(old_token, "a-rotated-client-token"))
+    for pod in pods:
+        pod.project(manifests(directory)["ticketing-nodes"])
+    acquire = ("ticketing", "acquire", "other", "--lease", "1")
+    await until(lambda: first.main.run(*acquire).returncode == 0, "the leader accepts the new token", 60)
+    assert grant["token"] in first.main.check("ticketing", "locks", "show", "seat")

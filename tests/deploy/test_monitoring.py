@@ -1,0 +1,176 @@
+"""The alert rules and dashboard queries, with promtool and with a real Prometheus that scrapes a real cluster."""
+
+import json
+import re
+import shutil
+import subprocess
+import urllib.parse
+import urllib.request
+
+import pytest
+import yaml
+
+from tests.deploy.generate import deploy, init
+from tests.e2e.cluster import free_client_port
+from tests.e2e.waiting import until
+from tests.operations.needs import missing
+
+# Series are "metric instance [extra labels]"; values use promtool's notation, with one sample per minute.
+HEALTHY = {
+    "up a": "1x20",
+    "up b": "1x20",
+    "serving a": "1x20",
+    "serving b": "0x20",
+    "redundancy a": "1x20",
+    'member_linked a place="node-1"': "1x20",
+    'member_linked a place="node-2"': "1x20",
+    "clock_gate_open a": "1x20",
+    "certificate_expiry_timestamp_seconds a": f"{15 * 86400}x20",
+    "certificate_fault a": "0x20",
+    "reload_fault a": "0x20",
+    "loop_busy_ratio a": "0.5x20",
+    "loop_longest_turn_seconds a": "0.01x20",
+    "client_connections a": "50x20",
+    "client_connections_max a": "100x20",
+    'lock_events_total a event="expired"': "7x20",
+    'lock_events_total a event="granted"': "0+9x20",
+}
+CASES = [
+    ({}, []),
+    (dict.fromkeys(HEALTHY, "_"), ["NotServing"]),
+    (dict.fromkeys(HEALTHY, "1x16 stale") | {"up a": "1x16 0x3"}, ["NotServing", "NodeDown"]),
+    ({"serving a": "0x20"}, ["NotServing"]),
+    ({"serving a": "1x19 0"}, []),  # An election.
+    ({"redundancy a": "0x20", "up b": "0x20"}, ["NoRedundancy", "NodeDown"]),
+    ({"redundancy a": "0x20", 'member_linked a place="node-2"': "_"}, []),  # A standalone node.
+    ({"clock_gate_open a": "0x20"}, ["ClockCheckFailing"]),
+    ({"clock_gate_open b": "0x20"}, []),  # A follower's clock does not stop grants.
+    ({"certificate_expiry_timestamp_seconds a": f"{13 * 86400}x20"}, ["CertificateExpiring"]),
+    ({"certificate_fault a": "1x20"}, ["CertificateInvalid"]),
+    ({"reload_fault a": "1x20"}, ["ReloadFailed"]),
+    ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
+    ({"loop_longest_turn_seconds a": "0.3x20"}, ["LoopStalling"]),
+    ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
+    ({'lock_events_total a event="expired"': "0+1x20"}, ["LeasesExpiring"]),
+    ({'lock_events_total a event="busy_keys"': "0+1x20"}, ["RequestsRefused"]),
+]
+
+
+def need_prometheus():
+    if not (shutil.which("prometheus") and shutil.which("promtool")):
+        missing("this test needs Prometheus (Debian: apt-get install prometheus)")
+
+
+def read_rules(out):
+    (group,) = yaml.safe_load((out / "ticketing.rules.yml").read_text())["groups"]
+    return {rule["alert"].removeprefix("Ticketing"): rule["expr"] for rule in group["rules"]}
+
+
+def series(short):
+    metric, instance, *labels = short.split()
+    labels = ",".join(['job="locks"', f'instance="{instance}"', *labels])
+    return f"{'' if metric == 'up' else 'ticketing_'}{metric}{{{labels}}}"
+
+
+@pytest.mark.slow
+def test_each_alert_fires_for_its_condition_only(tmp_path):
+    need_prometheus()
+    out = deploy(init(tmp_path, ("a", "b", "c")), "monitoring", "--job", "locks")
+    assert {alert for _, alerts in CASES for alert in alerts} == set(read_rules(out))
+    firing = {"expr": 'count by (alertname) (ALERTS{alertstate="firing", job="locks"})', "eval_time": "20m"}
+    tests = []
+    for changes, alerts in CASES:
+        inputs = [{"series": series(name), "values": values} for name, values in (HEALTHY | changes).items()]
+        expected = [{"labels": f'{{alertname="Ticketing{alert}"}}', "value": 1} for alert in alerts]
+        tests.append(
+            {
+                "interval": "1m",
+                "input_series": inputs,
+                "promql_expr_test": [firing | {"exp_samples": expected}],
+            }
+        )
+    (out / "tests.yml").write_text(json.dumps({"rule_files": ["ticketing.rules.yml"], "tests": tests}))
+    for command in ("check config prometheus.yml", "test rules tests.yml"):
+        subprocess.run(["promtool", *command.split()], cwd=out, timeout=60, check=True)
+
+
+def test_tiles_show_the_present_and_panels_do_not_overlap(tmp_path):
+    out = deploy(init(tmp_path, ("a",)), "monitoring")
+    panels = json.loads((out / "grafana-dashboard.json").read_text())["panels"]
+    assert len({panel["id"] for panel in panels}) == len(panels)
+    assert len({(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in panels}) == len(panels)
+    assert all(panel["gridPos"]["x"] + panel["gridPos"]["w"] <= 24 for panel in panels)
+    # With a range query, a tile keeps showing the last value from before an outage.
+    assert all(panel["targets"][0]["instant"] for panel in panels if panel["type"] == "stat")
+
+
+class Prometheus:
+    """Queries a Prometheus server that runs on the generated files."""
+
+    def __init__(self, out):
+        self.address = f"127.0.0.1:{free_client_port(1)}"
+        self.rules = read_rules(out)
+        dashboard = json.loads((out / "grafana-dashboard.json").read_text())
+        self.queries = {
+            (p["id"], t["refId"]): t["expr"] for p in dashboard["panels"] for t in p.get("targets", [])
+        }
+        self.queries |= {note["name"]: note["expr"] for note in dashboard["annotations"]["list"]}
+
+    def query(self, expression):
+        expression = expression.replace("$job", "ticketing").replace("$__rate_interval", "1m")
+        url = f"http://{self.address}/api/v1/query?query={urllib.parse.quote(expression)}"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
+            return [float(sample["value"][1]) for sample in json.load(response)["data"]["result"]]
+
+    async def evaluate_when(self, condition):
+        """Wait for `condition`, then return the rules that match and the result of every dashboard query."""
+        await until(lambda: self.query(condition), condition, 40)
+        matching = {name for name, expression in self.rules.items() if self.query(expression)}
+        panels = {key: self.query(expression) for key, expression in self.queries.items()}
+        return matching - {"LoopBusy", "LoopStalling"}, panels  # These two depend on the machine's load.
+
+
+@pytest.fixture
+async def monitored(make_cluster):
+    need_prometheus()
+    cluster = make_cluster(3, ("--tls",))
+    cluster.start()
+    out = deploy(cluster.folder, "monitoring")
+    for path in out.glob("*.yml"):
+        path.write_text(re.sub(r"(interval|for): 1?5s", r"\1: 1s", path.read_text()))
+    prometheus, log = Prometheus(out), out / "log"
+    command = [
+        "prometheus",
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=data",
+        f"--web.listen-address={prometheus.address}",
+    ]
+    with log.open("w") as output, subprocess.Popen(command, cwd=out, stderr=output) as process:  # noqa: ASYNC220
+        try:
+            await until(lambda: "Server is ready" in log.read_text(), "Prometheus starts", 30)
+            yield cluster, prometheus
+        finally:
+            process.kill()
+
+
+@pytest.mark.process
+async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monitored):
+    cluster, prometheus = monitored
+    tiles = (2, "A"), (3, "A"), (5, "A")  # Serving leaders, redundancy, nodes up.
+    leader = await cluster.whole()
+    alerts, panels = await prometheus.evaluate_when("count(sum_over_time(ticketing_ready[1m]) >= 3) == 3")
+    assert (alerts, [panels[tile] for tile in tiles]) == (set(), [[1], [1], [3]])
+    assert panels[32, "B"] == [(await leader.status())["process"]["client_connections_max"]]
+    used = re.findall(r"ticketing_\w+", " ".join([*prometheus.rules.values(), *prometheus.queries.values()]))
+    assert {name for name in used if not prometheus.query(name)} == {"ticketing_learner_lag_entries"}
+    (days,) = prometheus.query("min(ticketing_certificate_expiry_timestamp_seconds - time()) / 86400")
+    assert panels[6, "A"] == [pytest.approx(days, abs=0.01)]
+
+    cluster.others(leader)[0].kill()
+    alerts, panels = await prometheus.evaluate_when("sum(up) == 2 and max(ticketing_redundancy) == 0")
+    assert (alerts, [panels[tile] for tile in tiles]) == ({"NodeDown", "NoRedundancy"}, [[1], [0], [2]])
+
+    cluster.end()
+    firing = 'ALERTS{alertname="TicketingNotServing", alertstate="firing"} and on () sum(up) == 0'
+    alerts, panels = await prometheus.evaluate_when(firing)
+    assert (alerts, [panels[tile] for tile in tiles]) == ({"NodeDown", "NotServing"}, [[0], [], [0]])
