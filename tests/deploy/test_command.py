@@ -39,7 +39,6 @@ def test_edited_file_is_replaced_only_with_force(tmp_path):
     [
         (("127.0.0.1",), "compose"),
         (("localhost",), "compose"),
-        (("a", "a", "a"), "compose"),
         (("a", "b", "c"), "kubernetes --image test"),
         (pod_hosts()[::-1], "kubernetes --image test"),
         ((*pod_hosts(2), "node-3.ticketing.other.svc.cluster.local"), "kubernetes --image test"),

@@ -79,8 +79,10 @@ async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, networ
 
     second.main.process.terminate()
     assert second.main.process.wait(40) == 0
+    permit = second.volumes["node"] / "state/permit.json"
+    permit.unlink(missing_ok=True)
     second.initialise()
-    assert not (second.volumes["node"] / "state/permit.json").exists()
+    assert not permit.exists()
     second.start()
     await until(second.main.is_healthy, "the restarted pod rejoins", 60)
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings, NodeSpec

@@ -62,7 +62,7 @@ class Clients:
         """This process is a member of a domain."""
         self.stopping = False
         self.leader_address: str | None = address if settings.standalone else None
-        """The client address of the serving leader, if known. A standalone node always names itself."""
+        """The client address of the serving leader, if known. A standalone node starts with its own."""
         self.moved_to: str | None = None
         """The leader's client address for `M` redirects, even if it is not serving yet."""
         self.dirty: list[ClientSession] = []
@@ -188,6 +188,11 @@ class Clients:
 
     def _allow_legacy(self, session: ClientSession) -> bool:
         """Record a legacy acquire, and return whether the settings allow it."""
+        if self._settings.refuse_legacy_clients:
+            self.counters["legacy_refused"] += 1
+            message = "Refused a legacy client because node.refuse_legacy_clients is set. Upgrade the client."
+            self._shell.log("warning", "legacy client refused", message=message, remote=session.remote)
+            return False
         if not session.legacy:
             session.legacy = True
             self.legacy_count += 1
@@ -414,7 +419,7 @@ class Clients:
 
     def announce(self, address: str | None) -> None:
         """Record the serving leader, or None, and start announcing it to all sessions with `L`."""
-        if address == self.leader_address or self._settings.standalone:
+        if address == self.leader_address:
             return
         self.leader_address = address
         self._announcing = iter(list(self._ready)) if address is not None else None

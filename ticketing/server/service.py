@@ -222,6 +222,7 @@ class Service:
                 self.settings.node,
                 client_tokens=fresh.node.client_tokens,
                 peer_secrets=fresh.node.peer_secrets,
+                refuse_legacy_clients=fresh.node.refuse_legacy_clients,
             )
             self.settings = msgspec.structs.replace(
                 self.settings, node=node_settings, admin_tokens=fresh.admin_tokens, tls=fresh.tls
