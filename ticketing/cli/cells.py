@@ -1,22 +1,22 @@
-"""Facts as the cells of a table: short, in one unit a column, a hyphen for what is not known."""
+"""Format values as table cells. An unknown value is a hyphen."""
 
 from __future__ import annotations
 
 from ticketing.cli.output import printable
 
 
-def cell(value: object) -> str:
-    """Anything."""
-    return "-" if value is None else str(value)
+def cell(value: object, template: str = "{}") -> str:
+    """Format a value with a `str.format` template."""
+    return "-" if value is None else template.format(value)
 
 
 def text(value: object) -> str:
-    """What somebody else has named: what could move the cursor is escaped, and it stays one word's place."""
+    """Format untrusted text, escaping control characters."""
     return printable(str(value)) if value not in (None, "") else "-"
 
 
 def seconds(milliseconds: object) -> str:
-    """A duration."""
+    """Format a duration."""
     if not isinstance(milliseconds, int | float):
         return "-"
     value = milliseconds / 1000
@@ -25,22 +25,13 @@ def seconds(milliseconds: object) -> str:
     return f"{value:.1f} s" if value < 100 else f"{value:.0f} s"
 
 
-def difference(milliseconds: object, error: object) -> str:
-    """A measured difference, and by how much the measurement may be off."""
-    if not isinstance(milliseconds, int | float):
+def measurement(value: float | None, error: float | None, unit: str = "ms") -> str:
+    """Format a signed measurement with its error bound."""
+    if value is None:
         return "-"
-    if not isinstance(error, int | float):
-        return f"{milliseconds:+.1f} ms"
-    return f"{milliseconds:+.1f} ms ± {error:.1f}"
+    return f"{value:+.1f} {unit}" + ("" if error is None else f" ± {error:.1f}")
 
 
-def failures_left(redundancy: object) -> str:
-    """How many more members may be lost, in words for a first line."""
-    if isinstance(redundancy, int) and redundancy < 0:
-        return "no majority answers"
-    return f"failures until lost {cell(redundancy)}"
-
-
-def percent(share: object) -> str:
-    """A share of one."""
-    return f"{share * 100:.0f} %" if isinstance(share, int | float) else "-"
+def failures_left(redundancy: int | None) -> str:
+    """Say how many more nodes may fail."""
+    return "no majority" if (redundancy or 0) < 0 else f"failures tolerated {cell(redundancy)}"

@@ -1,56 +1,74 @@
-"""`--watch`: the same report again and again, until Ctrl-C."""
+"""Print a report as text or JSON, once or repeatedly (`--watch`)."""
 
 from __future__ import annotations
 
 import sys
 import time
 from collections.abc import Callable
+from typing import TypeVar
 
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, use_color
-from ticketing.cli.output import write_line
+import msgspec
 
-INTERVAL_S = 2.0
+from ticketing.admin.errors import AdminError
+from ticketing.cli.errors import ExitCode, admin_failure, say, usage_error, use_color
+from ticketing.cli.output import write_json, write_line
+from ticketing.inputs.values import parse_duration
+from ticketing.units import MS
+
 _CLEAR = "\x1b[H\x1b[2J"
 
+T = TypeVar("T")
 
-def watch(
-    report: Callable[[], object],
+
+def report(
+    fetch: Callable[[], T],
+    show: Callable[[T], None],
     *,
-    every_s: float,
     as_json: bool,
-    sleep: Callable[[float], None] = time.sleep,
-) -> None:
-    """Reports until it is interrupted. A cluster that does not answer for a while is told of and asked again.
+    watch: bool = False,
+    interval_s: float = 0,
+) -> T:
+    """Print the result of `fetch` and return it. With `watch`, repeat until interrupted, also through outages.
 
-    On a terminal each report takes the place of the one before; elsewhere, and as JSON, they follow each other.
+    On a terminal each text report replaces the previous one.
     """
+
+    def once() -> T:
+        result = fetch()
+        if as_json:
+            write_json(({"time_ms": time.time_ns() // MS} if watch else {}) | msgspec.to_builtins(result))
+        else:
+            show(result)
+        return result
+
+    if not watch:
+        return once()
     clear = not as_json and use_color(sys.stdout.isatty())
-    first = True
-    told = ""
+    last_error = ""
     while True:
         if clear:
-            write_line(_CLEAR + f"every {every_s:g} s, Ctrl-C ends")
-        elif not first and not as_json:
-            write_line()
-        first = False
+            write_line(f"{_CLEAR}every {interval_s:g} s; press Ctrl-C to stop")
         try:
-            report()
-            told = ""
-        except CommandFailed as failed:
-            if failed.code != ExitCode.UNREACHABLE:
+            once()
+            last_error = ""
+        except AdminError as error:
+            if admin_failure(error).code != ExitCode.UNREACHABLE:
                 raise
-            if str(failed) != told:
-                say(f"error: {failed}")
-                told = str(failed)
-        sleep(every_s)
+            if clear or str(error) != last_error:
+                say(f"error: {error}")
+            last_error = str(error)
+        time.sleep(interval_s)
+        if not clear and not as_json:
+            write_line()
 
 
-def interval(text: str) -> float:
-    """Seconds between two reports."""
+def interval(text: str, low_s: float = 0.1, high_s: float = 3600) -> float:
+    """Parse `--interval` and return seconds."""
     try:
-        value = float(text)
-    except ValueError:
-        value = 0.0
-    if not 0.1 <= value <= 3600:
-        raise usage_error(f"--interval must be from 0.1 to 3600 seconds, not {text!r}")
+        value = parse_duration(text)
+    except ValueError as error:
+        raise usage_error(f"--interval: {error}") from None
+    if not low_s <= value <= high_s:
+        limit = f"at least {low_s:g}" if value < low_s else f"at most {high_s:g}"
+        raise usage_error(f"--interval must be {limit} seconds, not {text!r}")
     return value

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.cli.fake_admin import Reply, error, facts, lock, member
+from tests.cli.inspect.test_form import forms, waiting
 from tests.cli.scenarios import Scenarios
-from tests.cli.test_form import forms, waiting
 
 scenario = Scenarios(
     {
@@ -39,7 +39,7 @@ def _(s):
 
 @scenario("form", 1)
 def _(s):
-    return ["--yes"]  # a domain lives
+    return ["--yes"]  # The cluster is already serving.
 
 
 @scenario("form", 2)

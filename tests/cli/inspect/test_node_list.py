@@ -9,8 +9,8 @@ from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import DOMAIN, FakeAdmin, facts, member
 
 LIST = f"""\
-domain {DOMAIN}  failures until lost 1
-PLACE   NODE  ROLE      MEMBER  HEARD      LAG  CLIENTS AT     ADMIN            VERSION
+domain {DOMAIN}  failures tolerated 1
+NODE    ID    ROLE      MEMBER  LAST SEEN  LAG  CLIENT         ADMIN            VERSION
 node-1  1     leader    voter   0.0 s ago  0    10.0.0.1:5225  ADDRESS-1  0.1.0
 node-2  2     follower  voter   0.0 s ago  0    10.0.0.2:5225  ADDRESS-2  0.1.0
 node-3  3     follower  voter   0.0 s ago  0    10.0.0.3:5225  ADDRESS-3  0.1.0
@@ -31,11 +31,11 @@ def members(*changes: dict[str, Any]) -> dict[str, Any]:
 
 
 def plain(text: str) -> list[list[str]]:
-    """Without the widths of columns, which depend on port numbers."""
+    """Split into words, because column widths depend on port numbers."""
     return [line.split() for line in text.splitlines()]
 
 
-def test_the_list_joins_what_the_leader_and_each_node_say(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_list_combines_members_and_statuses(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/members", members(CHANGE))
     code, out, err = run_cli("node", "list")
     expected = LIST
@@ -43,12 +43,12 @@ def test_the_list_joins_what_the_leader_and_each_node_say(fake_admin: FakeAdmin,
         expected = expected.replace(f"ADDRESS-{n}", fake_admin.address(f"node-{n}"))
     assert (code, plain(out), err) == (0, plain(expected), "")
     code, out, _ = run_cli("node", "list", "-o", "json")
-    told = json.loads(out)
-    assert (code, told["leader"], told["redundancy"], told["changes"]) == (0, "node-1", 1, [CHANGE])
-    assert [node["node_id"] for node in told["nodes"]] == ["1", "2", "3"]
+    result = json.loads(out)
+    assert (code, result["leader"], result["redundancy"], result["changes"]) == (0, "node-1", 1, [CHANGE])
+    assert [node["node_id"] for node in result["nodes"]] == ["1", "2", "3"]
 
 
-def test_without_a_leader_the_list_has_the_nodes_own_words_and_the_code_for_it(
+def test_without_a_leader_the_list_is_printed_and_the_exit_code_is_7(
     fake_admin: FakeAdmin, run_cli: RunCli
 ) -> None:
     fake_admin.statuses(facts(1, leads=0, role="candidate"), facts(2, leads=0), None)
@@ -56,4 +56,4 @@ def test_without_a_leader_the_list_has_the_nodes_own_words_and_the_code_for_it(
     assert code == 7
     assert plain(out)[3][:3] == ["node-3", "-", "unreachable"]
     assert "node-3 does not answer" in err
-    assert "no leader serves" in err
+    assert "electing" in err

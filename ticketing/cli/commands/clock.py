@@ -1,21 +1,20 @@
-"""`ticketing clock`: how far the nodes' clocks are apart, as each of them measures it."""
+"""`ticketing clock`: the differences between the nodes' clocks."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Sequence
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
-from ticketing.admin.client import Answer, all_failed, ask_all
-from ticketing.admin.health import cluster_status
+from ticketing.admin.client import Reply, fetch_statuses, require_any
+from ticketing.admin.health import ClockReport, clock_report
 from ticketing.cli.arguments import wants_json
-from ticketing.cli.cells import cell, difference, seconds
+from ticketing.cli.cells import cell, measurement, text
 from ticketing.cli.errors import ExitCode, warn
 from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.cli.watch import interval, watch
+from ticketing.cli.output import write_line, write_table
+from ticketing.cli.watch import interval, report
 from ticketing.inputs.client_file import ConnectionFlags
 
 app = new_app()
@@ -24,126 +23,71 @@ app = new_app()
 @app.command(epilog=example("ticketing clock --watch"))
 def clock(
     check: Annotated[
-        bool, typer.Option("--check", help="Exit with 9 where the gate is not open or a clock is outside.")
+        bool, typer.Option("--check", help="Exit with 9 unless every clock is within the limit.")
     ] = False,
-    watched: Watch = False,
+    watch: Watch = False,
     every: Interval = "2",
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Each node's wall clock against each other's, with the error of the measurement, steps, and the verdict.
+    """Compare the nodes' clocks.
 
-    Grants need a majority within Δ/2 of the leader. Exit code 7 where no leader serves.
+    Shows each node's measurement of its peers, and its time source. Locks are granted only while a majority of the
+    clocks is within the limit of the leader's. Exits with 7 if no leader is serving.
     """
     as_json = wants_json(output)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-
-    def report() -> dict[str, Any]:
-        answers = ask_all(access, "/v1/status")
-        if all(answer.facts is None for answer in answers):
-            raise all_failed(answers)
-        view = clock_view(answers)
-        if as_json:
-            moment = {"time_ms": time.time_ns() // 1_000_000} if watched else {}
-            write_json({**moment, **view})
-        else:
-            _show(view)
-        return view
-
-    if watched:
-        watch(report, every_s=interval(every), as_json=as_json)
-    view = report()
-    if view["leader"] is None:
+    clocks = report(
+        lambda: clock_report(require_any(fetch_statuses(access))),
+        _show,
+        as_json=as_json,
+        watch=watch,
+        interval_s=interval(every),
+    )
+    if clocks.leader is None:
         return ExitCode.UNREACHABLE
-    return ExitCode.UNHEALTHY if check and view["faults"] else ExitCode.DONE
+    return ExitCode.UNHEALTHY if check and clocks.faults else ExitCode.DONE
 
 
-def clock_view(answers: Sequence[Answer]) -> dict[str, Any]:
-    """What each node says of the others' clocks. The leader's view decides on grants."""
-    leader = cluster_status(answers)["leader"]
-    nodes = [_node(answer) for answer in answers]
-    of_leader = next((node for node in nodes if node["place"] == leader and node["reachable"]), {})
-    return {
-        "leader": leader,
-        "gate": of_leader.get("gate"),
-        "delta_ms": next((node["delta_ms"] for node in nodes if node.get("delta_ms")), None),
-        "nodes": nodes,
-        "faults": _faults(nodes, of_leader),
-    }
-
-
-def _node(answer: Answer) -> dict[str, Any]:
-    facts = answer.facts
-    if facts is None:
-        return {"place": answer.place, "reachable": False, "error": str(answer.error)}
-    own = facts.get("clock") or {}
-    keys = ("gate", "delta_ms", "steps", "last_step_ms", "source")
-    return {
-        "place": answer.place,
-        "reachable": True,
-        "error": None,
-        "wall_ms": facts.get("wall_ms"),
-        **{key: own.get(key) for key in keys},
-        "peers": own.get("peers") or [],
-    }
-
-
-def _faults(nodes: Sequence[dict[str, Any]], leader: dict[str, Any]) -> list[str]:
-    faults = []
-    if leader and leader.get("gate") != "open":
-        faults.append(f"the gate is {leader.get('gate')}: nothing is granted until a majority is within Δ/2")
-    for peer in leader.get("peers") or []:
-        if peer.get("verdict") not in ("inside", None):
-            found = difference(peer.get("difference_ms"), peer.get("error_ms"))
-            faults.append(f"{peer.get('place')} is {peer['verdict']} for the leader ({found})")
-    silent = (node for node in nodes if not node["reachable"])
-    return faults + [f"{node['place']} does not answer ({node['error']})" for node in silent]
-
-
-def _show(view: dict[str, Any]) -> None:
-    delta = view["delta_ms"]
-    half = "" if delta is None else f" (within {delta / 2:g} ms of the leader)"
-    write_line(f"gate {cell(view['gate'])}  Δ {cell(delta)} ms{half}  leader {cell(view['leader'])}")
+def _show(clocks: ClockReport) -> None:
+    state = {"open": "OK (gate open)", "closed": "APART (gate closed)"}.get(clocks.gate or "", "unknown")
+    limit = cell(clocks.delta_ms and clocks.delta_ms / 2, "{:g} ms")
+    write_line(f"clocks {state}  limit {limit}  leader {cell(clocks.leader)}")
     rows = []
-    for node in view["nodes"]:
-        if not node["reachable"]:
-            rows.append([node["place"], *["-"] * 5, "unreachable", "-", "-"])
-            continue
+    for node in clocks.nodes:
+        if not node.reachable:
+            rows.append([node.place, *["-"] * 5, "unreachable", "-"])
         rows += [
             [
-                node["place"],
-                cell(peer.get("place")),
-                difference(peer.get("difference_ms"), peer.get("error_ms")),
-                _age(peer.get("age_s")),
-                _milliseconds(peer.get("round_trip_ms")),
-                _rate(peer),
-                cell(peer.get("verdict")),
-                cell(peer.get("steps")),
-                cell(node["source"]),
+                node.place,
+                text(peer.place),
+                measurement(peer.difference_ms, peer.error_ms),
+                cell(peer.age_s, "{:.1f} s ago"),
+                cell(peer.round_trip_ms, "{:.2f} ms"),
+                measurement(peer.rate_ppm, peer.rate_error_ppm, "ppm"),
+                text(peer.verdict),
+                cell(peer.steps),
             ]
-            for peer in node["peers"]
+            for peer in node.peers
         ]
-    header = ("NODE", "OTHER", "DIFFERENCE", "AGE", "ROUND TRIP", "RATE", "VERDICT", "STEPS", "SOURCE")
-    write_table(header, rows)
-    for node in view["nodes"]:
-        if node["reachable"] and node["steps"]:
-            last = "" if node["last_step_ms"] is None else f", the last by {node['last_step_ms']:+.1f} ms"
-            write_line(f"{node['place']}: its own wall clock was stepped {node['steps']} times{last}")
-    for fault in view["faults"]:
+    if rows:
+        write_table(
+            ("NODE", "PEER", "DIFFERENCE", "MEASURED", "ROUND TRIP", "DRIFT", "VERDICT", "STEPS"), rows
+        )
+    for node in clocks.nodes:
+        if node.reachable:
+            write_line(f"{node.place} time source: {text(node.source or 'not checked')}")
+        if node.steps:
+            last = measurement(node.last_step_ms, None)
+            write_line(f"{node.place} wall-clock steps: {node.steps}, the last by {last}")
+    for fault in clocks.faults:
         warn(fault)
 
 
-def _age(value: object) -> str:
-    return seconds(value * 1000) if isinstance(value, int | float) else "-"
+# Deprecated below this line.
 
 
-def _milliseconds(value: object) -> str:
-    return f"{value:.2f} ms" if isinstance(value, int | float) else "-"
-
-
-def _rate(peer: dict[str, Any]) -> str:
-    rate, error = peer.get("rate_ppm"), peer.get("rate_error_ppm")
-    if not isinstance(rate, int | float):
-        return "-"
-    return f"{rate:+.0f} ppm" + (f" ± {error:.0f}" if isinstance(error, int | float) else "")
+def clock_view(answers: Any) -> Any:
+    """Deprecated: use `clock_report`."""
+    return msgspec.to_builtins(clock_report([Reply(*answer) for answer in answers]))

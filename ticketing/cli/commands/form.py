@@ -1,151 +1,144 @@
-"""`ticketing form`: makes a new domain at the operator's word, where no permit does it."""
+"""`ticketing form`: bootstrap a new domain on an operator's confirmation, or end its wait for old leases."""
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, AdminError, Answer, all_failed, ask_all, call, failed
+from ticketing.admin.client import (
+    AdminAccess,
+    Reply,
+    call,
+    diagnose_replies,
+    fetch_statuses,
+    require_any,
+    statuses_of,
+)
+from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.admin.leader import new_id
+from ticketing.admin.models import NodeStatus
 from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.node.state.initial import FIRST_TOKEN_MAX
+from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S
 
 WITHIN_S = 60.0
-"""The nodes agree in a second or two; what hinders them longer needs a person."""
+"""A surviving member takes part after 30 s without a leader. Anything slower needs an operator."""
 
-POLL_S = 0.5
+POLL_S = 0.25
+
+_SKIP_WAIT = f"--first skips the wait for old leases: make sure that {FIRST_PRECONDITION}."
 
 app = new_app()
 
 
-@app.command(epilog=example("ticketing form", "Where no domain ever ran: ticketing form --first"))
+@app.command(epilog=example("ticketing form", "If no old lease can be in use: ticketing form --first"))
 def form(
     first: Annotated[
         bool,
         typer.Option(
-            "--first", help="No domain ever ran here, or its leases are over: serve at once, not after 250 s."
+            "--first", help=f"Skip or end the wait for old leases. Safe only if {FIRST_PRECONDITION}."
         ),
     ] = False,
-    first_token: Annotated[
-        str, typer.Option(metavar="N", help="Fencing tokens start at this or above.")
-    ] = "0",  # noqa: S107 - a number
+    first_token: Annotated[str, typer.Option(metavar="N", help="Start fencing tokens at N or above.")] = "0",  # noqa: S107 - a number
     yes: Yes = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Form a new domain. For a cluster without a permit, and after its majority was lost.
+    """Recover a cluster that has lost its majority.
 
-    All nodes must run. Whatever an older domain held is gone; its tokens are below all new ones.
+    This forms a new domain (one cluster lifetime) with no locks and higher fencing tokens. It also starts a new
+    cluster that has no permit. All nodes must be running, and no old node process may survive elsewhere. The new
+    domain serves once the old leases have expired, after at most 250 s.
     """
     as_json = wants_json(output)
-    number = whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX)
+    floor = whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    answers = ask_all(access, "/v1/status")
-    refuse_if_hindered(answers)
-    confirm(_question(answers, first=first), yes=yes)
-    place, address = access.nodes[0]
-    try:
-        call(
-            access,
-            address,
-            "POST",
-            "/v1/form",
-            {"first": first, "first_token": str(number), "id": new_id()},
+    replies = require_any(fetch_statuses(access))
+    statuses, diagnosis = statuses_of(replies), diagnose_replies(replies)
+    body = {"first": first, "first_token": str(floor), "id": new_id()}
+    if diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
+        _check_can_form(replies)
+        confirm(_question(statuses, first=first), yes=yes)
+        # Only the first configured node proposes.
+        call(access, replies[0].address, "POST", "/v1/form", body)
+        say(f"{replies[0].name} is proposing a new domain")
+        old_domains = {status.domain for status in statuses}
+        leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
+    elif first:
+        confirm(
+            f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}", yes=yes
         )
-    except AdminError as error:
-        raise failed(error) from None
-    say(f"{place} proposes a new domain; waiting for all nodes to agree")
-    facts = wait_for_domain(access, _domains(answers))
-    view = {
-        "domain": facts["domain"],
-        "first_token": str(facts["domain"]).partition(".")[0],
-        "serves_in_s": facts.get("serves_in_s") or 0,
-    }
-    if as_json:
-        write_json(view)
+        address = next(reply.address for reply in replies if reply.status and reply.status.serves_in_s)
+        call(access, address, "POST", "/v1/form", body)
+        leader = _wait_for_leader(access, lambda status: status.serving)
     else:
-        when = f"serves in {view['serves_in_s']:.0f} s" if view["serves_in_s"] else "serves now"
-        write_line(f"formed domain {view['domain']}; it {when}")
+        raise CommandFailed(f"the domain is already formed: {diagnosis.cause}", hint=diagnosis.advice)
+
+    wait_s = leader.serves_in_s
+    if as_json:
+        write_json({"domain": leader.domain, "first_token": str(leader.seniority[0]), "serves_in_s": wait_s})
+    else:
+        when = f"in {math.ceil(wait_s)} s, when the old leases have expired" if wait_s else "now"
+        write_line(f"formed domain {leader.domain}; it serves {when}")
     return ExitCode.DONE
 
 
-def refuse_if_hindered(answers: Sequence[Answer]) -> None:
-    """A domain is formed by all nodes together, and never beside a living one."""
-    silent = [answer for answer in answers if answer.facts is None]
-    if len(silent) == len(answers):
-        raise all_failed(answers)
-    if silent:
-        raise CommandFailed(
-            "all nodes have to run, and "
-            + "; ".join(f"{a.place} does not answer ({a.error})" for a in silent),
-            ExitCode.UNREACHABLE,
-            hint="start them first: `ticketing node start`",
-        )
-    for answer in answers:
-        if answer.facts is not None and answer.facts.get("standalone"):
-            raise CommandFailed("a standalone node forms its domain when it starts")
-        if answer.facts is not None and answer.facts.get("serving"):
-            raise CommandFailed(
-                f"{answer.place} leads domain {answer.facts.get('domain')}, which lives: nothing is to be formed",
-                hint="`ticketing status` shows it; `ticketing node stop --all` would end it",
-            )
+def _check_can_form(replies: Sequence[Reply]) -> None:
+    if silent := "; ".join(
+        f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
+    ):
+        hint = "start the missing nodes with `ticketing node start`"
+        raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
+    statuses = statuses_of(replies)
+    if any(status.standalone for status in statuses):
+        raise CommandFailed("nothing to form: a standalone node forms its domain when it starts")
+    if leader := serving_leader(statuses):
+        message = f"nothing to form: {leader.place} is serving domain {leader.domain}"
+        raise CommandFailed(message, hint="run `ticketing status` to see the cluster")
 
 
-def wait_for_domain(
-    access: AdminAccess,
-    known: Sequence[str],
-    *,
-    clock_s: Callable[[], float] = time.monotonic,
-    sleep: Callable[[float], None] = time.sleep,
-) -> dict[str, Any]:
-    """The facts of a node that leads a domain that is none of `known`; what hinders is told, each thing once."""
-    deadline_s = clock_s() + WITHIN_S
-    told: dict[str, None] = {}
-    waits: list[str] = []
-    while clock_s() < deadline_s:
-        heard = [answer.facts for answer in ask_all(access, "/v1/status") if answer.facts is not None]
-        for facts in heard:
-            if facts.get("role") == "leader" and facts.get("domain") not in (None, *known):
-                return facts
-        waits = sorted({f"{facts.get('place')}: {text}" for facts in heard for text in _waiting_for(facts)})
-        if fresh := [wait for wait in waits if wait not in told]:
-            told.update(dict.fromkeys(fresh))
-            say(f"waiting for {'; '.join(fresh)}")
-        sleep(POLL_S)
-    raise CommandFailed(
-        f"no domain was formed within {WITHIN_S:g} s"
-        + (f"; waiting for {'; '.join(waits)}" if waits else ""),
-        ExitCode.UNREACHABLE,
-        hint="it is formed as soon as nothing hinders, for 10 minutes; `ticketing status` tells how it stands",
-    )
-
-
-def _waiting_for(facts: dict[str, Any]) -> list[str]:
-    return [str(text) for text in (facts.get("membership") or {}).get("waiting_for") or []]
-
-
-def _domains(answers: Sequence[Answer]) -> list[str]:
-    return [answer.facts["domain"] for answer in answers if answer.facts and answer.facts.get("domain")]
-
-
-def _question(answers: Sequence[Answer], *, first: bool) -> str:
-    older = sorted(set(_domains(answers)))
-    what = f"Domain {', '.join(older)} is given up for a new one. " if older else ""
+def _question(statuses: Sequence[NodeStatus], *, first: bool) -> str:
+    old = ", ".join(sorted({status.domain for status in statuses if status.domain}))
+    waits_s = (status.membership.form_wait_s for status in statuses)
+    wait_s = math.ceil(max(QUARANTINE_S if known is None else known for known in waits_s))
     wait = (
-        "With --first it serves at once: is every lease that an older domain granted over?"
-        if first
-        else "It serves 250 s later."
+        f"It waits at most {wait_s} s for old leases."
+        if wait_s
+        else "No old lease is valid, so it serves at once."
     )
     return (
-        f"{what}A new domain is formed. Every process of an older one, on whatever host, must have stopped,"
-        f" or two may hold one key. {wait}"
+        f"This forms a new domain{f' and discards domain {old} with its locks' if old else ''}."
+        f" {_SKIP_WAIT if first else wait}\nFirst {FORM_PRECONDITION}. Otherwise two clients may hold one key."
     )
+
+
+def _wait_for_leader(access: AdminAccess, wanted: Callable[[NodeStatus], bool]) -> NodeStatus:
+    """Poll until a leader satisfies `wanted`, printing each obstacle once."""
+    deadline_s = time.monotonic() + WITHIN_S
+    printed: set[str] = set()
+    while True:
+        replies = fetch_statuses(access)
+        for status in statuses_of(replies):
+            if status.role == "leader" and (status.serving or status.serves_in_s) and wanted(status):
+                return status
+        # Only the proposer knows of the request. The other nodes still report that they have no permit.
+        for obstacle in (replies[0].status or NodeStatus()).membership.waiting_for:
+            if obstacle not in printed:
+                printed.add(obstacle)
+                say(f"waiting for {obstacle}")
+        if time.monotonic() >= deadline_s:
+            raise CommandFailed(
+                f"the cluster is not ready after {WITHIN_S:g} s: {diagnose_replies(replies).cause}",
+                ExitCode.UNREACHABLE,
+                hint="the nodes keep trying for 10 minutes; follow them with `ticketing status`",
+            )
+        time.sleep(POLL_S)

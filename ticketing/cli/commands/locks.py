@@ -1,4 +1,4 @@
-"""`ticketing locks ...`: who holds what, who waits, and ending a grant by hand."""
+"""`ticketing locks`: list locks, show one with its queue, or revoke a grant."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.admin.leader import Leader, key_path
+from ticketing.admin.keys import display_key
+from ticketing.admin.leader import LeaderClient, key_path
+from ticketing.admin.models import LOCK_ORDERS, PAGE_MAX, Lock, LockDetail, LockPage, objects, parse
 from ticketing.cli.arguments import fencing_token, parse_key, wants_json, whole_number
 from ticketing.cli.cells import cell, seconds, text
+from ticketing.cli.completers import choices, complete_key, complete_key_and_token
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import (
@@ -23,66 +26,74 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.output import printable, write_json, write_line, write_table
-from ticketing.cli.watch import interval, watch
+from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.watch import interval, report
 from ticketing.inputs.client_file import ConnectionFlags
 
-ORDERS = {"key": "key", "age": "age", "lease": "lease_left", "queue": "queue"}
-"""As they are named here, and by the admin plane."""
-PAGE = 1000
-"""As many as the admin plane gives at once."""
-
+LIMIT_MAX = 100_000_000
 REASON_CHARS_MAX = 256
+_TRUNCATED = "the list is truncated; raise --limit to see more"
 
 app = new_app(no_args_is_help=True)
 
-Key = Annotated[str | None, typer.Argument(metavar="KEY", show_default=False)]
+Key = Annotated[str | None, typer.Argument(metavar="KEY", help="The lock key.", autocompletion=complete_key)]
 KeyOption = Annotated[
-    str | None, typer.Option("--key", metavar="KEY", help="For a key that starts with a hyphen.")
+    str | None,
+    typer.Option(
+        "--key", metavar="KEY", help="Use for a key that starts with a hyphen.", autocompletion=complete_key
+    ),
 ]
+Sort = Annotated[
+    str, typer.Option(metavar="ORDER", help="queue, age, lease or key.", autocompletion=choices(*LOCK_ORDERS))
+]
+
+
+def parse_order(sort: str) -> str:
+    """Return the admin API's name for a `--sort` value."""
+    if sort not in LOCK_ORDERS:
+        raise usage_error(f"--sort must be one of {', '.join(LOCK_ORDERS)}, not {sort!r}")
+    return LOCK_ORDERS[sort]
 
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Show locks with their queues, and end a grant by hand."""
+    """Inspect locks and queues, or revoke a lock."""
 
 
 @app.command("list", epilog=example("ticketing locks list stock/ --sort queue --limit 20 --watch"))
 def list_locks(
     prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="Only keys that begin with it.", show_default=False)
+        str,
+        typer.Argument(
+            metavar="PREFIX", help="List only keys with this prefix.", autocompletion=complete_key
+        ),
     ] = "",
-    sort: Annotated[str, typer.Option(metavar="ORDER", help=f"One of {', '.join(ORDERS)}.")] = "key",
+    sort: Sort = "key",
     limit: Annotated[
-        str, typer.Option(metavar="N", help=f"At most N; 0: all (with --sort key; else at most {PAGE}).")
-    ] = str(PAGE),
-    watched: Watch = False,
+        str,
+        typer.Option(
+            metavar="N", help=f"List at most N locks. 0 (all) and more than {PAGE_MAX} need --sort key."
+        ),
+    ] = str(PAGE_MAX),
+    watch: Watch = False,
     every: Interval = "2",
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Holders, tokens, what is left of leases, and queue lengths."""
-    as_json = wants_json(output)
-    if sort not in ORDERS:
-        raise usage_error(f"--sort must be one of {', '.join(ORDERS)}, not {sort!r}")
-    count = whole_number(limit, "--limit", 0, 100_000_000)
-    if sort != "key" and not 0 < count <= PAGE:
-        raise usage_error(f"--limit must be from 1 to {PAGE} with --sort {sort}")
-    every_s = interval(every)
-    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    """List locks with their holders, leases and queues."""
+    as_json, order, interval_s = wants_json(output), parse_order(sort), interval(every)
+    count = whole_number(limit, "--limit", 0, LIMIT_MAX)
+    if order != "key" and not 0 < count <= PAGE_MAX:
+        raise usage_error(f"--limit must be from 1 to {PAGE_MAX} with --sort {sort}")
+    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
-    def report() -> None:
-        found, more = held_locks(leader, prefix, ORDERS[sort], count)
-        if as_json:
-            moment = {"time_ms": time.time_ns() // 1_000_000} if watched else {}
-            write_json({**moment, "locks": found, "more": more})
-        else:
-            show_list(found, more=more)
+    def fetch() -> dict[str, Any]:
+        rows, last = _fetch_pages(leader, "/v1/locks", "locks", count, order=order, prefix=prefix)
+        # The other orders have a first page only, so they never report a next one.
+        return {"locks": rows, "more": last.get("next") is not None if order == "key" else len(rows) == count}
 
-    if watched:
-        watch(report, every_s=every_s, as_json=as_json)
-    report()
+    report(fetch, _show_list, as_json=as_json, watch=watch, interval_s=interval_s)
     return ExitCode.DONE
 
 
@@ -90,188 +101,152 @@ def list_locks(
 def show(
     key: Key = None,
     key_option: KeyOption = None,
-    limit: Annotated[str, typer.Option(metavar="N", help="At most N waiters; 0: all.")] = str(PAGE),
-    watched: Watch = False,
+    limit: Annotated[str, typer.Option(metavar="N", help="List at most N waiters, or 0 for all.")] = str(
+        PAGE_MAX
+    ),
+    watch: Watch = False,
     every: Interval = "2",
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """One key in full, with those who wait, in their order. Exit code 10 where nobody holds or wants it."""
-    as_json = wants_json(output)
-    name = parse_key(key, key_option)
-    count = whole_number(limit, "--limit", 0, 100_000_000)
-    every_s = interval(every)
-    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    """Show one lock and its queue.
 
-    def report() -> bool:
-        found = one_lock(leader, name, count)
-        if as_json:
-            moment = {"time_ms": time.time_ns() // 1_000_000} if watched else {}
-            write_json({**moment, "key": name, **found})
-        else:
-            show_one(name, found)
-        return bool(found["lock"] or found["waiting"])
+    Exits with 10 if the key has no holder and no waiters.
+    """
+    as_json, name, interval_s = wants_json(output), parse_key(key, key_option), interval(every)
+    count = whole_number(limit, "--limit", 0, LIMIT_MAX)
+    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
-    if watched:
-        watch(report, every_s=every_s, as_json=as_json)
-    return ExitCode.DONE if report() else ExitCode.NOTHING_HELD
+    def fetch() -> dict[str, Any]:
+        waiters, last = _fetch_pages(leader, key_path(name), "waiters", count)
+        return {
+            "key": name,
+            "lock": last.get("lock"),
+            "waiters": waiters,
+            "waiting": last.get("waiting") or 0,
+        }
+
+    found = report(fetch, _show_detail, as_json=as_json, watch=watch, interval_s=interval_s)
+    return ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
 
 
 @app.command(epilog=example("ticketing locks revoke stock/42 1883295816089600 --reason 'host died'"))
 def revoke(
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KEY TOKEN", help="TOKEN: what `locks show` tells.", show_default=False),
+        typer.Argument(
+            metavar="KEY TOKEN", help="The key and its fencing token.", autocompletion=complete_key_and_token
+        ),
     ] = None,
-    key: Annotated[
-        str | None,
-        typer.Option("--key", metavar="KEY", help="For a key that starts with a hyphen; then only TOKEN."),
-    ] = None,
-    reason: Annotated[
-        str | None, typer.Option("--reason", metavar="TEXT", help="For the audit; must be given.")
-    ] = None,
+    key: KeyOption = None,
+    reason: Annotated[str, typer.Option(metavar="TEXT", help="Required. It goes to the audit log.")] = "",
     yes: Yes = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """End exactly that grant. The holder is not told: only fencing at the database stops it.
+    """Take a lock away from its holder.
 
-    Exit code 10 where that token does not hold the key any more.
+    The holder is not notified, so only fencing stops its writes. Exits with 10 if TOKEN no longer holds the key.
     """
     as_json = wants_json(output)
-    given = list(words or ())
-    if len(given) != (1 if key is not None else 2):
-        raise usage_error("KEY and TOKEN are wanted", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
-    name = parse_key(given[0] if key is None else None, key)
-    token = fencing_token(given[-1])
-    if not (reason or "").strip():
-        raise usage_error("--reason is missing: the audit tells why a lock was taken away")
-    leader = Leader(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
-    lock = one_lock(leader, name, 1)["lock"] or {}
-    if lock.get("token") == str(token):
-        say(describe(name, lock))
+    if not words or len(words) != (2 if key is None else 1):
+        raise usage_error("expected KEY and TOKEN", hint="ticketing locks revoke KEY TOKEN --reason TEXT")
+    name, token = parse_key(words[0] if key is None else None, key), str(fencing_token(words[-1]))
+    if not reason.strip():
+        raise usage_error("--reason is missing: the audit log records why a lock was revoked")
+    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    lock = parse(LockDetail, leader.get(key_path(name), {"limit": 1})).lock
+    revoked = False
+    if lock is not None and lock.token == token:
+        say(_describe(name, lock))
         confirm(
-            "The holder is not told: it works on until its lease ends, and only fencing tokens keep it from"
-            " writing. The key goes to the next in the queue.",
+            "The key goes to the next waiter, while the holder may keep working until its lease expires.",
             yes=yes,
         )
-        body = {"token": str(token), "reason": str(reason)[:REASON_CHARS_MAX]}
-        answer = leader.post(f"{key_path(name)}/revoke", body)
-        revoked = answer.get("revoked") is not False
-    else:
-        revoked = False
+        response = leader.post(
+            f"{key_path(name)}/revoke", {"token": token, "reason": reason[:REASON_CHARS_MAX]}
+        )
+        # Null means that an earlier attempt with the same id took effect.
+        revoked = response.get("revoked") is not False
     if as_json:
-        write_json({"key": name, "token": str(token), "revoked": revoked})
+        write_json({"key": name, "token": token, "revoked": revoked})
     elif revoked:
         write_line("revoked")
     if not revoked:
-        raise CommandFailed(f"{printable(name)} is not held by {token} any more", ExitCode.NOTHING_HELD)
-    warn("the holder was not told; only fencing stops it")
+        raise CommandFailed(f"fencing token {token} does not hold {display_key(name)}", ExitCode.NOTHING_HELD)
+    warn("the holder was not notified; only fencing stops its writes")
     return ExitCode.DONE
 
 
-def held_locks(leader: Leader, prefix: str, order: str, limit: int) -> tuple[list[dict[str, Any]], bool]:
-    """At most `limit` (0: all) locks, and whether there may be more. Pages, so no snapshot of one moment."""
-    if order != "key":
-        page = leader.get("/v1/locks", {"order": order, "prefix": prefix, "limit": limit})
-        found = rows_of(page, "locks")
-        return found, len(found) == limit
-    found = []
-    after: str | None = ""
-    while after is not None and (not limit or len(found) < limit):
-        size = min(PAGE, limit - len(found)) if limit else PAGE
-        page = leader.get("/v1/locks", {"prefix": prefix, "after": after, "limit": size})
-        found += rows_of(page, "locks")
-        after = page.get("next")
-    return found, after is not None
+def _fetch_pages(
+    leader: LeaderClient, path: str, field: str, limit: int, **query: object
+) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Return up to `limit` rows (0 for all) and the last page. Rows stay unparsed, so JSON output keeps every key."""
+    rows: list[dict[str, Any]] = []
+    page: dict[str, Any] = {"next": ""}
+    limit = limit or LIMIT_MAX
+    while page.get("next") is not None and len(rows) < limit:
+        page = leader.get(path, query | {"after": page["next"], "limit": min(PAGE_MAX, limit - len(rows))})
+        rows += objects(page.get(field))
+    return rows, page
 
 
-def one_lock(leader: Leader, key: str, limit: int, *, within_s: float = 10.0) -> dict[str, Any]:
-    """`lock` (or None), `waiters` (at most `limit`, 0: all) and `waiting`, how many there are."""
-    waiters: list[dict[str, Any]] = []
-    after: str | None = ""
-    page: dict[str, Any] = {}
-    while after is not None and (not limit or len(waiters) < limit):
-        size = min(PAGE, limit - len(waiters)) if limit else PAGE
-        page = leader.get(key_path(key), {"after": after, "limit": size}, within_s=within_s)
-        waiters += rows_of(page, "waiters")
-        after = page.get("next")
-    return {"lock": page.get("lock"), "waiters": waiters, "waiting": page.get("waiting") or 0}
-
-
-def rows_of(page: dict[str, Any], name: str) -> list[dict[str, Any]]:
-    """The rows of a list; whatever else stands there is no row."""
-    rows = page.get(name)
-    return [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
-
-
-def show_list(found: list[dict[str, Any]], *, more: bool) -> None:
-    """The list for people."""
-    if not found:
-        say("no lock is held")
+def _show_list(listing: dict[str, Any]) -> None:
+    if not listing["locks"]:
+        say("no locks found")
         return
     write_table(
-        ("KEY", "TOKEN", "HOLDER", "LEFT", "LEASE", "WAITING"),
+        ("KEY", "TOKEN", "HOLDER", "LEFT", "LEASE", "WAITERS"),
         [
             (
-                text(lock.get("key")),
-                cell(lock.get("token")),
-                text(lock.get("name")),
-                seconds(lock.get("lease_left_ms")),
-                _lease(lock),
-                cell(lock.get("waiting")),
+                display_key(lock.key),
+                text(lock.token),
+                text(lock.name),
+                seconds(lock.lease_left_ms),
+                cell(lock.lease_s, "{} s"),
+                cell(lock.waiting),
             )
-            for lock in found
+            for lock in parse(LockPage, listing).locks
         ],
     )
-    if more:
-        say("there are more: --limit N shows them, 0 all")
+    if listing["more"]:
+        say(_TRUNCATED)
 
 
-def show_one(key: str, found: dict[str, Any]) -> None:
-    """One key for people."""
-    lock = found["lock"]
-    write_line(describe(key, lock) if lock else f"{printable(key)} is free")
-    if lock:
-        for name, value in (("remotes", lock.get("remotes")), ("renewal", lock.get("renewal"))):
-            if value:
-                write_line(f"  {name}: {', '.join(map(text, value)) if isinstance(value, list) else value}")
-    waiting = found["waiting"]
-    write_line(f"{waiting} wait{'s' if waiting == 1 else ''}" if waiting else "nobody waits")
-    if found["waiters"]:
+def _show_detail(found: dict[str, Any]) -> None:
+    detail = parse(LockDetail, found)
+    lock = detail.lock
+    write_line(_describe(found["key"], lock) if lock else f"{display_key(found['key'])} is free")
+    if lock and lock.remotes:
+        write_line(f"connected from: {', '.join(map(text, lock.remotes))}")
+    if lock and lock.renewal:
+        write_line(f"extensions: {lock.renewal}")
+    write_line(f"waiters: {detail.waiting}")
+    if detail.waiters:
         write_table(
-            ("", "WHO", "FROM", "WAITED", "WAITS STILL", "LEASE"),
+            ("#", "CLIENT", "FROM", "WAITED", "TIMEOUT IN", "LEASE"),
             [
                 (
-                    str(number),
-                    text(row.get("name")),
-                    text(row.get("remote")),
-                    seconds(row.get("waited_ms")),
-                    seconds(row.get("wait_left_ms")),
-                    _lease(row),
+                    str(position),
+                    text(waiter.name),
+                    text(waiter.remote),
+                    seconds(waiter.waited_ms),
+                    seconds(waiter.wait_left_ms),
+                    cell(waiter.lease_s, "{} s"),
                 )
-                for number, row in enumerate(found["waiters"], start=1)
+                for position, waiter in enumerate(detail.waiters, start=1)
             ],
         )
-    if waiting > len(found["waiters"]):
-        say("there are more: --limit N shows them, 0 all")
+    if detail.waiting > len(detail.waiters):
+        say(_TRUNCATED)
 
 
-def describe(key: str, lock: dict[str, Any]) -> str:
-    """A holder in one line."""
-    who = text(lock.get("name")) if lock.get("name") else "somebody without a name"
-    since = ""
-    granted = lock.get("granted_at_ms")
-    if isinstance(granted, int):
-        # The wall clock of the leader of then, and ours: for people alone.
-        since = f" for {seconds(max(0, time.time_ns() // 1_000_000 - granted))}"
+def _describe(key: str, lock: Lock) -> str:
+    # This compares the wall clocks of two machines, which is good enough for display.
+    since = f" for {seconds(max(0, time.time() * 1000 - lock.granted_at_ms))}" if lock.granted_at_ms else ""
     return (
-        f"{printable(key)} is held by {who} (token {cell(lock.get('token'))}){since},"
-        f" {seconds(lock.get('lease_left_ms'))} of its lease left"
+        f"{display_key(key)} is held by {text(lock.name or 'an unnamed client')} (token {text(lock.token)}){since},"
+        f" {seconds(lock.lease_left_ms)} of its lease left"
     )
-
-
-def _lease(row: dict[str, Any]) -> str:
-    return "-" if row.get("lease_s") is None else f"{row['lease_s']} s"

@@ -1,18 +1,20 @@
-"""`ticketing status`: how the nodes are."""
+"""`ticketing status`: the health of the cluster and of each node."""
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import all_failed, ask_all
-from ticketing.admin.health import cluster_status
+from ticketing.admin.client import fetch_statuses, require_any
+from ticketing.admin.health import ClusterHealth, cluster_health
+from ticketing.admin.models import LockStats, parse
 from ticketing.cli.arguments import wants_json
-from ticketing.cli.cells import failures_left
-from ticketing.cli.errors import ExitCode, warn
+from ticketing.cli.cells import cell, failures_left, measurement, text
+from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.output import write_line, write_table
+from ticketing.cli.watch import report
 from ticketing.inputs.client_file import ConnectionFlags
 
 app = new_app()
@@ -20,74 +22,53 @@ app = new_app()
 
 @app.command(epilog=example("ticketing status --check -o json"))
 def status(
-    check: Annotated[
-        bool, typer.Option("--check", help="Exit with 9 where anything is not as it should be.")
-    ] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit with 9 if there is any warning.")] = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Nodes, roles, term, commit, lag, clocks, locks, versions. Exit code 7 where no leader serves."""
+    """Show the health of the cluster and its nodes.
+
+    If the cluster grants no locks, this prints the cause and the next step. Exits with 7 if no leader is serving.
+    """
     as_json = wants_json(output)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    answers = ask_all(access, "/v1/status")
-    if all(answer.facts is None for answer in answers):
-        raise all_failed(answers)
-    view = cluster_status(answers)
-    if as_json:
-        write_json(view)
-    else:
-        _show(view)
-    return exit_code(view, check=check)
-
-
-def exit_code(view: dict[str, Any], *, check: bool) -> int:
-    """0 where locks are served, 7 where no leader is; with `check` 9 for any other fault or warning."""
-    if not view["served"]:
+    health = report(lambda: cluster_health(require_any(fetch_statuses(access))), _show, as_json=as_json)
+    if not health.served:
         return ExitCode.UNREACHABLE
-    return ExitCode.UNHEALTHY if check and (view["faults"] or view["warnings"]) else ExitCode.DONE
+    return ExitCode.UNHEALTHY if check and (health.faults or health.warnings) else ExitCode.DONE
 
 
-def _show(view: dict[str, Any]) -> None:
-    if view["served"]:
-        locks = view["locks"] or {}
+def _show(health: ClusterHealth) -> None:
+    diagnosis = health.diagnosis
+    if diagnosis.advice:
+        write_line(diagnosis.summary)
+    if health.served:
+        locks = parse(LockStats, health.locks)
         write_line(
-            f"domain {view['domain']}  leader {view['leader']}  term {view['term']}"
-            f"  {failures_left(view['redundancy'])}"
+            f"domain {health.domain}  leader {health.leader}  term {health.term}  {failures_left(health.redundancy)}"
         )
         write_line(
-            f"locks {_cell(locks.get('held'))} held, {_cell(locks.get('waiting'))} waiting"
-            f"  next token {_cell(locks.get('next_token'))}  clocks {_cell((view['clock'] or {}).get('gate'))}"
+            f"locks {cell(locks.held)} held, {cell(locks.waiting)} waiting  next fencing token {cell(locks.next_token)}"
         )
-    elif view["serves_in_s"]:
-        write_line(f"a new domain, which serves in {view['serves_in_s']:g} s")
-    else:
-        write_line("no leader serves")
     write_table(
-        ("PLACE", "ROLE", "NODE", "TERM", "COMMIT", "LAG", "CLOCK", "VERSION"),
-        [_row(node) for node in view["nodes"]],
+        ("NODE", "ROLE", "ID", "TERM", "COMMIT", "LAG", "CLOCK", "SESSIONS", "VERSION"),
+        [
+            (
+                node.place,
+                text(node.role) if node.reachable else "unreachable",
+                *map(text, (node.node_id, node.term, node.commit_index, node.lag)),
+                measurement(node.clock_difference_ms, node.clock_error_ms),
+                cell(node.sessions) + (f" ({node.legacy_sessions} legacy)" if node.legacy_sessions else ""),
+                text(node.version),
+            )
+            for node in health.nodes
+        ],
     )
-    for told in (*view["faults"], *view["warnings"]):
-        warn(told)
-
-
-def _row(node: dict[str, Any]) -> list[str]:
-    if not node["reachable"]:
-        return [node["place"], "unreachable", "-", "-", "-", "-", "-", "-"]
-    clock = "-"
-    if node["clock_difference_ms"] is not None:
-        clock = f"{node['clock_difference_ms']:+.1f} ms"
-        if node["clock_error_ms"] is not None:
-            clock += f" ± {node['clock_error_ms']:.1f}"
-    keys = ("node_id", "term", "commit_index", "lag")
-    return [
-        node["place"],
-        _cell(node["role"]),
-        *(_cell(node[key]) for key in keys),
-        clock,
-        _cell(node["version"]),
-    ]
-
-
-def _cell(value: object) -> str:
-    return "-" if value is None else str(value)
+    for finding in health.findings:
+        if finding.level == "notice":
+            say(f"note: {finding.message}")
+        elif finding.message != diagnosis.summary:
+            warn(finding.message)
+    if diagnosis.advice:
+        write_line(f"next: {diagnosis.advice}")

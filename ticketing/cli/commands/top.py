@@ -120,3 +120,13 @@ def _seconds(text: str) -> float:
     if not 0 < value < float("inf"):
         raise usage_error(f"--interval must be a number of seconds above 0, not {text!r}")
     return value
+
+
+require_terminal = need_terminal
+
+
+def run_dashboard(access: AdminAccess, *, admin: bool) -> int:
+    """Run the dashboard with default settings and return its exit code."""
+    from ticketing.tui.want import Want
+
+    return live(access, Want(), interval_s=1.0, admin=admin)

@@ -1,0 +1,70 @@
+"""Findings derived from the statuses of all nodes."""
+
+import pytest
+
+from tests.admin.statuses import outsider, replies, voter
+from ticketing.admin.health import DAY_MS, cluster_health
+
+LEADER, SECOND, THIRD = (voter(n, leads=1) for n in (1, 2, 3))
+
+
+def codes(*bodies):
+    return [finding.code for finding in cluster_health(replies(*bodies)).findings]
+
+
+def expiring_in(days):
+    return {"process": {"certificate_ends_ms": LEADER["wall_ms"] + days * DAY_MS}}
+
+
+def test_healthy_cluster_reports_the_leaders_measurements():
+    health = cluster_health(replies(LEADER | {"locks": {"held": 2, "future": 1}}, SECOND, THIRD))
+    assert (health.served, health.leader, health.term, health.redundancy) == (True, "node-1", "7", 1)
+    assert (health.findings, health.locks) == ([], {"held": 2, "future": 1})
+    third = health.nodes[2]
+    assert (third.lag, third.clock_difference_ms, third.clock_error_ms) == (0, 1.5, 0.25)
+
+
+@pytest.mark.parametrize("stale", [{"raft": {"term": "6"}}, {"domain": "9.aa", "raft": {"term": "90"}}])
+def test_the_leader_of_the_newest_domain_and_term_wins(stale):
+    assert cluster_health(replies(LEADER | stale, voter(2, leads=2), THIRD)).leader == "node-2"
+
+
+@pytest.mark.parametrize(
+    ("third", "expected"),
+    [
+        (None, [("unreachable", "fault")]),
+        (outsider(3), [("not_voter", "fault")]),
+        (THIRD | {"role": "learner"}, [("not_voter", "fault")]),
+        (THIRD | {"role": "candidate"}, [("candidate", "fault")]),
+        (THIRD | {"stopping": True}, [("stopping", "fault")]),
+        (THIRD | {"domain": "9.aa"}, [("other_domain", "fault")]),
+        (THIRD | {"process": {"certificate_fault": "expired"}}, [("certificate_invalid", "fault")]),
+        (THIRD | expiring_in(29), [("certificate_expiring", "warning")]),
+        (THIRD | expiring_in(31), []),
+        (THIRD | {"process": {"reload_fault": "no such file"}}, [("reload_failed", "warning")]),
+        (THIRD | {"sessions": {"legacy": 1}}, [("legacy_sessions", "notice")]),
+        (voter(3, leads=1, size=5, down=(4, 5)), [("size_mismatch", "fault")]),
+    ],
+)
+def test_findings_about_one_node(third, expected):
+    findings = cluster_health(replies(LEADER, SECOND, third)).findings
+    assert [(finding.code, finding.level) for finding in findings] == expected
+    assert all("node-3" in finding.message for finding in findings)
+
+
+def test_cluster_wide_findings():
+    assert codes(voter(1, leads=1, down=[3]), SECOND, THIRD) == ["no_redundancy"]
+    assert codes(voter(1, leads=1, size=1)) == []
+    assert codes(LEADER | {"clock": {"gate": "closed"}}, SECOND, THIRD) == ["not_serving"]
+    assert codes(None, SECOND, THIRD) == ["unreachable", "not_serving"]
+    assert codes(LEADER, SECOND, THIRD, None, None) == ["unreachable", "unreachable", "size_mismatch"]
+
+
+@pytest.mark.parametrize("kind", ["client_tokens", "peer_secrets", "admin_tokens", "authorities"])
+@pytest.mark.parametrize(
+    ("loaded", "differ"), [("ab", False), ("ba", False), ("a", True), ("ac", True), ("", True)]
+)
+def test_shared_credentials_must_be_equal_as_sets(kind, loaded, differ):
+    first = LEADER | {"process": {"loaded": {kind: ["a", "b"], "certificate": ["1"]}}}
+    second = SECOND | {"process": {"loaded": {kind: list(loaded), "certificate": ["2"]}}}
+    assert codes(first, second, THIRD) == ["credentials_differ"] * differ

@@ -1,0 +1,123 @@
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.cli.conftest import RunCli
+from tests.cli.fake_admin import DOMAIN, Asked, FakeAdmin, Reply, error, facts
+from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
+
+NEW = "1983295816089600.00112233445566ff"
+
+
+def waiting(number: int, **more: object) -> dict[str, object]:
+    own = facts(number, leads=0, domain=None, role="waiting", raft=None, locks=None)
+    own["membership"] = {"state": "", "waiting_for": ["node-3: is not connected"]}
+    return own | more
+
+
+def forms(fake_admin: FakeAdmin, *, serves_in_s: float) -> None:
+    left = [7]
+
+    def status(asked: Asked) -> Reply:
+        left[0] -= 1
+        number = int(asked.place[-1])
+        if left[0] > 0:
+            return waiting(number)
+        return facts(number, domain=NEW, serving=not serves_in_s and number == 1, serves_in_s=serves_in_s)
+
+    def begin(_asked: Asked) -> Reply:
+        for n in (1, 2, 3):
+            fake_admin.on("GET", "/v1/status", status, f"node-{n}")
+        return {"accepted": True}
+
+    fake_admin.statuses(waiting(1), waiting(2), waiting(3))
+    fake_admin.on("POST", "/v1/form", begin)
+
+
+def test_first_node_proposes_and_each_obstacle_is_printed_once(
+    fake_admin: FakeAdmin, run_cli: RunCli
+) -> None:
+    forms(fake_admin, serves_in_s=249.6)
+    code, out, err = run_cli("form", "--yes", "--first-token", "77")
+    assert (code, out) == (0, f"formed domain {NEW}; it serves in 250 s, when the old leases have expired\n")
+    assert err.count("node-3: is not connected") == 1
+    (command,) = fake_admin.commands()
+    assert command.place == "node-1"
+    assert command.body == {"first": False, "first_token": "77", "id": command.body["id"]}
+
+
+def test_first_flag_serves_at_once(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    forms(fake_admin, serves_in_s=0)
+    code, out, _ = run_cli("form", "--first", "--yes", "-o", "json")
+    expected = {"domain": NEW, "first_token": "1983295816089600", "serves_in_s": 0}
+    assert (code, json.loads(out)) == (0, expected)
+    assert fake_admin.commands()[0].body["first"] is True
+
+
+def test_form_needs_confirmation(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    forms(fake_admin, serves_in_s=0)
+    fake_admin.statuses(waiting(1), facts(2, leads=0), waiting(3))
+    code, _, err = run_cli("form")
+    assert code == 2
+    assert DOMAIN in err
+    assert FORM_PRECONDITION in err
+    assert fake_admin.commands() == []
+
+
+def test_serving_cluster_is_not_formed_again(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    code, _, err = run_cli("form", "--yes")
+    assert code == 1
+    assert DOMAIN in err
+    assert fake_admin.commands() == []
+
+
+def test_every_node_must_run(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.statuses(waiting(1), waiting(2), None)
+    code, _, err = run_cli("form", "--yes")
+    assert code == 7
+    assert "node-3" in err
+    fake_admin.statuses(None, None, None)
+    assert run_cli("form", "--yes")[0] == 7
+
+
+def test_rejection_by_the_node_fails_the_command(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.statuses(waiting(1), waiting(2), waiting(3))
+    fake_admin.on("POST", "/v1/form", error(409, "no_forming", "bootstrap in progress"))
+    code, _, err = run_cli("form", "--yes")
+    assert code == 1
+    assert "bootstrap in progress" in err
+
+
+def test_first_token_out_of_range_is_rejected(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    code, _, err = run_cli("form", "--first-token", str(1 << 62))
+    assert code == 2
+    assert "--first-token" in err
+
+
+@pytest.mark.parametrize(("waits", "shown"), [((3, 16.2, 0), " 17 s"), ((3, None, 0), " 250 s")])
+def test_question_shows_the_longest_wait_and_assumes_the_maximum_for_older_nodes(
+    fake_admin, run_cli, waits, shown
+):
+    fake_admin.statuses(*(waiting(n, membership={"form_wait_s": wait}) for n, wait in enumerate(waits, 1)))
+    assert shown in run_cli("form")[2]
+
+
+@pytest.mark.parametrize("standalone", [False, True])
+def test_only_a_confirmed_first_flag_ends_the_countdown(fake_admin, run_cli, standalone):
+    def end_wait(_request):
+        fake_admin.statuses(None, facts(2, leads=2))
+        return {"accepted": True}
+
+    counting = {"leads": 2, "serving": False, "serves_in_s": 41.5, "standalone": standalone}
+    fake_admin.statuses(None, facts(2, **counting), facts(3, **counting))
+    fake_admin.on("POST", "/v1/form", end_wait)
+    code, _, err = run_cli("form", "--yes")
+    assert (code, "42 s" in err) == (1, True)
+    code, _, err = run_cli("form", "--first")
+    assert (code, FIRST_PRECONDITION in err) == (2, True)
+    assert fake_admin.commands() == []
+    code, out, _ = run_cli("form", "--first", "--yes", "-o", "json")
+    assert (code, json.loads(out)["domain"], json.loads(out)["serves_in_s"]) == (0, DOMAIN, 0)
+    assert [command.body["first"] for command in fake_admin.commands()] == [True]

@@ -1,0 +1,51 @@
+"""`--watch` and `--interval`."""
+
+import json
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from ticketing.admin.errors import AdminError
+from ticketing.cli.errors import CommandFailed
+from ticketing.cli.watch import interval, report
+
+
+def test_watch_prints_json_lines_through_an_outage_and_stops_on_a_permanent_error(capsys):
+    outage = AdminError("no_leader", "electing")
+    fetch = Mock(side_effect=[{"n": 1}, outage, outage, {"n": 2}, AdminError("unauthorized", "wrong token")])
+    with pytest.raises(AdminError, match="wrong token"):
+        report(fetch, print, as_json=True, watch=True)
+    out, err = capsys.readouterr()
+    assert [set(json.loads(line)) for line in out.splitlines()] == [{"time_ms", "n"}] * 2
+    assert err == "error: electing\n"
+
+
+@pytest.mark.parametrize(
+    ("terminal", "no_color", "cleared"), [(True, "", True), (True, "1", False), (False, "", False)]
+)
+def test_only_a_terminal_is_cleared(capsys, monkeypatch, terminal, no_color, cleared):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
+    monkeypatch.setenv("NO_COLOR", no_color)
+    monkeypatch.setenv("TERM", "xterm")
+    with pytest.raises(KeyboardInterrupt):
+        report(Mock(side_effect=["text", KeyboardInterrupt]), print, as_json=False, watch=True)
+    assert ("\x1b" in capsys.readouterr().out) is cleared
+
+
+def test_interval_accepts_units():
+    assert [interval(text) for text in ("2", "0.5", "500ms", "30s", "2m", "1h")] == [
+        2,
+        0.5,
+        0.5,
+        30,
+        120,
+        3600,
+    ]
+
+
+@pytest.mark.parametrize("text", ["0", "-1", "nan", "soon", "2h"])
+def test_invalid_interval_is_a_usage_error(text):
+    with pytest.raises(CommandFailed) as raised:
+        interval(text)
+    assert raised.value.code == 2
