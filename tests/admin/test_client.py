@@ -3,9 +3,12 @@
 import asyncio
 import contextlib
 import socket
+import socketserver
+import ssl
 import subprocess
 import sys
 import threading
+import time
 
 import pytest
 
@@ -13,6 +16,7 @@ from tests.cli.fake_admin import TOKEN, error, running
 from ticketing.admin.client import AdminAccess, call, fetch_statuses, operator, require_any
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
+from ticketing.config.directory.create import plan_cluster, write_cluster
 
 
 @pytest.fixture
@@ -30,18 +34,24 @@ def call_first(access, method="GET", body=None):
 
 
 @contextlib.contextmanager
-def raw_server(response):
-    with socket.create_server(("127.0.0.1", 0)) as server:
+def raw_server(response, tls=None):
+    """Send `response` on every connection. aiohttp may retry a GET, so their number is not fixed."""
 
-        def respond():
-            with server.accept()[0] as connection, contextlib.suppress(OSError):
-                connection.recv(10_000)
-                connection.sendall(response)
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            with (
+                contextlib.suppress(OSError),
+                tls.wrap_socket(self.request, server_side=True) if tls else self.request as sock,
+            ):
+                sock.recv(10_000)
+                sock.sendall(response)
 
-        thread = threading.Thread(target=respond)
-        thread.start()
-        yield AdminAccess((("node-1", f"127.0.0.1:{server.getsockname()[1]}"),), TOKEN)
-        thread.join()
+    with socketserver.TCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield AdminAccess((("node-1", f"127.0.0.1:{server.server_address[1]}"),), TOKEN)
+        finally:
+            server.shutdown()
 
 
 def test_command_sends_token_operator_and_body(admin):
@@ -78,6 +88,33 @@ def test_invalid_response_is_reported(name, monkeypatch):
         call_first(access)
     assert raised.value.code == "not_an_admin_plane"
     assert access.nodes[0][1] in str(raised.value)
+
+
+def test_closed_connection_means_unreachable():
+    with raw_server(b"") as access, pytest.raises(AdminError) as raised:
+        call_first(access)
+    assert raised.value.code == "unreachable"
+
+
+def test_tls_accepts_only_the_configured_ca(tmp_path):
+    for name in ("ours", "other"):
+        write_cluster(plan_cluster(nodes=1, tls=True, now_ms=int(time.time() * 1_000)), tmp_path / name)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "ours/node-1/tls/node.pem", tmp_path / "ours/node-1/tls/node.key")
+
+    def reply(server_tls, mode):
+        with raw_server(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", server_tls) as access:
+            return fetch_statuses(access._replace(tls=str(mode)))[0]
+
+    assert reply(context, tmp_path / "ours/ca/ca.pem").body == {}
+    assert reply(context, "insecure-skip-verify").body == {}
+    for server_tls, mode in (
+        (context, tmp_path / "other/ca/ca.pem"),
+        (context, "system-roots"),
+        (None, "system-roots"),
+    ):
+        error = reply(server_tls, mode).error
+        assert (error.code, "TLS failed" in str(error)) == ("tls", True)
 
 
 def test_proxy_variables_are_ignored(admin, monkeypatch):

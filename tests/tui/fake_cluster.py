@@ -1,19 +1,17 @@
-"""A cluster's admin planes on loopback, scripted: what they answer is what the test says. Run it to look."""
+"""A scripted cluster that serves the admin API on loopback."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import tempfile
-import time
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
-from ticketing.admin.client import AdminAccess
+from ticketing.admin.client import AdminAccess, Reply
+from ticketing.admin.errors import AdminError
+from ticketing.tui.model import ClusterView, NodeView
 
 TOKEN = "admin-token"
 FIRST_TOKEN = 1_883_295_221_547_008
@@ -42,7 +40,7 @@ class Lock:
     renewal: int = 0
     waiters: list[Waiter] = field(default_factory=list)
 
-    def shown(self, wall_ms: int) -> dict[str, Any]:
+    def to_json(self, wall_ms: int) -> dict[str, Any]:
         first = self.waiters[0].waited_ms if self.waiters else None
         return {
             "key": self.key,
@@ -60,72 +58,69 @@ class Lock:
 
 
 class FakeNode:
-    """One admin plane. `up` and `deaf` are changed by `FakeCluster`'s methods."""
+    """One node. It does not respond while `responsive` is cleared."""
 
-    def __init__(self, cluster: FakeCluster, place: str, node_id: int) -> None:
+    def __init__(self, cluster: FakeCluster, name: str, node_id: int) -> None:
         self.cluster = cluster
-        self.place = place
+        self.name = name
         self.node_id = node_id
-        self.address = ""
-        self.deaf = asyncio.Event()
-        self.deaf.set()
+        self.address = "127.0.0.1:7225"
+        self.up = True
+        self.responsive = asyncio.Event()
+        self.responsive.set()
         self.runner: web.AppRunner | None = None
-        self.asked: list[str] = []
-        self.happened: asyncio.Queue[Any] = asyncio.Queue()
-        """What goes to whoever reads its events."""
+        self.requests: list[str] = []
+        self.events: asyncio.Queue[Any] = asyncio.Queue()
+        """Lines for the event stream."""
         self.readers = 0
         self.busy = 0
         self.busy_max = 0
 
-    async def start(self, port: int = 0, *, lists: bool = True) -> None:
+    async def start(self) -> None:
         app = web.Application(middlewares=[self._guard])
         app.router.add_get("/v1/status", self._status)
-        if lists:
-            app.router.add_get("/v1/locks", self._locks)
+        app.router.add_get("/v1/locks", self._locks)
         app.router.add_get("/v1/locks/{key}", self._lock)
         app.router.add_post("/v1/locks/{key}/revoke", self._revoke)
         app.router.add_get("/v1/members", self._members)
-        if lists:
-            app.router.add_get("/v1/events", self._events)
+        app.router.add_get("/v1/events", self._events)
         app.router.add_post("/v1/members/{place}/replace", self._replace)
         app.router.add_post("/v1/transfer", self._transfer)
         self.runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.01)
         await self.runner.setup()
-        site = web.TCPSite(self.runner, "127.0.0.1", port)
+        site = web.TCPSite(self.runner, "127.0.0.1", 0)
         await site.start()
+        self.up = True
         self.address = f"127.0.0.1:{self.runner.addresses[0][1]}"
 
     async def stop(self) -> None:
         if self.runner is not None:
             await self.runner.cleanup()
-            self.runner = None
-
-    @property
-    def up(self) -> bool:
-        return self.runner is not None
+            self.runner, self.up = None, False
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Any) -> web.StreamResponse:
-        self.asked.append(request.path_qs)
+        self.requests.append(request.path_qs)
+        self.cluster.operators.add(request.headers.get("Ticketing-Operator"))
         self.busy += 1
         self.busy_max = max(self.busy_max, self.busy)
         try:
-            await self.deaf.wait()
+            await self.responsive.wait()
             if request.headers.get("Authorization") != f"Bearer {self.cluster.token}":
                 return _error(401, "unauthorized", "the admin token is missing or wrong")
-            if request.path != "/v1/status" and self.cluster.leader != self.place:
+            if request.path != "/v1/status" and self.cluster.leader != self.name:
                 return self._not_leader()
             try:
-                answer: web.StreamResponse = await handler(request)
+                response: web.StreamResponse = await handler(request)
             except web.HTTPNotFound:
                 return _error(404, "not_found", "Not Found")
-            return answer
+            return response
         finally:
             self.busy -= 1
 
     def _not_leader(self) -> web.Response:
         leader = self.cluster.nodes.get(self.cluster.leader or "")
-        named = {"place": leader.place, "client": "", "admin": leader.address} if leader is not None else None
+        named = {"place": leader.name, "client": "", "admin": leader.address} if leader is not None else None
         return _json({"error": {"code": "not_leader", "message": "", "hint": "", "leader": named}}, 421)
 
     async def _status(self, _request: web.Request) -> web.Response:
@@ -137,12 +132,15 @@ class FakeNode:
         if not 1 <= limit <= 1000:
             return _error(400, "bad_request", "limit is 1..1000")
         order, prefix = query.get("order", "key"), query.get("prefix", "")
-        found = [lock for lock in cluster.by(order) if lock.key.startswith(prefix)]
+        if "contains" in query and not cluster.can_search:
+            return _error(400, "bad_request", "unknown parameter")
+        text = query.get("contains", "")
+        found = [lock for lock in cluster.by(order) if lock.key.startswith(prefix) and text in lock.key]
         if order == "key":
             found = [lock for lock in found if lock.key > query.get("after", "")]
         page = found[:limit]
         following = page[-1].key if order == "key" and len(found) > limit else None
-        return _json({"locks": [lock.shown(cluster.wall_ms) for lock in page], "next": following})
+        return _json({"locks": [lock.to_json(cluster.wall_ms) for lock in page], "next": following})
 
     async def _lock(self, request: web.Request) -> web.Response:
         lock = self.cluster.locks.get(request.match_info["key"])
@@ -151,7 +149,7 @@ class FakeNode:
         limit = int(request.query.get("limit", "100"))
         waiters = [vars(waiter) for waiter in lock.waiters[:limit]]
         following = "x" if len(lock.waiters) > limit else None
-        shown = lock.shown(self.cluster.wall_ms) if lock.token else None
+        shown = lock.to_json(self.cluster.wall_ms) if lock.token else None
         return _json({"lock": shown, "waiters": waiters, "waiting": len(lock.waiters), "next": following})
 
     async def _revoke(self, request: web.Request) -> web.Response:
@@ -171,7 +169,7 @@ class FakeNode:
         self.readers += 1
         try:
             while True:
-                await response.write(msgspec.json.encode(await self.happened.get()) + b"\n\n")
+                await response.write(msgspec.json.encode(await self.events.get()) + b"\n\n")
         finally:
             self.readers -= 1
 
@@ -186,16 +184,16 @@ class FakeNode:
     async def _transfer(self, request: web.Request) -> web.Response:
         body = msgspec.json.decode(await request.read())
         self.cluster.commands.append(("transfer", "", body))
-        if self.cluster.refuses:
-            return _error(409, "no_transfer", self.cluster.refuses)
+        if self.cluster.transfer_error:
+            return _error(409, "no_transfer", self.cluster.transfer_error)
         return _json({"accepted": True})
 
 
 class FakeCluster:
-    """Some nodes, one of which leads."""
+    """Nodes that share one lock table and at most one leader."""
 
-    def __init__(self, places: int = 3) -> None:
-        self.nodes = {f"node-{n}": FakeNode(self, f"node-{n}", n) for n in range(1, places + 1)}
+    def __init__(self, size: int = 3) -> None:
+        self.nodes = {f"node-{n}": FakeNode(self, f"node-{n}", n) for n in range(1, size + 1)}
         self.leader: str | None = "node-1"
         self.token = TOKEN
         self.term = 4
@@ -205,9 +203,11 @@ class FakeCluster:
         self.wall_ms = 1_796_051_000_000
         self.commands: list[tuple[str, str, dict[str, Any]]] = []
         self.changes: list[dict[str, Any]] = []
-        self.refuses = ""
-        self.odd: dict[str, Any] = {}
-        """Laid over every status."""
+        self.transfer_error = ""
+        self.can_search = True
+        self.operators: set[str | None] = set()
+        self.overrides: dict[str, Any] = {}
+        """Fields that replace those of every status."""
         self._orders: dict[str, list[Lock]] = {}
 
     async def __aenter__(self) -> FakeCluster:
@@ -217,20 +217,18 @@ class FakeCluster:
 
     async def __aexit__(self, *_: object) -> None:
         for node in self.nodes.values():
-            node.deaf.set()
+            node.responsive.set()
             await node.stop()
 
     def access(self) -> AdminAccess:
-        return AdminAccess(tuple((node.place, node.address) for node in self.nodes.values()), TOKEN)
-
-    # --- the script
+        return AdminAccess(tuple((node.name, node.address) for node in self.nodes.values()), TOKEN)
 
     def hold(self, *locks: Lock) -> None:
         for lock in locks:
             self.locks[lock.key] = lock
 
     def hold_many(self, count: int) -> None:
-        """Many locks, in orders that are made once: a fake must not be what a benchmark measures."""
+        """Add many locks, and sort them once rather than for each request."""
         self.hold(*(Lock(f"event/{n:06d}", FIRST_TOKEN + n) for n in range(count)))
         self._orders = {order: self.by(order) for order in ("queue", "age", "lease_left", "key")}
 
@@ -247,22 +245,32 @@ class FakeCluster:
             return sorted(locks, key=lambda lock: lock.lease_left_ms)
         return sorted(locks, key=lambda lock: lock.key.encode())
 
-    async def kill(self, place: str) -> None:
-        await self.nodes[place].stop()
-        if self.leader == place:
+    async def kill(self, name: str) -> None:
+        await self.nodes[name].stop()
+        if self.leader == name:
             self.leader = None
 
-    def elect(self, place: str, *, terms: int = 1) -> None:
-        self.leader = place
+    def elect(self, name: str, *, terms: int = 1) -> None:
+        self.leader = name
         self.term += terms
 
+    def view(self, **changes: dict[str, Any] | None) -> ClusterView:
+        """Return the dashboard's view without any I/O. `node_2=None` makes that node unreachable."""
+        views = []
+        for name, node in self.nodes.items():
+            change = changes.get(name.replace("-", "_"), {})
+            reply = Reply(name, node.address, self.status(node) | (change or {}))
+            failed = Reply(name, node.address, None, AdminError("unreachable", "connection refused"))
+            views.append(NodeView(failed if change is None else reply, reply.status, 1))
+        return ClusterView(views)
+
     def status(self, node: FakeNode) -> dict[str, Any]:
-        leads = self.leader == node.place
-        living = sum(other.up for other in self.nodes.values()) or len(self.nodes) - 1
-        facts: dict[str, Any] = {
+        leads = self.leader == node.name
+        alive = sum(other.up for other in self.nodes.values())
+        body: dict[str, Any] = {
             "format": 1,
             "version": "0.1.0",
-            "place": node.place,
+            "place": node.name,
             "standalone": False,
             "node_id": str(node.node_id),
             "incarnation": str(1_000 + node.node_id),
@@ -280,7 +288,7 @@ class FakeCluster:
                 "gate": self.gate,
                 "delta_ms": 500,
                 "peers": [
-                    {"place": other.place, "verdict": "inside", "difference_ms": 0.4, "error_ms": 0.2}
+                    {"place": other.name, "verdict": "inside", "difference_ms": 0.4, "error_ms": 0.2}
                     for other in self.nodes.values()
                     if other is not node
                 ],
@@ -292,10 +300,10 @@ class FakeCluster:
                 "last_index": "104233",
                 "joint": False,
                 "transferring": False,
-                "redundancy": living - (len(self.nodes) // 2 + 1),
+                "redundancy": alive - (len(self.nodes) // 2 + 1),
                 "members": [
                     {
-                        "place": other.place,
+                        "place": other.name,
                         "node_id": str(other.node_id),
                         "role": "voter",
                         "admin": other.address,
@@ -314,8 +322,8 @@ class FakeCluster:
         }
         if leads:
             waited = [len(lock.waiters) for lock in self.locks.values() if lock.waiters]
-            facts["locks"] |= {"waiting": sum(waited), "keys_waited_for": len(waited)}
-        return facts | self.odd
+            body["locks"] |= {"waiting": sum(waited), "keys_waited_for": len(waited)}
+        return body | self.overrides
 
 
 def _json(value: dict[str, Any], status: int = 200) -> web.Response:
@@ -326,48 +334,10 @@ def _error(status: int, code: str, message: str) -> web.Response:
     return _json({"error": {"code": code, "message": message, "hint": ""}}, status)
 
 
-def crowd(key: str, token: int, waiters: int) -> Lock:
-    """A key with a queue."""
+def contended(key: str, token: int, waiters: int) -> Lock:
+    """Return a lock with a queue."""
     queue = [
         Waiter(str(2**63 + n), f"shop/web-{n % 9}/{400 + n}", f"10.0.0.{n % 250}:5{n:04d}", 60_000 - 40 * n)
         for n in range(waiters)
     ]
     return Lock(key, token, waiters=queue)
-
-
-def _write_admin_file(text: str) -> Path:
-    folder = Path(tempfile.gettempdir()) / "ticketing-fake"
-    folder.mkdir(exist_ok=True)
-    file = folder / "admin.toml"
-    file.write_text(text)
-    file.chmod(0o600)
-    return folder
-
-
-async def _serve() -> None:
-    """For eyes: a lively fake cluster until it is interrupted."""
-    async with FakeCluster() as cluster:
-        cluster.hold(crowd("event/2026/seat/A-12", FIRST_TOKEN + 900, 1_000))
-        cluster.hold(crowd("[bold red]x[/] [@click=app.quit]y", FIRST_TOKEN + 3, 7))
-        cluster.hold(
-            crowd("좌석/가나다라/あいうえお", FIRST_TOKEN + 4, 3), crowd("שלום/עולם", FIRST_TOKEN + 5, 2)
-        )
-        cluster.hold(Lock("e\u0301te\u0301/\u202eevil\x1b[2J", FIRST_TOKEN + 6))
-        cluster.hold(*(Lock(f"stock/{n}", FIRST_TOKEN + 10 + n, lease_left_ms=n * 300) for n in range(200)))
-        nodes = "".join(
-            f'\n[[nodes]]\nname = "{n.place}"\nadmin = "{n.address}"\n' for n in cluster.nodes.values()
-        )
-        folder = _write_admin_file(f'token = "{TOKEN}"\ntls = "off"\n{nodes}')
-        print(f"ticketing top --admin-config {folder}/admin.toml", flush=True)
-        began = time.monotonic()
-        with contextlib.suppress(asyncio.CancelledError):
-            while True:
-                await asyncio.sleep(0.2)
-                cluster.counters["lock_granted"] += 50 + int(time.monotonic() * 10) % 37
-                cluster.counters["lock_timeout"] += int(time.monotonic()) % 3
-                if time.monotonic() - began > 1e9:
-                    break
-
-
-if __name__ == "__main__":
-    asyncio.run(_serve())

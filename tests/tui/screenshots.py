@@ -1,4 +1,4 @@
-"""Draws docs/images/*.svg from a real throw-away cluster: `python -m tests.tui.screenshots`. Takes a minute."""
+"""Regenerate docs/images/top*.svg from a real temporary cluster: `python -m tests.tui.screenshots`."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from ticketing.cli.local.dev_load import Load
 from ticketing.inputs.client_file import read_client_file
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
-from ticketing.tui.render.text import UNICODE
+from ticketing.tui.state import DashboardState
 
 FOLDER = Path(__file__).parents[2] / "docs" / "images"
 WIDE, NARROW = (124, 34), (80, 24)
-COURSE_S = 24
-"""So long it runs before the first picture, that the courses have something to show."""
+WARM_UP_S = 24
+"""Time for the sparklines to fill."""
 
 
 def clean(svg: str) -> str:
-    """Without fonts from elsewhere, so that a page loads nothing but the picture."""
+    """Remove web fonts, so that the image loads nothing from the network."""
     svg = re.sub(r"@font-face \{.*?\}\s*", "", svg, flags=re.DOTALL)
     svg = re.sub(
         r"font-family: ?[^;]*;",
@@ -33,7 +33,7 @@ def clean(svg: str) -> str:
 
 
 async def draw(cluster: DevCluster) -> None:
-    app = TopApp(Reader(cluster.access()), UNICODE, interval_s=1.0)
+    app = TopApp(Reader(cluster.access()), DashboardState())
     async with app.run_test(size=WIDE) as pilot:
 
         async def save(name: str) -> None:
@@ -41,15 +41,15 @@ async def draw(cluster: DevCluster) -> None:
             (FOLDER / f"{name}.svg").write_text(clean(app.export_screenshot(title="ticketing top")), "utf-8")
             print(f"docs/images/{name}.svg")
 
-        await pilot.pause(COURSE_S)
+        await pilot.pause(WARM_UP_S)
         await save("top")
         await pilot.press("enter")
         await pilot.pause(4)
         await save("top-key")
         await pilot.press("escape")
-        reading = app.board.reading
-        assert reading is not None
-        leader = next(node for node in cluster.nodes if node.place.name == reading.view.leader)
+        snapshot = app.state.snapshot
+        assert snapshot is not None
+        leader = next(node for node in cluster.nodes if node.name == snapshot.cluster.leader.place)
         leader.send(signal.SIGKILL)
         await pilot.resize_terminal(*NARROW)
         await pilot.pause(6)

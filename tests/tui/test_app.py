@@ -1,74 +1,72 @@
-"""What hands do and eyes see, on a scripted cluster."""
+"""The interactive dashboard against a scripted cluster."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 import pytest
 from textual.color import Color
 from textual.strip import Strip
 from textual.widgets import Input
 
-from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, crowd
-from tests.tui.watching import watch
+from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
+from tests.tui.harness import run_dashboard
+from ticketing.admin.client import operator
 from ticketing.tui.live.app import TopApp
 from ticketing.tui.live.detail_screens import KeyScreen, NodeScreen
 from ticketing.tui.live.dialogs import ConfirmScreen, HelpScreen
 from ticketing.tui.live.main_screen import MainScreen
 from ticketing.tui.live.rows import Rows
-from ticketing.tui.model import LockRow
-from ticketing.tui.render.text import LEFT_TO_RIGHT_MARK
+from ticketing.tui.text import LEFT_TO_RIGHT_MARK
 
 
 def some_locks(cluster: FakeCluster) -> None:
-    cluster.hold(crowd("seat/A-12", FIRST_TOKEN + 30, 5))
+    cluster.hold(contended("seat/A-12", FIRST_TOKEN + 30, 5))
     cluster.hold(*(Lock(f"stock/{n}", FIRST_TOKEN + n, lease_left_ms=30_000 - 100 * n) for n in range(30)))
 
 
 def cursor_key(app: TopApp) -> str | None:
     row = app.screen.query_one("#locks", Rows).row
-    return row.key if isinstance(row, LockRow) else None
+    return row.key if row else None
 
 
-# --- what is seen
+# --- display
 
 
-async def test_health_nodes_locks_and_events_are_seen_at_once() -> None:
+async def test_overview_shows_health_nodes_locks_and_events() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
             for text in (
                 "leader node-1 term 4",
-                "1 may fail (3/3 answer)",
-                "clocks open",
+                "3/3 nodes up  1 may fail",
+                "clocks OK",
                 "31 held",
                 "5 waiting",
             ):
-                assert watched.shows(text)
-            assert watched.shows("node-1 leads in term 4")
+                assert top.shows(text)
+            assert top.shows("node-1 is the leader in term 4")
 
 
-async def test_a_leader_killed_while_it_runs_is_told_and_the_next_one_followed() -> None:
+async def test_failover_is_logged_and_followed() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
             await cluster.kill("node-1")
-            await watched.until_shown("NO LEADER")
-            assert watched.shows("node-1 leads no more; no leader serves")
-            assert watched.shows("connection refused")
-            assert watched.shows("seat/A-12"), "the last list stays in sight"
+            await top.until_shown("ELECTING")
+            assert top.shows("node-1 is no longer the leader")
+            assert top.shows("connection refused")
+            assert top.shows("seat/A-12"), "the last list stays visible"
             cluster.elect("node-3")
-            await watched.until_shown("leader node-3 term 5")
-            cluster.hold(crowd("seat/B-1", FIRST_TOKEN + 99, 9))
-            await watched.until_shown("seat/B-1")
+            await top.until_shown("leader node-3 term 5")
+            cluster.hold(contended("seat/B-1", FIRST_TOKEN + 99, 9))
+            await top.until_shown("seat/B-1")
 
 
-async def test_a_replaced_node_is_told_by_its_new_number() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
+async def test_replacement_progress_and_new_id_are_shown() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await cluster.kill("node-2")
-        await watched.until_shown("node-2 does not answer")
+        await top.until_shown("node-2 does not answer")
         cluster.changes = [
             {
                 "place": "node-2",
@@ -77,82 +75,82 @@ async def test_a_replaced_node_is_told_by_its_new_number() -> None:
                 "learner": {"snapshot_percent": 43, "lag": 7},
             }
         ]
-        await watched.until_shown("node-2 is being replaced: catching_up, snapshot 43%")
+        await top.until_shown("replacing node-2: catching up, snapshot 43%")
         cluster.nodes["node-2"].node_id = 4
         await cluster.nodes["node-2"].start()
         cluster.changes = []
-        await watched.until_shown("node-2 was replaced: NodeId 2 became 4")
-        await watched.until(lambda: not watched.shows("is being replaced"))
-        # It listens on another port now: the leader said so.
-        assert cluster.nodes["node-2"].asked
+        await top.until_shown("node-2 was replaced: id 2 became 4")
+        await top.until(lambda: not top.shows("replacing"))
+        # The dashboard learned the node's new port from the leader.
+        assert cluster.nodes["node-2"].requests
 
 
-async def test_a_growing_queue_rises_to_the_top() -> None:
+async def test_growing_queue_rises_to_the_top() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until(lambda: cursor_key(watched.app) == "seat/A-12")
-            assert watched.shows("5 waiting for 1 key  next token")
-            cluster.hold(crowd("stock/7", FIRST_TOKEN + 7, 50))
-            await watched.until(lambda: cursor_key(watched.app) == "stock/7")
-            await watched.until_shown("55 waiting for 2 keys")
+        async with run_dashboard(cluster) as top:
+            await top.until(lambda: cursor_key(top.app) == "seat/A-12")
+            assert top.shows("5 waiting for 1 key  next token")
+            cluster.hold(contended("stock/7", FIRST_TOKEN + 7, 50))
+            await top.until(lambda: cursor_key(top.app) == "stock/7")
+            await top.until_shown("55 waiting for 2 keys")
 
 
-async def test_a_node_that_hangs_holds_up_nothing() -> None:
-    async with FakeCluster() as cluster, watch(cluster, patience_s=0.05) as watched:
-        cluster.nodes["node-3"].deaf.clear()
-        await watched.until_shown("no answer for")
-        readings = watched.app.board.reading
-        await watched.until(lambda: watched.app.board.reading is not readings)
-        assert cluster.nodes["node-3"].busy_max == 1, "it is not asked again while a question is out"
-        cluster.nodes["node-3"].deaf.set()
-        await watched.until_shown("node-3 answers again")
+async def test_hanging_node_does_not_block_refreshes() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster, status_wait_s=0.05) as top:
+        cluster.nodes["node-3"].responsive.clear()
+        await top.until_shown("no answer")
+        snapshot = top.app.state.snapshot
+        await top.until(lambda: top.app.state.snapshot is not snapshot)
+        assert cluster.nodes["node-3"].busy_max == 1, "only one request is in flight"
+        cluster.nodes["node-3"].responsive.set()
+        await top.until_shown("node-3 is reachable again")
 
 
-async def test_what_nodes_tell_of_themselves_is_in_the_log() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
+async def test_streamed_events_are_logged() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         leader = cluster.nodes["node-1"]
-        await watched.until(lambda: leader.readers == 1, refresh=False)
-        leader.happened.put_nowait(
+        await top.until(lambda: leader.readers == 1, refresh=False)
+        leader.events.put_nowait(
             {"kind": "gate", "what": "step", "step_ms": -412, "time_ms": 1_796_051_045_000}
         )
-        await watched.until(lambda: watched.shows("node-1: its wall clock was set by -412 ms"), refresh=False)
+        await top.until(lambda: top.shows("node-1: the wall clock jumped by -412 ms"), refresh=False)
 
 
-async def test_an_event_is_followed_by_a_refresh_without_being_asked() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
+async def test_streamed_event_triggers_a_refresh() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         leader = cluster.nodes["node-1"]
-        await watched.until(lambda: leader.readers == 1, refresh=False)
+        await top.until(lambda: leader.readers == 1, refresh=False)
         cluster.elect("node-2")
-        leader.happened.put_nowait({"kind": "leader", "term": "5", "leader": None})
-        await watched.until(lambda: watched.shows("leader node-2 term 5"), refresh=False)
-        leader.happened.put_nowait({"kind": "gap", "lost": 3})
-        await watched.until(lambda: cluster.nodes["node-2"].readers == 1, refresh=False)
+        leader.events.put_nowait({"kind": "leader", "term": "5", "leader": None})
+        await top.until(lambda: top.shows("leader node-2 term 5"), refresh=False)
+        leader.events.put_nowait({"kind": "gap", "lost": 3})
+        await top.until(lambda: cluster.nodes["node-2"].readers == 1, refresh=False)
         assert cluster.nodes["node-3"].readers == 0
 
 
-async def test_a_wrong_token_is_told() -> None:
+async def test_wrong_token_is_not_diagnosed_as_an_outage() -> None:
     async with FakeCluster() as cluster:
         cluster.token = "another"
-        async with watch(cluster) as watched:
-            await watched.until_shown("the admin token is missing or wrong")
-            assert watched.shows("NOT LET IN")
-            assert not watched.shows("NO LEADER")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("the admin token is missing or wrong")
+            assert top.shows("ACCESS DENIED")
+            assert not top.shows("ticketing form")
 
 
-async def test_old_data_is_said_to_be_old() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.until_shown("leader node-1")
-        for place in cluster.nodes:
-            await cluster.kill(place)
-        await watched.until_shown("NO LEADER")
-        then = watched.app._clock_ns
-        watched.app._clock_ns = lambda: then() + 200_000_000_000
-        watched.app._tick()
-        await watched.until(lambda: watched.shows("data 3m20s old"), refresh=False)
+async def test_stale_data_shows_its_age() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.until_shown("leader node-1")
+        for item in cluster.nodes:
+            await cluster.kill(item)
+        await top.until_shown("NO RESPONSE")
+        then = top.app.state.clock_ns
+        top.app.state.clock_ns = lambda: then() + 200_000_000_000
+        top.app._tick()
+        await top.until(lambda: top.shows("data 3m20s old"), refresh=False)
 
 
-# --- text of users
+# --- untrusted text
 
 
 ODD_KEYS = {
@@ -161,155 +159,153 @@ ODD_KEYS = {
     "[@click=app.quit]x[/]": "[@click=app.quit]x[/]",
     "a[b]c\\": "a[b]c\\\\",
     "좌석/가": "좌석/가",
-    "e\u0301": "e\u0301",
+    "e\u0301": "é (NFD)",
     "\u202ekcolb": "\\u202ekcolb",
     "a\x1b[2Jb": "a\\x1b[2Jb",
     "שלום": "\u200eשלום\u200e",  # noqa: RUF001
 }
 
 
-async def test_any_text_is_shown_literally_everywhere() -> None:
+async def test_untrusted_text_is_shown_literally() -> None:
     async with FakeCluster() as cluster:
         for n, key in enumerate(ODD_KEYS):
-            lock = crowd(key, FIRST_TOKEN, 20 - n)
+            lock = contended(key, FIRST_TOKEN, 20 - n)
             lock.name = lock.waiters[0].name = key
             cluster.hold(lock)
-        async with watch(cluster, admin=True) as watched:
-            await watched.until_shown("[0]")
+        async with run_dashboard(cluster, admin=True) as top:
+            await top.until_shown("[0]")
             for shown in ODD_KEYS.values():
-                assert watched.shows(shown)
+                assert top.shows(shown)
             for n, shown in list(enumerate(ODD_KEYS.values()))[-3:]:
-                await watched.until(lambda place=n: _go_to(watched.app, place))  # type: ignore[misc]
-                await watched.press("c")
-                assert any(shown.strip(LEFT_TO_RIGHT_MARK) in note for note in watched.notes())
-                await watched.press("X")
-                assert watched.shows(f"key    {shown}")
-                await watched.press("escape", "enter")
-                await watched.until_shown(f"queue   {20 - n} waiting")
-                assert watched.shows(f"key     {shown}")
-                await watched.press("escape")
+                await top.until(lambda item=n: _go_to(top.app, item))
+                await top.press("c")
+                assert any(shown.strip(LEFT_TO_RIGHT_MARK) in note for note in top.notifications())
+                await top.press("X")
+                assert top.shows(f"key    {shown}")
+                await top.press("escape", "enter")
+                await top.until_shown(f"queue   {20 - n} waiting")
+                assert top.shows(f"key     {shown}")
+                await top.press("escape")
 
 
-def _go_to(app: TopApp, place: int) -> bool:
+def _go_to(app: TopApp, item: int) -> bool:
     rows = app.screen.query_one("#locks", Rows)
-    rows._go(place)
-    return rows.cursor == place
+    rows._move_to(item)
+    return rows.cursor == item
 
 
 # --- keys
 
 
-async def test_the_cursor_stays_with_its_key_once_it_was_moved() -> None:
+async def test_moved_cursor_follows_its_key() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("down", "j", "down")
-            chosen = cursor_key(watched.app)
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("down", "j", "down")
+            chosen = cursor_key(top.app)
             assert chosen == "stock/2"
-            cluster.hold(*(crowd(f"new/{n}", FIRST_TOKEN + 100 + n, 9) for n in range(60)))
-            await watched.until_shown("waiting for 61 keys")
-            assert cursor_key(watched.app) == chosen
-            assert watched.shows(chosen), "it is still in sight"
-            await watched.press("home")
-            assert cursor_key(watched.app) == "new/0"
+            cluster.hold(*(contended(f"new/{n}", FIRST_TOKEN + 100 + n, 9) for n in range(60)))
+            await top.until_shown("waiting for 61 keys")
+            assert cursor_key(top.app) == chosen
+            assert top.shows(chosen), "the row stays visible"
+            await top.press("home")
+            assert cursor_key(top.app) == "new/0"
 
 
-async def test_the_cursor_moves_by_rows_and_pages_and_to_the_ends() -> None:
+async def test_cursor_keys() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, size=(80, 24)) as watched:
-            await watched.until_shown("seat/A-12")
-            rows = watched.app.screen.query_one("#locks", Rows)
-            for key, place in (("G", 30), ("up", 29), ("k", 28), ("g", 0), ("end", 30), ("home", 0)):
-                await watched.press(key)
-                assert rows.cursor == place
-            await watched.press("pagedown")
+        async with run_dashboard(cluster, size=(80, 24)) as top:
+            await top.until_shown("seat/A-12")
+            rows = top.app.screen.query_one("#locks", Rows)
+            for key, item in (("G", 30), ("up", 29), ("k", 28), ("g", 0), ("end", 30), ("home", 0)):
+                await top.press(key)
+                assert rows.cursor == item
+            await top.press("pagedown")
             first = rows.cursor
-            assert 5 < first < 15
-            assert watched.shows(f"stock/{first - 1}")
-            await watched.press("pageup")
+            assert 3 < first < 15
+            assert top.shows(f"stock/{first - 1}")
+            await top.press("pageup")
             assert rows.cursor == 0
 
 
 @pytest.mark.parametrize(
     ("key", "order", "first", "arrow"),
     [
-        ("W", "queue", "seat/A-12", "WAIT▼"),
+        ("W", "queue", "seat/A-12", "WAITERS▼"),
         ("A", "age", "stock/0", "HELD▼"),
         ("L", "lease_left", "seat/A-12", "LEFT▲"),
         ("K", "key", "seat/A-12", "KEY▲"),
     ],
 )
-async def test_each_sort_key_lists_by_its_order_with_an_arrow(
-    key: str, order: str, first: str, arrow: str
-) -> None:
+async def test_sort_keys(key: str, order: str, first: str, arrow: str) -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("down", key)
-            await watched.until(lambda: cursor_key(watched.app) == first)
-            assert watched.app.want.order == order
-            assert watched.shows(arrow)
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("down", key)
+            await top.until(lambda: cursor_key(top.app) == first)
+            assert top.app.state.query.order == order
+            assert top.shows(arrow)
 
 
-async def test_s_goes_through_the_orders() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
+async def test_s_cycles_through_the_orders() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         orders = []
         for _ in range(4):
-            await watched.press("s")
-            orders.append(watched.app.want.order)
+            await top.press("s")
+            orders.append(top.app.state.query.order)
         assert orders == ["age", "lease_left", "key", "queue"]
 
 
-async def test_the_filter_opens_applies_shows_in_the_title_and_clears() -> None:
+async def test_filter_opens_applies_and_clears() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            assert watched.shows("/ Filter")
-            await watched.press("slash")
-            assert not watched.shows("/ Filter"), "it is a letter now"
-            await watched.write("stock/2")
-            assert watched.app.screen.query_one("#filter", Input).value == "stock/2"
-            await watched.press("enter")
-            await watched.until(lambda: cursor_key(watched.app) == "stock/2")
-            assert watched.shows("filter: stock/2*")
-            assert not watched.shows("seat/A-12")
-            await watched.press("escape")
-            await watched.until_shown("seat/A-12")
-            assert not watched.shows("filter:")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            assert top.shows("/ Filter")
+            await top.press("slash")
+            assert not top.shows("/ Filter"), "a slash is now text"
+            await top.write("stock/2")
+            assert top.app.screen.query_one(Input).value == "stock/2"
+            await top.press("enter")
+            await top.until(lambda: cursor_key(top.app) == "stock/2")
+            assert top.shows("containing stock/2")
+            assert not top.shows("seat/A-12")
+            await top.press("escape")
+            await top.until_shown("seat/A-12")
+            assert not top.shows("containing")
 
 
-async def test_what_is_typed_in_one_go_behind_the_slash_is_the_filter() -> None:
+async def test_fast_typing_after_the_slash_goes_into_the_filter() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            watched.send(*"/stock/2", "enter")
-            await watched.until(lambda: cursor_key(watched.app) == "stock/2")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            top.send(*"/stock/2", "enter")
+            await top.until(lambda: cursor_key(top.app) == "stock/2")
 
 
-async def test_escape_leaves_the_filter_as_it_was() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.press("slash")
-        await watched.write("qs?")
-        await watched.press("escape")
-        assert watched.app.want.prefix == ""
-        assert isinstance(watched.app.focused, Rows)
+async def test_escape_cancels_filter_input() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.press("slash")
+        await top.write("qs?")
+        await top.press("escape")
+        assert top.app.state.query.contains == ""
+        assert isinstance(top.app.focused, Rows)
 
 
-async def test_enter_opens_a_key_with_its_queue_in_order_and_escape_goes_back() -> None:
+async def test_key_screen_shows_the_queue_in_order() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("enter")
-            await watched.until_shown("5 waiting")
-            assert watched.on(KeyScreen)
-            assert watched.shows("10.0.0.7:51544")
-            assert [row.place for row in watched.app.screen.query_one("#waiters", Rows).rows] == [
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("enter")
+            await top.until_shown("queue   5 waiting")
+            assert top.on(KeyScreen)
+            assert top.shows("10.0.0.7:51544")
+            assert [row[0] for row in top.app.screen.query_one("#waiters", Rows).rows] == [
                 1,
                 2,
                 3,
@@ -318,307 +314,340 @@ async def test_enter_opens_a_key_with_its_queue_in_order_and_escape_goes_back() 
             ]
             cluster.locks["seat/A-12"].token += 500
             cluster.locks["seat/A-12"].waiters.pop(0)
-            await watched.until_shown(f"token {FIRST_TOKEN + 530}")
-            await watched.press("escape")
-            assert watched.on(MainScreen)
-            assert watched.app.want.key is None
+            await top.until_shown(f"token {FIRST_TOKEN + 530}")
+            await top.press("escape")
+            assert top.on(MainScreen)
+            assert top.app.state.query.key is None
 
 
-async def test_the_queue_of_a_key_shows_what_was_seen_of_it() -> None:
+async def test_key_screen_logs_changes() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("enter")
-            await watched.until_shown(f"held by shop/web-1/417, token {FIRST_TOKEN + 30}")
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("enter")
+            await top.until_shown(f"held by shop/web-1/417, token {FIRST_TOKEN + 30}")
             cluster.locks["seat/A-12"].renewal = 1
-            await watched.until_shown(f"extended, token {FIRST_TOKEN + 30}")
+            await top.until_shown(f"extended, token {FIRST_TOKEN + 30}")
             del cluster.locks["seat/A-12"]
-            await watched.until_shown("held by nobody")
-            assert watched.shows("holder  nobody")
+            await top.until_shown("free")
+            assert top.shows("holder  nobody")
 
 
-async def test_a_thousand_waiters_are_listed_to_the_end() -> None:
+async def test_scrolling_loads_a_thousand_waiters() -> None:
     async with FakeCluster() as cluster:
-        cluster.hold(crowd("seat/A-12", FIRST_TOKEN, 1_000))
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("enter")
-            await watched.until_shown("1,000 waiting, the first")
-            waiters = watched.app.screen.query_one("#waiters", Rows)
+        cluster.hold(contended("seat/A-12", FIRST_TOKEN, 1_000))
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("enter")
+            await top.until_shown("1,000 waiting, the first")
+            waiters = top.app.screen.query_one("#waiters", Rows)
             for listed in (200, 400, 800, 1_000):
-                await watched.press("end")
-                await watched.until(lambda listed=listed: len(waiters.rows) >= listed)  # type: ignore[misc]
-            assert not watched.shows("the first")
+                await top.press("end")
+                await top.until(lambda listed=listed: len(waiters.rows) >= listed)
+            assert not top.shows("the first")
 
 
-async def test_tab_and_enter_open_a_node_in_full() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.press("tab", "down", "enter")
-        await watched.until(lambda: watched.on(NodeScreen))
-        await watched.until_shown("certificate   ends in 300 days")
-        assert watched.shows("NodeId        2")
-        await watched.press("escape")
-        assert watched.on(MainScreen)
+async def test_node_screen_opens_and_closes() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.press("tab", "down", "enter")
+        await top.until(lambda: top.on(NodeScreen))
+        await top.until_shown("certificate left   300d")
+        assert top.shows("node-2")
+        await top.press("escape")
+        assert top.on(MainScreen)
 
 
-async def test_the_help_is_made_of_the_bindings_that_work_here() -> None:
+async def test_help_lists_the_keys_of_the_current_screen() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, size=(100, 50)) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("question_mark")
-            assert watched.on(HelpScreen)
-            assert watched.shows("Show the keys that begin with a text")
-            assert watched.shows("From the locks to the nodes and back")
-            assert not watched.shows("Revoke")
-            assert not watched.shows("Focus"), "the framework's own words"
-            await watched.press("escape", "enter")
-            await watched.until(lambda: watched.on(KeyScreen))
-            await watched.press("question_mark")
-            assert watched.shows("Back to all locks")
-            assert not watched.shows("Focus")
-            assert not watched.shows("Sort by key")
-            await watched.press("q")
-            assert watched.on(KeyScreen), "q closes the help alone"
+        async with run_dashboard(cluster, size=(100, 50)) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("question_mark")
+            assert top.on(HelpScreen)
+            assert top.shows("Show keys that contain")
+            assert top.shows("Switch between")
+            assert not top.shows("Revoke")
+            assert not top.shows("Focus"), "textual's built-in bindings are hidden"
+            await top.press("escape", "enter")
+            await top.until(lambda: top.on(KeyScreen))
+            await top.press("question_mark")
+            assert top.shows("Back to the overview")
+            assert not top.shows("Focus")
+            assert not top.shows("Sort by key")
+            await top.press("q")
+            assert top.on(KeyScreen), "q closes only the help"
 
 
-async def test_pause_stops_asking_until_it_goes_on_and_r_asks_once() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.until_shown("leader node-1")
-        await watched.press("p")
-        assert watched.shows("PAUSED")
+async def test_r_refreshes_while_paused() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.until_shown("leader node-1")
+        await top.press("p")
+        assert top.shows("PAUSED")
         cluster.elect("node-2")
-        seen = watched.app.board.reading
-        await watched.press("r")
-        await watched.until(lambda: watched.app.board.reading is not seen, refresh=False)
-        await watched.until(lambda: watched.shows("leader node-2"), refresh=False)
-        assert watched.app.paused
-        await watched.press("space")
-        assert not watched.shows("PAUSED")
+        seen = top.app.state.snapshot
+        await top.press("r")
+        await top.until(lambda: top.app.state.snapshot is not seen, refresh=False)
+        await top.until(lambda: top.shows("leader node-2"), refresh=False)
+        assert top.app.state.paused
+        await top.press("space")
+        assert not top.shows("PAUSED")
 
 
-async def test_the_interval_stays_within_its_range() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        assert watched.app.interval_s == 60
-        await watched.press("plus")
-        assert watched.app.interval_s == 60
+async def test_interval_stays_within_its_range() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        assert top.app.state.interval_s == 60
+        await top.press("plus")
+        assert top.app.state.interval_s == 60
         for _ in range(12):
-            await watched.press("minus")
-        assert watched.app.interval_s == 0.25
-        assert watched.shows("every 0.25s")
-        await watched.press("equals_sign")
-        assert watched.app.interval_s == 0.5
+            await top.press("minus")
+        assert top.app.state.interval_s == 0.25
+        assert top.shows("refresh 0.25s")
+        await top.press("equals_sign")
+        assert top.app.state.interval_s == 0.5
 
 
-async def test_copies_the_key_and_the_token_exactly() -> None:
+async def test_key_and_token_are_copied_unescaped() -> None:
     async with FakeCluster() as cluster:
         cluster.hold(Lock("a\u202eb", FIRST_TOKEN + 1))
-        async with watch(cluster) as watched:
-            await watched.until_shown("a\\u202eb")
-            await watched.press("c")
-            assert watched.app.clipboard == "a\u202eb"
-            await watched.press("t")
-            assert watched.app.clipboard == str(FIRST_TOKEN + 1)
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("a\\u202eb")
+            await top.press("c")
+            assert top.app.clipboard == "a\u202eb"
+            await top.press("t")
+            assert top.app.clipboard == str(FIRST_TOKEN + 1)
 
 
-def pictures_in(folder: Path) -> list[Path]:
-    return list(folder.iterdir())
+async def test_screenshot_is_saved_or_the_error_is_shown(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.press("S")
+        (file,) = tmp_path.iterdir()
+        assert file.read_text().startswith("<svg")
+        assert str(file) in top.notifications()[-1]
+        file.unlink()
+        tmp_path.rmdir()
+        await top.press("S")
+        assert "no such file" in top.notifications()[-1]
 
 
-async def test_saves_the_screen_and_says_where(tmp_path: Path) -> None:
-    async with FakeCluster() as cluster, watch(cluster, pictures=tmp_path) as watched:
-        await watched.until_shown("leader node-1")
-        await watched.press("S")
-        (picture,) = pictures_in(tmp_path)
-        assert picture.read_text().startswith("<svg")
-        assert any(str(picture) in note for note in watched.notes())
-
-
-async def test_a_picture_that_cannot_be_saved_is_told(tmp_path: Path) -> None:
-    async with FakeCluster() as cluster, watch(cluster, pictures=tmp_path / "nowhere") as watched:
-        await watched.press("S")
-        assert any("no such file" in note for note in watched.notes())
-
-
-async def test_pages_follow_each_other_by_key() -> None:
+async def test_paging_by_key() -> None:
     async with FakeCluster() as cluster:
         cluster.hold_many(300)
-        async with watch(cluster, size=(80, 24)) as watched:
-            await watched.press("right_square_bracket")
-            assert any("press K" in note for note in watched.notes())
-            await watched.press("K")
-            await watched.until(lambda: cursor_key(watched.app) == "event/000000")
-            await watched.until(lambda: watched.app.board.reading.locks.next)  # type: ignore[union-attr]
-            await watched.press("right_square_bracket")
-            await watched.until(lambda: (cursor_key(watched.app) or "") > "event/000040")
-            assert watched.shows("after event/0000")
-            await watched.press("left_square_bracket")
-            await watched.until(lambda: cursor_key(watched.app) == "event/000000")
+        async with run_dashboard(cluster, size=(80, 24)) as top:
+            await top.press("right_square_bracket")
+            assert any("press K" in note for note in top.notifications())
+            await top.press("K")
+            await top.until(lambda: cursor_key(top.app) == "event/000000")
+            await top.until(lambda: top.app.state.snapshot.locks.next)
+            await top.press("right_square_bracket")
+            await top.until(lambda: (cursor_key(top.app) or "") > "event/000040")
+            assert top.shows("after event/0000")
+            await top.press("left_square_bracket")
+            await top.until(lambda: cursor_key(top.app) == "event/000000")
 
 
-async def test_themes_go_round() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        seen = [watched.app.theme]
+async def test_themes_cycle() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        seen = [top.app.theme]
         for _ in range(7):
-            await watched.press("m")
-            seen.append(watched.app.theme)
+            await top.press("m")
+            seen.append(top.app.theme)
         assert len(set(seen)) == 7
         assert seen[0] == seen[7]
 
 
 @pytest.mark.parametrize("key", ["q", "ctrl+c", "ctrl+q"])
-async def test_quits(key: str) -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.press(key)
-        await watched.settle()
-        assert not watched.app.is_running or watched.app._exit
+async def test_quit_keys(key: str) -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.press(key)
+        await top.settle()
+        assert not top.app.is_running or top.app._exit
 
 
-async def test_ctrl_c_quits_from_the_filter_too() -> None:
-    async with FakeCluster() as cluster, watch(cluster) as watched:
-        await watched.press("slash", "a", "ctrl+c")
-        await watched.settle()
-        assert watched.app._exit
+async def test_ctrl_c_quits_from_the_filter() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        await top.press("slash", "a", "ctrl+c")
+        await top.settle()
+        assert top.app._exit
+
+
+async def test_click_selects_the_row_under_the_pointer():
+    async with FakeCluster() as cluster:
+        some_locks(cluster)
+        async with run_dashboard(cluster) as top:
+            y = next(y for y, line in enumerate(top.lines()) if "stock/3 " in line)
+            await top.pilot.click(offset=(3, y))
+            assert cursor_key(top.app) == "stock/3"
+
+
+@pytest.mark.parametrize("text", ["seat", "[/]"])
+async def test_filter_matches_inside_a_key_and_is_not_markup(text):
+    async with FakeCluster() as cluster:
+        cluster.hold(Lock("a", FIRST_TOKEN), Lock(f"concert/2026/{text}-0", FIRST_TOKEN + 1))
+        async with run_dashboard(cluster) as top:
+            await top.press("slash", *text, "enter")
+            await top.until_shown(f"containing {text}, 1 shown")
+            assert cursor_key(top.app) == f"concert/2026/{text}-0"
 
 
 # --- sizes
 
 
-async def test_any_size_is_survived_and_the_full_view_comes_back() -> None:
+@pytest.mark.parametrize("size", [(40, 10), (40, 24), (80, 24), (200, 50)])
+async def test_problems_are_never_cut(size):
+    async with FakeCluster() as cluster:
+        await cluster.kill("node-1")
+        await cluster.kill("node-2")
+        async with run_dashboard(cluster, size=size) as top:
+            health, box = top.app.state.snapshot.cluster.health, top.app.screen.query_one("#problems")
+            assert health.diagnosis.state == "majority_unreachable"
+            assert box.can_focus == (box.max_scroll_y > 0)
+            seen = {}
+            for offset in range(box.max_scroll_y + 1):
+                box.scroll_to(y=offset, animate=False, immediate=True)
+                await top.settle()
+                seen |= enumerate(top.lines()[box.region.y : box.region.bottom], offset)
+            text = " ".join(line[2 : size[0] - 1].strip() for line in seen.values())
+            assert all(problem in text for problem in (str(health.diagnosis), *health.faults))
+
+
+async def test_resizing_to_any_size_and_back() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, size=(80, 24)) as watched:
-            await watched.until_shown("seat/A-12")
+        async with run_dashboard(cluster, size=(80, 24)) as top:
+            await top.until_shown("seat/A-12")
             for size in ((1, 1), (5, 2), (20, 5), (40, 10), (39, 30), (200, 9), (400, 100), (1, 50)):
-                await watched.pilot.resize_terminal(*size)
+                await top.pilot.resize_terminal(*size)
                 fits = size[0] >= 40 and size[1] >= 10
-                assert watched.shows("seat/A-12") is fits
-            await watched.pilot.resize_terminal(39, 30)
-            assert watched.shows("terminal too small (need 40x10)")
-            await watched.pilot.resize_terminal(80, 24)
-            await watched.until_shown("seat/A-12")
-            assert watched.shows("node-3")
+                await top.settle()
+                assert top.shows("seat/A-12") is fits
+            await top.pilot.resize_terminal(39, 30)
+            assert top.shows("terminal too small (need 40x10)")
+            await top.pilot.resize_terminal(80, 24)
+            await top.until_shown("seat/A-12")
+            assert top.shows("node-3")
 
 
 def filtered(app: TopApp, strip: Strip) -> Strip:
-    for colours in app._filters:
-        if colours.enabled:
-            strip = strip.apply_filter(colours, Color(0, 0, 0))
+    for colors in app._filters:
+        if colors.enabled:
+            strip = strip.apply_filter(colors, Color(0, 0, 0))
     return strip
 
 
-async def test_no_colour_leaves_the_terminal_its_own_colours(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_color_uses_only_default_colors(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     async with FakeCluster() as cluster:
         some_locks(cluster)
         await cluster.kill("node-3")
-        async with watch(cluster, no_color=True) as watched:
-            await watched.until_shown("connection refused")
-            colours = {
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("connection refused")
+            colors = {
                 (segment.style.color, segment.style.bgcolor)
-                for strip in watched.app.screen._compositor.render_strips()
-                for segment in filtered(watched.app, strip)
+                for strip in top.app.screen._compositor.render_strips()
+                for segment in filtered(top.app, strip)
                 if segment.style is not None
             }
-            names = {colour.name for pair in colours for colour in pair if colour is not None}
+            names = {color.name for pair in colors for color in pair if color is not None}
             assert names == {"default"}
 
 
 # --- commands
 
 
-async def test_without_admin_no_dangerous_key_is_bound() -> None:
+async def test_admin_keys_need_the_admin_flag() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster) as watched:
-            await watched.until_shown("seat/A-12")
-            bound = watched.app.screen.active_bindings
+        async with run_dashboard(cluster) as top:
+            await top.until_shown("seat/A-12")
+            bound = top.app.screen.active_bindings
             assert not {"X", "T", "R", "upper_x", "upper_t", "upper_r"} & set(bound)
-            await watched.press("X", "T", "R", "y")
-            assert watched.on(MainScreen)
+            await top.press("X", "T", "R", "y")
+            assert top.on(MainScreen)
             assert cluster.commands == []
 
 
-async def test_a_revocation_needs_a_reason_and_names_the_exact_grant() -> None:
+async def test_revoke_sends_token_reason_and_operator() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, admin=True) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("X")
-            assert watched.on(ConfirmScreen)
-            assert watched.shows("The holder is not told")
-            await watched.press("enter")
-            assert watched.on(ConfirmScreen), "no reason, nothing done"
-            await watched.write("stuck job")
-            await watched.press("enter")
-            await watched.until(lambda: cluster.commands)
+        async with run_dashboard(cluster, admin=True) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("X")
+            assert top.on(ConfirmScreen)
+            assert top.shows("The holder is not notified")
+            await top.press("enter")
+            assert top.on(ConfirmScreen), "a reason is required"
+            await top.write("stuck job")
+            await top.press("enter")
+            await top.until(lambda: cluster.commands)
             ((name, key, body),) = cluster.commands
             assert (name, key) == ("revoke", "seat/A-12")
             assert body["token"] == str(FIRST_TOKEN + 30)
             assert body["reason"] == "stuck job"
             assert body["id"]
-            await watched.until(lambda: "revoked" in watched.notes())
-            await watched.until(lambda: not watched.shows("seat/A-12"))
+            assert cluster.operators == {operator()}
+            await top.until(lambda: "revoked" in top.notifications())
+            await top.until(lambda: not top.shows("seat/A-12"))
 
 
-async def test_a_key_is_revoked_from_its_own_page_too() -> None:
+async def test_revoke_does_not_affect_a_later_holder() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, admin=True) as watched:
-            await watched.until_shown("seat/A-12")
-            await watched.press("enter")
-            await watched.until_shown("5 waiting")
-            await watched.press("X")
+        async with run_dashboard(cluster, admin=True) as top:
+            await top.until_shown("seat/A-12")
+            await top.press("enter")
+            await top.until_shown("queue   5 waiting")
+            await top.press("X")
             cluster.locks["seat/A-12"].token += 1
-            await watched.write("late")
-            await watched.press("enter")
-            await watched.until(lambda: any("not held by that token" in note for note in watched.notes()))
+            await top.write("late")
+            await top.press("enter")
+            await top.until(lambda: any("nothing changed" in note for note in top.notifications()))
 
 
-async def test_escape_changes_nothing() -> None:
+async def test_escape_cancels_a_command() -> None:
     async with FakeCluster() as cluster:
         some_locks(cluster)
-        async with watch(cluster, admin=True) as watched:
-            await watched.until_shown("seat/A-12")
+        async with run_dashboard(cluster, admin=True) as top:
+            await top.until_shown("seat/A-12")
             for key in ("X", "T"):
-                await watched.press(key)
-                assert watched.on(ConfirmScreen)
-                await watched.press("escape")
+                await top.press(key)
+                assert top.on(ConfirmScreen)
+                await top.press("escape")
             assert cluster.commands == []
 
 
-async def test_the_lead_is_transferred_to_the_chosen_node() -> None:
-    async with FakeCluster() as cluster, watch(cluster, admin=True) as watched:
-        await watched.press("tab", "down", "T")
-        assert watched.shows("Transfer the lead to node-2?")
-        await watched.press("enter")
-        assert cluster.commands == [], "enter is pressed too easily"
-        await watched.press("y")
-        await watched.until(lambda: cluster.commands)
+async def test_transfer_goes_to_the_selected_node() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster, admin=True) as top:
+        await top.press("tab", "down", "T")
+        assert top.shows("Transfer leadership to node-2?")
+        await top.press("enter")
+        assert cluster.commands == [], "enter must not confirm"
+        await top.press("y")
+        await top.until(lambda: cluster.commands)
         assert cluster.commands[0][2]["to"] == "node-2"
 
 
-async def test_a_refused_command_says_why() -> None:
+async def test_rejected_command_shows_the_reason() -> None:
     async with FakeCluster() as cluster:
-        cluster.refuses = "node-2 is not fit"
-        async with watch(cluster, admin=True) as watched:
-            await watched.press("T", "y")
-            await watched.until(lambda: any("node-2 is not fit" in note for note in watched.notes()))
+        cluster.transfer_error = "node-2 is behind"
+        async with run_dashboard(cluster, admin=True) as top:
+            await top.press("T", "y")
+            await top.until(lambda: any("node-2 is behind" in note for note in top.notifications()))
 
 
-async def test_a_replacement_is_started_for_the_chosen_node() -> None:
-    async with FakeCluster() as cluster, watch(cluster, admin=True) as watched:
-        await watched.press("R")
-        assert any("choose a node first" in note for note in watched.notes())
-        await watched.press("tab", "down", "down", "R", "y")
-        await watched.until(lambda: cluster.commands)
+async def test_replace_applies_to_the_selected_node() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster, admin=True) as top:
+        await top.press("R")
+        assert any("select a node first" in note for note in top.notifications())
+        await top.press("tab", "down", "down", "R", "y")
+        await top.until(lambda: cluster.commands)
         assert cluster.commands[0][:2] == ("replace", "node-3")
 
 
-async def test_without_a_leader_a_command_is_not_sent() -> None:
-    async with FakeCluster() as cluster, watch(cluster, admin=True) as watched:
+async def test_no_command_is_sent_without_a_leader() -> None:
+    async with FakeCluster() as cluster, run_dashboard(cluster, admin=True) as top:
         cluster.leader = None
-        await watched.until_shown("NO LEADER")
-        await watched.press("T", "y")
-        await watched.until(lambda: any("no leader serves" in note for note in watched.notes()))
+        await top.until_shown("ELECTING")
+        await top.press("T", "y")
+        await top.until(lambda: any("no leader" in note for note in top.notifications()))

@@ -1,128 +1,85 @@
-from __future__ import annotations
-
-from dataclasses import replace
+"""The event log and the history of a key."""
 
 import pytest
 
 from tests.tui.fake_cluster import FakeCluster
-from tests.tui.test_model import view_of
-from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory, changes, told_event
-from ticketing.tui.model import ClusterView, KeyDetail, lock_row
+from ticketing.admin.models import Lock, LockDetail, StreamEvent
+from ticketing.tui.events import EVENTS_MAX, EventLog, KeyHistory
+from ticketing.tui.model import ClusterView, KeyView
 
-BEFORE = view_of(FakeCluster())
-
-
-def node(view: ClusterView, at: int, **facts: object) -> ClusterView:
-    nodes = list(view.nodes)
-    nodes[at] = replace(nodes[at], **facts)  # type: ignore[arg-type]
-    return replace(view, nodes=tuple(nodes))
+view = FakeCluster().view
+HEALTHY, NO_LEADER = view(), view(node_1={"serving": False})
 
 
-NO_LEADER = replace(BEFORE, served=False, leader="", leader_node_id="", term=None, gate="unknown", domain="")
+def logged(*views):
+    log = EventLog()
+    for cluster in views:
+        log.add(cluster, 1)
+    return [event.text for event in log.events]
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "told"),
+    ("views", "expected"),
     [
-        (None, BEFORE, ["node-1 leads in term 4"]),
-        (None, NO_LEADER, ["no leader serves"]),
-        (BEFORE, BEFORE, []),
-        (BEFORE, NO_LEADER, ["node-1 leads no more; no leader serves"]),
-        (NO_LEADER, BEFORE, ["node-1 leads in term 4"]),
-        (NO_LEADER, NO_LEADER, []),
+        ([HEALTHY, view(node_2={"role": "candidate"})], []),
         (
-            BEFORE,
-            replace(BEFORE, leader="node-2", leader_node_id="2", term=5),
-            ["node-2 leads in term 5, before it node-1"],
+            [NO_LEADER, NO_LEADER, HEALTHY],
+            ["node-1 is no longer the leader", "node-1 is the leader in term 4"],
         ),
         (
-            BEFORE,
-            replace(BEFORE, leader="node-2", leader_node_id="2", term=7),
-            ["node-2 leads in term 7 after 3 elections, before it node-1"],
+            [view(node_2={"serving": True, "raft": {"term": "7"}})],
+            ["node-2 is the leader in term 7 (was node-1 in term 4)"],
         ),
-        (BEFORE, replace(BEFORE, term=5), ["node-1 was elected again, term 5"]),
-        (BEFORE, replace(BEFORE, gate="closed"), ["clock gate closed"]),
+        ([view(node_1={"clock": {"gate": "closed"}}), HEALTHY], ["clock check fails", "clocks agree again"]),
+        ([view(node_1={"domain": "9.ff"})], [f"new domain 9.ff (was {HEALTHY.leader.domain})"]),
+        ([view(node_2=None), HEALTHY], ["node-2 is unreachable", "node-2 is reachable again"]),
         (
-            BEFORE,
-            replace(BEFORE, domain="9.ff"),
-            ["another domain: 9.ff (was 1883295221547008.0123456789abcdef)"],
+            [view(node_2={"node_id": None}), view(node_2={"node_id": "4"})],
+            ["node-2 was replaced: id 2 became 4"],
         ),
-        (BEFORE, node(BEFORE, 1, reachable=False), ["node-2 does not answer"]),
-        (node(BEFORE, 1, reachable=False), BEFORE, ["node-2 answers again"]),
-        (node(BEFORE, 1, reachable=False, facts_ns=0), BEFORE, []),
-        (BEFORE, node(BEFORE, 1, node_id="4"), ["node-2 was replaced: NodeId 2 became 4"]),
-        (BEFORE, node(BEFORE, 1, role="learner"), ["node-2 is learner, was follower"]),
-        (BEFORE, node(BEFORE, 1, role="candidate"), []),
-        (BEFORE, replace(BEFORE, nodes=BEFORE.nodes[:2]), ["node-3 is no member any more"]),
-        (replace(BEFORE, nodes=BEFORE.nodes[:2]), BEFORE, ["node-3 is new"]),
+        ([view(node_2={"role": "learner"})], ["node-2 changed from follower to learner"]),
+        ([ClusterView(HEALTHY.nodes[:2]), HEALTHY], ["node-3 left the cluster", "node-3 was discovered"]),
     ],
 )
-def test_what_two_readings_tell(before: ClusterView | None, after: ClusterView, told: list[str]) -> None:
-    assert [event.text for event in changes(before, after, 1)] == told
+def test_differences_between_refreshes(views, expected):
+    assert logged(HEALTHY, *views)[1:] == expected
 
 
-def test_the_log_is_bounded() -> None:
+def test_log_is_bounded():
+    assert len(logged(*[NO_LEADER, HEALTHY] * EVENTS_MAX)) == EVENTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [
+        (StreamEvent("leader"), []),
+        (StreamEvent("gate", "gate"), []),
+        (StreamEvent("gate", "step", step_ms=7), ["n: the wall clock jumped by +7 ms"]),
+        (StreamEvent("overload", "loop"), ["n: the event loop stalled"]),
+        (StreamEvent("member", "change", place="m", stage="catching_up"), ["replacing m: catching up"]),
+        (StreamEvent("audit", event="reloaded"), ["n: reloaded"]),
+        (
+            StreamEvent(
+                "audit", event="lock revoked", facts={"command": "1f", "name": "job", "key": "k", "who": None}
+            ),
+            ["n: lock revoked (key k, name job)"],
+        ),
+    ],
+)
+def test_streamed_events(event, expected):
     log = EventLog()
-    for n in range(EVENTS_MAX + 100):
-        log.add(BEFORE if n % 2 else NO_LEADER, n)
-    assert len(log.events) == EVENTS_MAX
+    log.add_streamed(event, "n")
+    assert [entry.text for entry in log.events] == expected
 
 
-def test_what_is_seen_of_a_key() -> None:
-    history = KeyHistory("k")
-
-    def read(token: str | None, renewal: int = 0, *, error: str = "") -> None:
-        lock = (
-            None
-            if token is None
-            else lock_row({"key": "k", "token": token, "name": "shop", "renewal": renewal}, 1.0)
-        )
-        history.add(KeyDetail("k", lock, (), 0, False, 1, error), 1)
-
+def test_key_history_logs_each_change_once_and_ignores_failed_reads():
+    history = KeyHistory()
     for token, renewal in (("7", 0), ("7", 0), ("7", 1), ("8", 0), (None, 0), (None, 0)):
-        read(token, renewal)
-    read("9", error="no leader serves")
-    assert [moment.text for moment in history.moments] == [
-        "held by shop, token 7",
+        history.add(KeyView("k", LockDetail(token and Lock("k", token, name="a", renewal=renewal))), 1)
+        history.add(KeyView("k", error="no leader"), 1)
+    assert [event.text for event in history.events] == [
+        "held by a, token 7",
         "extended, token 7",
-        "held by shop, token 8",
-        "held by nobody",
+        "held by a, token 8",
+        "free",
     ]
-
-
-def test_a_node_that_had_no_number_in_between_is_told_as_replaced() -> None:
-    log = EventLog()
-    for number in ("2", "", "", "4"):
-        log.add(node(BEFORE, 1, node_id=number), 1)
-    assert [event.text for event in log.events][1:] == ["node-2 was replaced: NodeId 2 became 4"]
-
-
-@pytest.mark.parametrize(
-    ("line", "told"),
-    [
-        ({"kind": "leader", "term": "5"}, None),
-        ({"kind": "gap", "lost": 3}, None),
-        ({"kind": "gate", "what": "gate", "gate": "closed"}, None),
-        ({"kind": "gate", "what": "step", "step_ms": 7}, "n: its wall clock was set by +7 ms"),
-        ({"kind": "gate", "what": "step", "step_ms": None}, "n: its wall clock was set by +0 ms"),
-        ({"kind": "overload", "what": "loop", "gaps": 2}, "n: its loop stood still"),
-        ({"kind": "overload", "what": "counts", "counts": {}}, None),
-        (
-            {"kind": "member", "what": "change", "place": "node-2", "stage": "catching_up", "text": "43 %"},
-            "node-2 is being replaced: catching up, 43 %",
-        ),
-        (
-            {
-                "kind": "audit",
-                "event": "lock revoked",
-                "facts": {"command": "1f", "name": "job", "why": "stuck", "key": "[k]", "next_token": None},
-            },
-            "n: lock revoked (key [k], why stuck, name job)",
-        ),
-        ({"kind": "audit", "event": 7, "facts": "x"}, "n: "),
-        ({}, None),
-    ],
-)
-def test_what_a_node_tells(line: dict[str, object], told: str | None) -> None:
-    event = told_event(line, "n", 1)
-    assert (None if event is None else event.text) == told

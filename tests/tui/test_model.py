@@ -1,168 +1,87 @@
-from __future__ import annotations
+"""The cluster view, the dashboard state and the JSON output."""
 
-from typing import Any
+import json
 
+import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as st
 
+from tests.admin.statuses import corrupted
 from tests.tui.fake_cluster import FakeCluster, Lock
-from ticketing.tui.board import Board, is_old
-from ticketing.tui.model import (
-    ClusterView,
-    NodeReading,
-    Reading,
-    change_rows,
-    cluster_view,
-    key_detail,
-    lock_row,
-)
-from ticketing.tui.record import record
+from ticketing.admin.models import LockPage, parse
+from ticketing.tui.json_output import to_json
+from ticketing.tui.model import LockList, Snapshot
+from ticketing.tui.query import Query, rows_for
 from ticketing.tui.render.frame import frame
-from ticketing.tui.render.summary import Freshness
-from ticketing.tui.render.text import UNICODE
-from ticketing.tui.want import INTERVAL_LEAST_S, Want, clamped, rows_for
+from ticketing.tui.state import DashboardState
+from ticketing.units import MS
 
-JSON: st.SearchStrategy[Any] = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=8), inner, max_size=3),
-    max_leaves=8,
+CLUSTER = FakeCluster()
+NOW_MS = CLUSTER.wall_ms
+
+
+def snapshot(*locks, **changes):
+    listed = LockList(Query(), parse(LockPage, {"locks": list(locks)}).locks, wall_ms=NOW_MS)
+    return Snapshot(1, NOW_MS, CLUSTER.view(**changes), listed)
+
+
+def output(*locks, **changes):
+    return to_json(DashboardState(), snapshot(*locks, **changes))
+
+
+def test_nodes_have_the_leaders_measurements():
+    leader, follower, down = output(node_3=None)["nodes"]
+    assert (leader["clock_difference_ms"], leader["clock_error_ms"]) == (0, None)
+    assert [follower[key] for key in ("clock_difference_ms", "lag", "certificate_days")] == [0.4, 0, 300]
+    assert (down["reachable"], down["error"]) == (False, "connection refused")
+
+
+def test_the_last_status_of_an_unreachable_leader_does_not_count():
+    cluster = output(node_1=None)["cluster"]
+    assert [cluster[key] for key in ("served", "leader", "redundancy", "answering")] == [False, None, None, 2]
+
+
+def test_faults_include_warnings_and_provably_wrong_clocks():
+    peers = [{"place": "node-2", "verdict": "outside"}, {"place": "node-3", "verdict": "unknown"}]
+    changes = {"process": {"reload_fault": "no such file"}, "clock": {"peers": peers}}
+    reload, clock = output(node_1=changes)["cluster"]["faults"]
+    assert "no such file" in reload
+    assert "node-2" in clock
+
+
+def test_lock_durations():
+    held, clock_set_back = (Lock("k", 7, held_ms=ms).to_json(NOW_MS) for ms in (15_000, -5_000))
+    rows = output(held, clock_set_back, {"key": "free", "waiting": 3})["locks"]["locks"]
+    assert [(row["lease_ms"], row["held_ms"]) for row in rows] == [
+        (30_000, 15_000),
+        (30_000, 0),
+        (None, None),
+    ]
+
+
+def test_a_key_with_a_new_holder_is_marked():
+    state = DashboardState()
+    for tokens in ({"a": "1", "b": "2"}, {"a": "1", "b": "3", "c": "4"}):
+        state.update(snapshot(*({"key": key, "token": token} for key, token in tokens.items())))
+    assert state.handed_over == {"b"}
+
+
+@settings(max_examples=100, deadline=None, derandomize=True)
+@given(corrupted(CLUSTER.status(CLUSTER.nodes["node-1"])), corrupted(Lock("k", 7).to_json(NOW_MS)))
+def test_any_response_can_be_rendered(status, lock):
+    state = DashboardState()
+    state.update(snapshot())
+    state.update(snapshot(lock, node_1=status))
+    assert all(len(line) <= 80 for line in frame(state, state.snapshot, 80))
+    assert len(json.loads(json.dumps(to_json(state, state.snapshot)))["nodes"]) == 3
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "interval_s", "stale"),
+    [(1_999, 0.25, False), (2_001, 0.25, True), (24_999, 10, False), (25_001, 10, True)],
 )
+def test_staleness(age_ms, interval_s, stale):
+    assert DashboardState(interval_s=interval_s, clock_ns=lambda: 1 + age_ms * MS).is_stale(1) is stale
 
 
-def readings(cluster: FakeCluster, *, silent: str = "") -> tuple[NodeReading, ...]:
-    return tuple(
-        NodeReading(
-            place,
-            "127.0.0.1:7225",
-            None if place == silent else cluster.status(node),
-            1,
-            "refused" if place == silent else None,
-        )
-        for place, node in cluster.nodes.items()
-    )
-
-
-def view_of(cluster: FakeCluster, *, silent: str = "") -> ClusterView:
-    return cluster_view(readings(cluster, silent=silent))
-
-
-async def test_the_leaders_view_of_the_others_counts() -> None:
-    view = view_of(FakeCluster())
-    assert view.served
-    assert (view.leader, view.term, view.answering) == ("node-1", 4, 3)
-    leader, follower, _ = view.nodes
-    assert (leader.clock_ms, leader.clock_error_ms) == (0.0, None)
-    assert (follower.clock_ms, follower.clock_error_ms, follower.lag) == (0.4, 0.2, 0)
-    assert round(follower.certificate_days or 0) == 300
-
-
-async def test_a_silent_node_is_a_row_with_its_reason() -> None:
-    view = view_of(FakeCluster(), silent="node-2")
-    node = view.nodes[1]
-    assert not node.reachable
-    assert node.error == "refused"
-    assert any("node-2 does not answer" in fault for fault in view.faults)
-
-
-async def test_without_a_leader_nothing_is_served() -> None:
-    cluster = FakeCluster()
-    cluster.leader = None
-    view = view_of(cluster)
-    assert not view.served
-    assert view.leader == ""
-    assert view.redundancy is None
-
-
-async def test_alarms_are_among_the_faults() -> None:
-    cluster = FakeCluster()
-    cluster.odd = {"process": {"certificate_fault": "wrong name", "reload_fault": "no such file"}}
-    faults = view_of(cluster).faults
-    assert "node-1: its certificate would not pass: wrong name" in faults
-    assert "node-1: the last reload changed nothing: no such file" in faults
-
-
-@settings(max_examples=80, deadline=None)
-@given(
-    st.dictionaries(
-        st.sampled_from(
-            (
-                "raft",
-                "locks",
-                "clock",
-                "process",
-                "membership",
-                "counters",
-                "domain",
-                "role",
-                "serving",
-                "leader",
-                "sessions",
-                "serves_in_s",
-                "wall_ms",
-                "place",
-                "node_id",
-            )
-        ),
-        JSON,
-        max_size=6,
-    )
-)
-def test_whatever_a_node_says_of_itself_there_is_a_picture(odd: dict[str, Any]) -> None:
-    facts = {"place": "node-1", "serving": True} | odd
-    node = NodeReading("node-1", "127.0.0.1:7225", facts, 1, None)
-    board = Board()
-    for n in (1, 2):
-        board.take(Reading(n, 1_796_051_000_000, (node,), cluster_view((node,)), None, None, (), "", n))
-    lines = frame(board, Want(), Freshness(1.0, old=False, paused=False, interval_s=1), 80, UNICODE)
-    assert len(lines) > 8
-    assert record(board)["format"] == 1
-
-
-@settings(max_examples=80, deadline=None)
-@given(
-    st.dictionaries(
-        st.sampled_from(
-            ("key", "token", "name", "lease_s", "lease_left_ms", "granted_at_ms", "waiting", "remotes")
-        ),
-        JSON,
-    ),
-    JSON,
-)
-def test_whatever_a_list_says_there_are_rows(lock: dict[str, Any], waiters: Any) -> None:
-    row = lock_row(lock, 5.0)
-    assert row.left_share is None or 0 <= row.left_share <= 1
-    detail = key_detail("k", {"lock": lock, "waiters": waiters}, None, 1)
-    assert [waiter.place for waiter in detail.waiters] == list(range(1, len(detail.waiters) + 1))
-    change_rows({"changes": waiters})
-
-
-def test_a_lock_is_read_as_it_is_told() -> None:
-    row = lock_row(
-        Lock("k", 77, lease_s=30, lease_left_ms=15_000, held_ms=15_000).shown(1_000_000), 1_000_000
-    )
-    assert (row.key, row.token, row.left_share, row.held_ms) == ("k", "77", 0.5, 15_000)
-
-
-def test_a_key_that_nobody_holds_has_no_lease() -> None:
-    row = lock_row({"key": "k", "token": None, "waiting": 3}, 1.0)
-    assert (row.token, row.left_ms, row.held_ms, row.waiting) == ("", None, None, 3)
-
-
-def test_a_wall_clock_that_was_set_back_makes_no_negative_age() -> None:
-    assert lock_row(Lock("k", 1, held_ms=-5_000).shown(1_000_000), 1_000_000).held_ms == 0
-
-
-def test_data_is_old_after_some_intervals_or_two_seconds() -> None:
-    assert is_old(None, 1)
-    assert not is_old(1_999, 0.25)
-    assert is_old(2_001, 0.25)
-    assert not is_old(20_000, 10)
-    assert is_old(25_001, 10)
-
-
-def test_intervals_and_pages_are_bounded() -> None:
-    assert clamped(0) == INTERVAL_LEAST_S
-    assert clamped(1e9) == 60
-    assert rows_for(1) == 50
-    assert rows_for(60) == 100
-    assert rows_for(10_000) == 1_000
+def test_page_size_is_bounded():
+    assert [rows_for(visible) for visible in (1, 60, 10_000)] == [50, 100, 1_000]

@@ -1,4 +1,4 @@
-"""The dashboard on real node processes: a leader killed while it runs, a node replaced, a queue growing."""
+"""The dashboard against real node processes and on a real terminal."""
 
 from __future__ import annotations
 
@@ -17,14 +17,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.tui.watching import watch
+from tests.tui.harness import run_dashboard
 from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import read_client_file
 from ticketing.tui.live.rows import Rows
 
 pytestmark = pytest.mark.process
-TRIES = 2_000
 
 
 @pytest.fixture(scope="module")
@@ -46,9 +45,9 @@ async def broker_of(cluster: DevCluster, name: str) -> AsyncIterator[TicketBroke
 
 def leader_of(cluster: DevCluster) -> DevNode:
     def serving() -> DevNode | None:
-        for place, facts in cluster.statuses().items():
-            if facts.get("serving"):
-                return next(node for node in cluster.nodes if node.place.name == place)
+        for place, status in cluster.statuses().items():
+            if status.get("serving"):
+                return next(node for node in cluster.nodes if node.name == place)
         return None
 
     found = cluster.wait_for(serving, "a serving leader")
@@ -58,56 +57,58 @@ def leader_of(cluster: DevCluster) -> DevNode:
 
 @contextlib.asynccontextmanager
 async def waiting(broker: TicketBroker, key: str, count: int) -> AsyncIterator[list[asyncio.Task[Ticket]]]:
-    """So many requests in the queue of a key."""
-    asked = [asyncio.create_task(broker.acquire(key, 60, 30, 0)) for _ in range(count)]
+    """Queue `count` requests for a key."""
+    requests = [asyncio.create_task(broker.acquire(key, 60, 30, 0)) for _ in range(count)]
     try:
-        yield asked
+        yield requests
     finally:
-        for task in asked:
+        for task in requests:
             task.cancel()
-        for outcome in await asyncio.gather(*asked, return_exceptions=True):
+        for outcome in await asyncio.gather(*requests, return_exceptions=True):
             if isinstance(outcome, Ticket):
                 with contextlib.suppress(TicketError):
                     await outcome.release()
 
 
-async def test_a_queue_grows_is_opened_and_its_holder_revoked(cluster: DevCluster) -> None:
-    async with broker_of(cluster, "shop") as broker, watch(cluster, admin=True) as watched:
+async def test_queue_is_shown_and_its_holder_revoked(cluster: DevCluster) -> None:
+    async with broker_of(cluster, "shop") as broker, run_dashboard(cluster, admin=True) as top:
         ticket = await broker.acquire("seat/A-12", 5, 60, 0)
-        await watched.until_shown("seat/A-12", tries=TRIES)
-        assert watched.shows(str(ticket.token))
+        await top.until_shown("seat/A-12")
+        assert top.shows(str(ticket.token))
         async with waiting(broker, "seat/A-12", 5):
-            await watched.until_shown("5 waiting for 1 key", tries=TRIES)
-            await watched.press("enter")
-            await watched.until(lambda: len(watched.app.screen.query_one("#waiters", Rows).rows) == 5)
-            assert watched.shows("holder  shop")
-            assert watched.shows(" from 127.0.0.1:")
-            await watched.press("X")
-            await watched.write("it hangs")
-            await watched.press("enter")
-            await watched.until(lambda: "revoked" in watched.notes(), tries=TRIES)
-            await watched.until_shown("4 waiting", tries=TRIES)
-        assert not await ticket.release(), "another holds it by now"
+            await top.until_shown("5 waiting for 1 key")
+            await top.press("enter")
+            await top.until(lambda: len(top.app.screen.query_one("#waiters", Rows).rows) == 5)
+            assert top.shows("holder  shop")
+            assert top.shows(" from 127.0.0.1:")
+            await top.press("X")
+            await top.write("it hangs")
+            await top.press("enter")
+            await top.until(lambda: "revoked" in top.notifications())
+            await top.until_shown("4 waiting")
+        assert not await ticket.release(), "the key has a new holder"
 
 
-async def test_a_leader_killed_and_replaced_while_it_runs(cluster: DevCluster) -> None:
-    async with watch(cluster) as watched:
+async def test_killed_leader_is_replaced(cluster: DevCluster) -> None:
+    async with run_dashboard(cluster) as top:
         former = await asyncio.to_thread(leader_of, cluster)
-        place = former.place.name
-        await watched.until_shown(f"leader {place}")
-        number = next(node.node_id for node in watched.app.board.reading.view.nodes if node.place == place)  # type: ignore[union-attr]
+        place = former.name
+        await top.until_shown(f"leader {place}")
+        number = next(
+            node.status.node_id for node in top.app.state.snapshot.cluster.nodes if node.name == place
+        )
         former.send(signal.SIGKILL)
         assert former.process is not None
         former.process.wait()
-        await watched.until_shown(f"{place} does not answer", tries=TRIES)
-        await watched.until(lambda: watched.app.board.reading.view.served, tries=TRIES)  # type: ignore[union-attr]
-        assert not watched.shows(f"leader {place}")
+        await top.until_shown(f"{place} does not answer")
+        await top.until(lambda: top.app.state.leader)
+        assert not top.shows(f"leader {place}")
         await asyncio.to_thread(former.start)
-        await watched.until_shown(f"{place} was replaced: NodeId {number} became", tries=TRIES)
-        await watched.until_shown("1 may fail (3/3 answer)", tries=TRIES)
+        await top.until_shown(f"{place} was replaced: id {number} became")
+        await top.until_shown("3/3 nodes up  1 may fail")
 
 
-def test_once_and_json_are_for_files(cluster: DevCluster) -> None:
+def test_once_and_json_need_no_terminal(cluster: DevCluster) -> None:
     def run(*words: str) -> subprocess.CompletedProcess[bytes]:
         command = [sys.executable, "-m", "ticketing", "top", *words, "--config", str(cluster.config)]
         environment = {**os.environ, "FORCE_COLOR": "1", "LANG": "C", "LC_ALL": "C", "PYTHONUTF8": "0"}
@@ -119,9 +120,9 @@ def test_once_and_json_are_for_files(cluster: DevCluster) -> None:
     assert frame.returncode == 0, frame.stderr
     assert b"leader node-" in frame.stdout
     assert b"\x1b" not in frame.stdout
-    told = run("-o", "json")
-    assert told.returncode == 0
-    found = msgspec.json.decode(told.stdout)
+    result = run("-o", "json")
+    assert result.returncode == 0
+    found = msgspec.json.decode(result.stdout)
     assert found["cluster"]["served"] is True
     assert [node["place"] for node in found["nodes"]] == ["node-1", "node-2", "node-3"]
     live = run()
@@ -130,7 +131,7 @@ def test_once_and_json_are_for_files(cluster: DevCluster) -> None:
 
 
 class OnTerminal:
-    """The dashboard as a process on a terminal of its own."""
+    """The dashboard as a process on its own pseudo-terminal."""
 
     def __init__(
         self, *words: str | Path, ignores_hangup: bool = False, temporary: Path | None = None
@@ -163,7 +164,7 @@ class OnTerminal:
                 self.seen += os.read(self.master, 65_536)
 
     def rest(self) -> bytes:
-        """All that is written until its end."""
+        """Read until the process closes the terminal."""
         with contextlib.suppress(OSError):
             while part := os.read(self.master, 65_536):
                 self.seen += part
@@ -171,7 +172,7 @@ class OnTerminal:
 
 
 @pytest.mark.parametrize("ignores_hangup", [False, True])
-def test_it_ends_when_its_terminal_goes_away(cluster: DevCluster, ignores_hangup: bool) -> None:
+def test_exits_when_the_terminal_closes(cluster: DevCluster, ignores_hangup: bool) -> None:
     terminal = OnTerminal("top", "--config", cluster.config, ignores_hangup=ignores_hangup)
     try:
         terminal.until(b"node-3")
@@ -181,7 +182,7 @@ def test_it_ends_when_its_terminal_goes_away(cluster: DevCluster, ignores_hangup
         terminal.process.kill()
 
 
-def test_it_restores_the_terminal_when_it_is_told_to_end(cluster: DevCluster) -> None:
+def test_sigterm_restores_the_terminal(cluster: DevCluster) -> None:
     terminal = OnTerminal("top", "--config", cluster.config)
     try:
         terminal.until(b"node-3")
@@ -197,7 +198,7 @@ def test_it_restores_the_terminal_when_it_is_told_to_end(cluster: DevCluster) ->
         os.close(terminal.master)
 
 
-def test_dev_top_opens_it_on_a_lively_cluster_and_takes_all_of_it_down_again(tmp_path: Path) -> None:
+def test_dev_top_shows_load_and_cleans_up(tmp_path: Path) -> None:
     terminal = OnTerminal("dev", "--top", temporary=tmp_path)
     try:
         terminal.until(b"leader ")

@@ -151,8 +151,8 @@ def clock_report(replies: Sequence[Reply]) -> ClockReport:
     return ClockReport(leader.place or None, leader.clock.gate, delta_ms, nodes, faults)
 
 
-def clock_faults(leader: NodeStatus) -> list[str]:
-    """Describe each clock that the leader cannot show to be within the limit."""
+def clock_faults(leader: NodeStatus, *, proven_only: bool = False) -> list[str]:
+    """Describe each clock that the leader cannot show to be within the limit, or only those that are provably wrong."""
     problems = {
         "outside": "is too far from the leader's",
         "unclear": "may be too far from the leader's",
@@ -163,6 +163,7 @@ def clock_faults(leader: NodeStatus) -> list[str]:
         + ("" if peer.difference_ms is None else f" ({peer.difference_ms:+.1f} ms)")
         for peer in leader.clock.peers
         if peer.verdict and peer.verdict != "inside"
+        if peer.verdict in ("outside", "rate") or not proven_only
     ]
 
 

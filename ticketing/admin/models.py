@@ -131,6 +131,8 @@ class WaitHistogram(Model, frozen=True):
 
     bounds_ms: tuple[Number, ...] = ()
     counts: tuple[Count, ...] = ()
+    maxima_ms: tuple[Number, ...] = ()
+    """The longest wait recorded in each bucket."""
 
 
 class LockStats(Model, frozen=True):
@@ -283,6 +285,20 @@ class Checksum(Model, frozen=True):
     index: str | None = None
     checksum: str | None = None
     held: Count | None = None
+
+
+class StreamEvent(Model, frozen=True):
+    """One line of `GET /v1/events`. Which fields are set depends on `kind` and `what`."""
+
+    kind: str = ""
+    what: str = ""
+    time_ms: Number = 0
+    step_ms: Number = 0
+    place: str = ""
+    stage: str = ""
+    text: str = ""
+    event: str = ""
+    facts: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
 class ErrorBody(Model, frozen=True):

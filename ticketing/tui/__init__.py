@@ -1,3 +1,4 @@
-"""`ticketing top`: the live dashboard, a reader of the nodes' admin planes (docs/reference/admin-api.md,
-docs/guides/dashboard.md).
+"""The `ticketing top` dashboard (docs/guides/dashboard.md).
+
+`reader` polls the admin API, `state` keeps the results, `render` turns them into text, and `live` draws that text.
 """

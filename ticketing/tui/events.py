@@ -1,186 +1,133 @@
-"""What happened, told from two readings of the cluster: a short log for the eyes, newest last."""
+"""The dashboard's event logs, built from the differences between refreshes and from the leader's event stream."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
-from typing import Any
+from collections.abc import Iterator
+from typing import NamedTuple
 
-from ticketing.tui.model import ClusterView, KeyDetail, NodeView, table, text, whole
-from ticketing.tui.render.text import Tone
+from ticketing.admin.models import Lock, NodeStatus, StreamEvent
+from ticketing.tui.model import ClusterView, KeyView, NodeView, holder_name
+from ticketing.tui.text import Tone
 
 EVENTS_MAX = 200
-MOMENTS_MAX = 100
+EVENT_CHARS_MAX = 200
+
+_AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
+_AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
+"""Identifiers that would crowd the line. The node's own log has them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
-    """One line of the log."""
+class Event(NamedTuple):
+    """One log line."""
 
-    wall_ms: int
-    """When it was seen, by this machine's wall clock."""
+    wall_ms: float
     text: str
     tone: Tone = Tone.PLAIN
 
 
-def changes(before: ClusterView | None, after: ClusterView, wall_ms: int) -> Iterator[Event]:
-    """What is different. Between two readings more may have happened; of that a risen term tells."""
-    if before is None:
-        first = f"{after.leader} leads in term {after.term}" if after.served else "no leader serves"
-        yield Event(wall_ms, first, Tone.PLAIN if after.served else Tone.BAD)
-        return
-    yield from _lead(before, after, wall_ms)
-    if before.gate != after.gate and after.served and before.served:
-        tone = Tone.GOOD if after.gate == "open" else Tone.BAD
-        yield Event(wall_ms, f"clock gate {after.gate}", tone)
-    if before.domain and after.domain and before.domain != after.domain:
-        yield Event(wall_ms, f"another domain: {after.domain} (was {before.domain})", Tone.BAD)
-    former = {node.place: node for node in before.nodes}
-    for node in after.nodes:
-        yield from _node(former.get(node.place), node, wall_ms)
-    present = {node.place for node in after.nodes}
-    for node in before.nodes:
-        if node.place not in present:
-            yield Event(wall_ms, f"{node.place} is no member any more", Tone.WARN)
-
-
-def _lead(before: ClusterView, after: ClusterView, wall_ms: int) -> Iterator[Event]:
-    if not after.served:
-        if before.served:
-            yield Event(wall_ms, f"{before.leader} leads no more; no leader serves", Tone.BAD)
-        return
-    elections = (after.term or 0) - (before.term or 0) if before.term is not None else 0
-    rounds = f" after {elections} elections" if elections > 1 else ""
-    if not before.served:
-        yield Event(wall_ms, f"{after.leader} leads in term {after.term}", Tone.GOOD)
-    elif (before.leader, before.leader_node_id) != (after.leader, after.leader_node_id):
-        yield Event(
-            wall_ms,
-            f"{after.leader} leads in term {after.term}{rounds}, before it {before.leader}",
-            Tone.WARN,
-        )
-    elif before.term != after.term:
-        yield Event(wall_ms, f"{after.leader} was elected again, term {after.term}", Tone.WARN)
-
-
-def _node(before: NodeView | None, after: NodeView, wall_ms: int) -> Iterator[Event]:
-    if before is None:
-        yield Event(wall_ms, f"{after.place} is new", Tone.WARN)
-        return
-    if before.reachable and not after.reachable:
-        yield Event(wall_ms, f"{after.place} does not answer", Tone.BAD)
-    elif after.reachable and not before.reachable and before.facts_ns:
-        yield Event(wall_ms, f"{after.place} answers again", Tone.GOOD)
-    if before.node_id and after.node_id and before.node_id != after.node_id:
-        yield Event(
-            wall_ms, f"{after.place} was replaced: NodeId {before.node_id} became {after.node_id}", Tone.WARN
-        )
-    if not after.reachable or not before.role or before.role == after.role:
-        return
-    if "learner" in (before.role, after.role) or "waiting" in (before.role, after.role):
-        yield Event(wall_ms, f"{after.place} is {after.role}, was {before.role}", Tone.WARN)
-
-
-def _with_numbers(view: ClusterView, before: ClusterView) -> ClusterView:
-    """A node that starts anew has no NodeId for a while; that of its former life is kept to compare with."""
-    former = {node.place: node.node_id for node in before.nodes}
-    nodes = tuple(
-        node if node.node_id else replace(node, node_id=former.get(node.place, "")) for node in view.nodes
-    )
-    return replace(view, nodes=nodes)
-
-
-TOLD_CHARS_MAX = 200
-
-
-def told_event(line: Mapping[str, Any], place: str, wall_ms: int) -> Event | None:
-    """A line of the event stream of `place` as a line of the log; None for what two readings tell anyway.
-
-    Leader changes are among those: a reading names the former leader too.
-    """
-    moment = whole(line.get("time_ms")) or wall_ms
-    match (line.get("kind"), line.get("what")):
-        case ("gate", "step"):
-            return Event(
-                moment,
-                f"{place}: its wall clock was set by {whole(line.get('step_ms')) or 0:+d} ms",
-                Tone.WARN,
-            )
-        case ("overload", "loop"):
-            return Event(moment, f"{place}: its loop stood still", Tone.WARN)
-        case ("member", "change"):
-            why = text(line.get("text"))
-            stage = text(line.get("stage")).replace("_", " ")
-            told = f"{text(line.get('place'))} is being replaced: {stage}" + (f", {why}" if why else "")
-            return Event(moment, told[:TOLD_CHARS_MAX], Tone.WARN)
-        case ("audit", _):
-            facts = ", ".join(_facts(table(line.get("facts"))))
-            told = f"{place}: {text(line.get('event'))}" + (f" ({facts})" if facts else "")
-            return Event(moment, told[:TOLD_CHARS_MAX], Tone.NAME)
-    return None
-
-
-_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
-_LEFT_OUT = ("command", "id", "owner", "incarnation", "domain")
-"""Nothing for eyes: the node's own log has them."""
-
-
-def _facts(facts: Mapping[str, Any]) -> Iterator[str]:
-    """Facts of an audit line, what it is about first."""
-    names = [name for name in _FIRST if name in facts]
-    names += [name for name in facts if name not in _FIRST and name not in _LEFT_OUT]
-    return (f"{name} {facts[name]}" for name in names if facts[name] not in (None, ""))
-
-
 class EventLog:
-    """The last events, bounded."""
+    """The most recent cluster events, oldest first."""
 
     def __init__(self) -> None:
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._before: ClusterView | None = None
+        self._node_ids: dict[str, str | None] = {}
+        """The last known id of each node. A restarted node has none until it rejoins."""
 
-    def note(self, event: Event) -> None:
-        """An event that a node told."""
-        self.events.append(event)
+    def add(self, cluster: ClusterView, wall_ms: int) -> None:
+        """Log the differences from the previous refresh."""
+        before = self._before
+        found = list(_leader_changes(before.leader if before else None, cluster.leader))
+        if before is not None:
+            old_nodes = {node.name: node for node in before.nodes}
+            for node in cluster.nodes:
+                found += _node_changes(old_nodes.pop(node.name, None), node, self._node_ids.get(node.name))
+            found += [(f"{name} left the cluster", Tone.WARN) for name in old_nodes]
+        self.events.extend(Event(wall_ms, text, tone) for text, tone in found)
+        self._before = cluster
+        self._node_ids = {
+            node.name: node.status.node_id or self._node_ids.get(node.name) for node in cluster.nodes
+        }
 
-    def add(self, view: ClusterView, wall_ms: int) -> bool:
-        """Takes a reading; True where something happened."""
-        found = list(changes(self._before, view, wall_ms))
-        self._before = view if self._before is None else _with_numbers(view, self._before)
-        self.events.extend(found)
-        return bool(found)
+    def add_streamed(self, event: StreamEvent, node: str) -> None:
+        """Log an event from the stream of `node`, unless the next refresh shows it anyway."""
+        match event.kind, event.what:
+            case "gate", "step":
+                text = f"{node}: the wall clock jumped by {event.step_ms:+.0f} ms"
+            case "overload", "loop":
+                text = f"{node}: the event loop stalled"
+            case "member", "change":
+                text = f"replacing {event.place}: {event.stage.replace('_', ' ')}, {event.text}".removesuffix(
+                    ", "
+                )
+            case "audit", _:
+                fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
+                shown = [
+                    f"{name} {value}"
+                    for name, value in fields
+                    if name not in _AUDIT_HIDDEN and value not in (None, "")
+                ]
+                text = (
+                    f"{node}: {event.facts.get('message') or event.event} ({', '.join(shown)})".removesuffix(
+                        " ()"
+                    )
+                )
+            case _:
+                return
+        tone = Tone.NAME if event.kind == "audit" else Tone.WARN
+        self.events.append(Event(event.time_ms, text[:EVENT_CHARS_MAX], tone))
 
 
-@dataclass(frozen=True, slots=True)
-class Moment:
-    """A change that was seen of one key."""
+def _leader_changes(before: NodeStatus | None, after: NodeStatus) -> Iterator[tuple[str, Tone]]:
+    leads = f"{after.place} is the leader in term {after.raft.term}"
+    if before is None:
+        yield (leads, Tone.PLAIN) if after.serving else ("no leader", Tone.BAD)
+    elif before.serving != after.serving:
+        yield (leads, Tone.GOOD) if after.serving else (f"{before.place} is no longer the leader", Tone.BAD)
+    elif after.serving:
+        if (before.node_id, before.raft.term) != (after.node_id, after.raft.term):
+            yield f"{leads} (was {before.place} in term {before.raft.term})", Tone.WARN
+        if before.clock.gate != after.clock.gate:
+            yield (
+                ("clocks agree again", Tone.GOOD)
+                if after.clock.gate == "open"
+                else ("clock check fails", Tone.BAD)
+            )
+        if before.domain != after.domain:
+            yield f"new domain {after.domain} (was {before.domain})", Tone.BAD
 
-    wall_ms: int
-    text: str
+
+def _node_changes(before: NodeView | None, after: NodeView, old_id: str | None) -> Iterator[tuple[str, Tone]]:
+    if before is None:
+        yield f"{after.name} was discovered", Tone.WARN
+        return
+    if after.error and not before.error:
+        yield f"{after.name} is unreachable", Tone.BAD
+    elif before.error and not after.error and before.status_ns:
+        yield f"{after.name} is reachable again", Tone.GOOD
+    if old_id and after.status.node_id not in (None, old_id):
+        yield f"{after.name} was replaced: id {old_id} became {after.status.node_id}", Tone.WARN
+    old_role, role = before.status.role, after.status.role
+    if old_role and old_role != role and {old_role, role} & {"learner", "waiting"}:
+        yield f"{after.name} changed from {old_role} to {role}", Tone.WARN
 
 
 class KeyHistory:
-    """What was seen of one key since its page was opened. Hand-overs between two readings are not seen."""
+    """The holders of one key since its screen was opened. It misses those that come and go between refreshes."""
 
-    def __init__(self, key: str) -> None:
-        self.key = key
-        self.moments: deque[Moment] = deque(maxlen=MOMENTS_MAX)
-        self._token: str | None = None
-        self._renewal: int | None = None
+    def __init__(self) -> None:
+        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self._last: Lock | None = None
 
-    def add(self, detail: KeyDetail, wall_ms: int) -> None:
-        """Takes a reading of the key; one that failed says nothing."""
-        if detail.error or detail.key != self.key:
+    def add(self, view: KeyView, wall_ms: int) -> None:
+        """Log the difference from the previous refresh."""
+        if view.error:
             return
-        token = detail.lock.token if detail.lock is not None else ""
-        renewal = detail.lock.renewal if detail.lock is not None else None
-        if token != self._token:
-            if token and detail.lock is not None:
-                holder = detail.lock.name or f"owner {detail.lock.owner}"
-                self.moments.append(Moment(wall_ms, f"held by {holder}, token {token}"))
-            else:
-                self.moments.append(Moment(wall_ms, "held by nobody"))
-        elif token and renewal is not None and self._renewal is not None and renewal > self._renewal:
-            self.moments.append(Moment(wall_ms, f"extended, token {token}"))
-        self._token, self._renewal = token, renewal
+        lock = view.detail.lock or Lock()
+        if self._last is None or lock.token != self._last.token:
+            text = f"held by {holder_name(lock)}, token {lock.token}" if lock.token else "free"
+            self.events.append(Event(wall_ms, text))
+        elif lock.renewal != self._last.renewal:
+            self.events.append(Event(wall_ms, f"extended, token {lock.token}"))
+        self._last = lock

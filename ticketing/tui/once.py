@@ -1,31 +1,23 @@
-"""One frame and no terminal: `ticketing top --once` and `-o json`."""
+"""Take a single snapshot for `ticketing top --once` and `-o json`."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import aclosing
 
 from ticketing.admin.client import AdminAccess
-from ticketing.tui.board import Board
+from ticketing.tui.model import Snapshot
 from ticketing.tui.reader import Reader
-from ticketing.tui.want import Want
+from ticketing.tui.state import DashboardState
 
-RATE_S = 1.0
-"""Rates are differences: between the two readings of one frame lies so much time."""
-
-
-def look(access: AdminAccess, want: Want, *, rate_s: float = RATE_S) -> Board:
-    """Two readings, for rates need two; one where no leader serves. `AdminError` where the CA file cannot be used."""
-    return asyncio.run(_look(access, want, rate_s))
+RATE_WINDOW_S = 1.0
 
 
-async def _look(access: AdminAccess, want: Want, rate_s: float) -> Board:
-    reader, board = Reader(access), Board()
-    try:
-        board.take(await reader.read(want))
-        assert board.reading is not None, "it was just taken"
-        if board.reading.view.served:
-            await asyncio.sleep(rate_s)
-            board.take(await reader.read(want, hurry=True))
-        return board
-    finally:
-        await reader.aclose()
+async def read_once(access: AdminAccess, state: DashboardState) -> Snapshot:
+    """Fill `state` and return its snapshot. If there is a leader this reads twice, because rates need two readings."""
+    async with aclosing(Reader(access)) as reader:
+        state.update(snapshot := await reader.read(state.query))
+        if state.leader is not None:
+            await asyncio.sleep(RATE_WINDOW_S)
+            state.update(snapshot := await reader.read(state.query, force=True))
+    return snapshot

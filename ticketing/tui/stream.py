@@ -1,77 +1,42 @@
-"""Follows the event stream of whoever leads: what no two readings tell, and when to read at once."""
+"""Follow the leader's event stream, which reports what polling misses and when a refresh is worthwhile."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import msgspec
 
-from ticketing.admin.client import AdminError
-from ticketing.tui.events import Event, told_event
-from ticketing.tui.planes import Planes
+from ticketing.admin.client import AdminClient
+from ticketing.admin.errors import AdminError
+from ticketing.admin.models import StreamEvent, parse
+from ticketing.tui.state import DashboardState
 
-KINDS = "leader,gate,member,overload,audit"
-CHANGING = ("leader", "gate", "member")
-"""Kinds after which a reading differs."""
-AGAIN_S = 1.0
-REFUSED_AGAIN_S = 30.0
-"""A node that has no stream for us (an older version, or too many readers) is not asked on and on."""
+PATH = "/v1/events?kinds=leader,gate,member,overload,audit"
+RETRY_S = 1.0
+RETRY_REFUSED_S = 30.0
+"""The pause after a node refuses the stream, for example because it has too many readers."""
 
 
-class Stream:
-    """One reader of one node's events at a time."""
-
-    def __init__(
-        self,
-        planes: Planes,
-        *,
-        whom: Callable[[], tuple[str, str]],
-        noted: Callable[[Event], None],
-        changed: Callable[[], None],
-        wall_ms: Callable[[], int],
-    ) -> None:
-        """`whom` gives place and address of the leader (empty: none). `changed` is told when a reading would differ."""
-        self._planes = planes
-        self._whom = whom
-        self._noted = noted
-        self._changed = changed
-        self._wall_ms = wall_ms
-
-    async def follow(self) -> None:
-        """Until it is cancelled. A stream that ends is a reason to read, too."""
-        while True:
-            place, address = self._whom()
-            pause_s = AGAIN_S
-            if address:
-                try:
-                    await self._read(place, address)
-                    pause_s = 0.0
-                except AdminError as error:
-                    if error.code != "unreachable":
-                        pause_s = REFUSED_AGAIN_S
-                    self._changed()
-            await asyncio.sleep(pause_s)
-
-    async def _read(self, place: str, address: str) -> None:
-        """One stream, until it ends or another node leads."""
-        async with aclosing(self._planes.lines(address, "/v1/events", {"kinds": KINDS})) as lines:
-            async for line in lines:
-                if self._whom()[1] not in (address, ""):
-                    return
-                if line.strip():
-                    self._take(line, place)
-
-    def _take(self, line: bytes, place: str) -> None:
+async def follow_events(
+    client: AdminClient, state: DashboardState, *, redraw: Callable[[], None], refresh: Callable[[], None]
+) -> None:
+    """Log the current leader's events until cancelled. Call `refresh` when a new snapshot would differ."""
+    while True:
+        if (source := state.leader) is None:
+            await asyncio.sleep(RETRY_S)
+            continue
+        name, address = source.name, source.reply.address
         try:
-            told = msgspec.json.decode(line)
-        except msgspec.DecodeError:
-            return
-        if not isinstance(told, dict):
-            return
-        event = told_event(told, place, self._wall_ms())
-        if event is not None:
-            self._noted(event)
-        if told.get("kind") in CHANGING:
-            self._changed()
+            async with aclosing(client.lines(address, PATH)) as lines:
+                async for line in lines:
+                    if (leader := state.leader) and leader.reply.address != address:
+                        break
+                    with suppress(msgspec.DecodeError):  # Keep-alive lines are blank.
+                        event = parse(StreamEvent, msgspec.json.decode(line))
+                        state.log.add_streamed(event, name)
+                        (refresh if event.kind in ("leader", "gate", "member") else redraw)()
+        except AdminError as error:
+            refresh()
+            await asyncio.sleep(RETRY_S if error.code == "unreachable" else RETRY_REFUSED_S)

@@ -111,9 +111,9 @@ def _question(statuses: Sequence[NodeStatus], *, first: bool) -> str:
     waits_s = (status.membership.form_wait_s for status in statuses)
     wait_s = math.ceil(max(QUARANTINE_S if known is None else known for known in waits_s))
     wait = (
-        f"It waits at most {wait_s} s for old leases."
+        f"The nodes expect to wait {wait_s} s for old leases."
         if wait_s
-        else "No old lease is valid, so it serves at once."
+        else "The nodes expect to serve at once."
     )
     return (
         f"This forms a new domain{f' and discards domain {old} with its locks' if old else ''}."

@@ -1,7 +1,9 @@
-"""`ticketing top`: the live dashboard."""
+"""`ticketing top`: the live dashboard. The dashboard's modules are imported on use, because they load slowly."""
 
 from __future__ import annotations
 
+import asyncio
+import math
 import os
 import shutil
 import sys
@@ -9,124 +11,99 @@ from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, AdminError, failed
+from ticketing.admin.client import AdminAccess
+from ticketing.admin.models import PAGE_MAX
 from ticketing.cli.arguments import wants_json, whole_number
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.cli.commands.locks import Sort, parse_order
+from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
+from ticketing.cli.watch import interval
 from ticketing.inputs.client_file import ConnectionFlags
-
-ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
-ROWS_MAX = 1_000
+from ticketing.tui.query import Query
 
 app = new_app()
 
 
-@app.command(epilog=example("ticketing top --interval 2"))
+@app.command(epilog=example("ticketing top --interval 2s"))
 def top(
-    once: Annotated[bool, typer.Option("--once", help="Print one plain frame and exit.")] = False,
-    interval: Annotated[
-        str, typer.Option(metavar="SECONDS", help="Between two refreshes; 0.25 to 60 are possible.")
+    once: Annotated[bool, typer.Option("--once", help="Print one plain-text frame and exit.")] = False,
+    every: Annotated[
+        str,
+        typer.Option("--interval", metavar="DURATION", help="Time between refreshes, clamped to 0.25-60 s."),
     ] = "1",
-    admin: Annotated[
-        bool, typer.Option("--admin", help="Bind the keys that change something; each asks first.")
-    ] = False,
-    sort: Annotated[str, typer.Option(metavar="ORDER", help="queue, age, lease or key.")] = "queue",
-    prefix: Annotated[str, typer.Option(metavar="TEXT", help="Only keys that begin with it.")] = "",
-    rows: Annotated[str, typer.Option(metavar="N", help="Locks in a frame of --once or -o json.")] = "20",
-    ascii_only: Annotated[bool, typer.Option("--ascii", help="Draw with ASCII alone.")] = False,
+    admin: Annotated[bool, typer.Option("--admin", help="Enable the keys that change the cluster.")] = False,
+    sort: Sort = "queue",
+    prefix: Annotated[str, typer.Option(metavar="TEXT", help="Show only keys with this prefix.")] = "",
+    rows: Annotated[str, typer.Option(metavar="N", help="Number of locks for --once and -o json.")] = "20",
+    ascii_only: Annotated[bool, typer.Option("--ascii", help="Draw with ASCII characters only.")] = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Nodes, locks and queues of a cluster, live. `?` shows the keys, `q` quits. Reads only, unless --admin."""
-    as_json = wants_json(output)
-    if sort not in ORDERS:
-        raise usage_error(f"--sort must be one of {', '.join(ORDERS)}, not {sort!r}")
-    interval_s = _seconds(interval)
-    count = whole_number(rows, "--rows", 1, ROWS_MAX)
+    """Watch nodes, locks and queues live.
+
+    Press ? for help and q to quit. The dashboard is read-only without --admin. With --once or -o json it needs no
+    terminal, and exits with 7 if no leader is serving.
+    """
+    as_json, order, interval_s = wants_json(output), parse_order(sort), interval(every, 0.001, math.inf)
+    limit = whole_number(rows, "--rows", 1, PAGE_MAX)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    from ticketing.tui.want import Want
-
-    want = Want(order=ORDERS[sort], prefix=prefix)
-    try:
-        if once or as_json:
-            return _frame(access, want, count, as_json=as_json, ascii_only=ascii_only)
-        return live(access, want, interval_s=interval_s, admin=admin, ascii_only=ascii_only)
-    except AdminError as error:
-        raise failed(error) from None
+    if once or as_json:
+        return _print_once(access, Query(order, prefix, limit=limit), as_json=as_json, ascii_only=ascii_only)
+    return run_dashboard(
+        access, Query(order, prefix), admin=admin, interval_s=interval_s, ascii_only=ascii_only
+    )
 
 
-def live(
-    access: AdminAccess, want: object, *, interval_s: float, admin: bool, ascii_only: bool = False
+def run_dashboard(
+    access: AdminAccess,
+    query: Query | None = None,
+    *,
+    admin: bool,
+    interval_s: float = 1.0,
+    ascii_only: bool = False,
 ) -> int:
-    """The dashboard on this terminal until it is quit; refused where there is none."""
-    need_terminal()
-    from ticketing.tui.start import run_live
+    """Run the dashboard until the user quits, and return its exit code."""
+    require_terminal()
+    from ticketing.tui.live.app import TopApp
+    from ticketing.tui.reader import Reader
+    from ticketing.tui.state import DashboardState
     from ticketing.tui.terminal import glyphs_for
-    from ticketing.tui.want import Want
 
-    assert isinstance(want, Want), want
     glyphs = glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only)
-    return run_live(access, want, glyphs, interval_s=interval_s, admin=admin)
+    return TopApp(Reader(access), DashboardState(query or Query(), glyphs, interval_s, admin)).run_to_exit()
 
 
-def need_terminal() -> None:
-    """`CommandFailed` where no live picture can be drawn: a pipe, a file, cron, or a terminal without a cursor."""
+def require_terminal() -> None:
+    """Raise a usage error unless the standard streams are a terminal with cursor control."""
     from ticketing.tui.terminal import can_draw
 
     if not can_draw((sys.stdin, sys.stdout, sys.stderr), os.environ):
-        raise CommandFailed(
-            "needs a terminal: standard input, output and error",
-            ExitCode.USAGE,
-            hint="`ticketing top --once` prints one plain frame, -o json one object",
+        raise usage_error(
+            "the dashboard needs a terminal on standard input, output and error",
+            hint="use `ticketing top --once` for plain text, or `ticketing top -o json`",
         )
 
 
-def _frame(access: AdminAccess, want: object, count: int, *, as_json: bool, ascii_only: bool) -> int:
-    from dataclasses import replace
-
-    from ticketing.tui.once import look
-    from ticketing.tui.record import record
+def _print_once(access: AdminAccess, query: Query, *, as_json: bool, ascii_only: bool) -> int:
+    from ticketing.tui.json_output import to_json
+    from ticketing.tui.once import read_once
     from ticketing.tui.render.frame import frame
-    from ticketing.tui.render.summary import Freshness
+    from ticketing.tui.state import DashboardState
     from ticketing.tui.terminal import glyphs_for
-    from ticketing.tui.want import Want
 
-    assert isinstance(want, Want), want
-    asked = replace(want, limit=count)
-    board = look(access, asked)
-    reading = board.reading
-    assert reading is not None, "a look takes a reading"
+    state = DashboardState(query, glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only))
+    snapshot = asyncio.run(read_once(access, state))
     if as_json:
-        write_json(record(board))
+        write_json(to_json(state, snapshot))
     else:
-        glyphs = glyphs_for(sys.stdout.encoding, os.environ, ascii_only=ascii_only)
-        width = max(80, shutil.get_terminal_size((120, 24)).columns)
-        age = board.data_age_ms(reading.taken_ns)
-        freshness = Freshness(age, old=age is None, paused=False, interval_s=1.0)
-        for line in frame(board, asked, freshness, width, glyphs, rows=count):
-            write_line(line)
-    if reading.view.served:
+        write_line("\n".join(frame(state, snapshot, max(80, shutil.get_terminal_size((120, 24)).columns))))
+    if snapshot.cluster.leader.serving:
         return ExitCode.DONE
-    return ExitCode.REFUSED if reading.view.refused else ExitCode.UNREACHABLE
+    return ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
 
 
-def _seconds(text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = -1.0
-    if not 0 < value < float("inf"):
-        raise usage_error(f"--interval must be a number of seconds above 0, not {text!r}")
-    return value
+# Deprecated below this line.
 
-
-require_terminal = need_terminal
-
-
-def run_dashboard(access: AdminAccess, *, admin: bool) -> int:
-    """Run the dashboard with default settings and return its exit code."""
-    from ticketing.tui.want import Want
-
-    return live(access, Want(), interval_s=1.0, admin=admin)
+live, need_terminal = run_dashboard, require_terminal

@@ -1,1 +1,1 @@
-"""The dashboard on a terminal: widgets, keys and screens. The only package that imports textual."""
+"""The interactive dashboard. This is the only package that imports textual."""

@@ -1,156 +1,124 @@
-"""One key with its queue, and one node in full."""
+"""The screens for one key and for one node."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import ClassVar
 
-from textual import events, on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import VerticalScroll
 
-from ticketing.tui.live.base import TopScreen
+from ticketing.admin.models import Lock
+from ticketing.tui.events import KeyHistory
+from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.keybar import KeyBar
+from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
-from ticketing.tui.live.toned import Lines
-from ticketing.tui.model import KeyDetail, LockRow, WaiterRow
-from ticketing.tui.render.columns import head_line, place, row_line
-from ticketing.tui.render.locks import WAITER_COLUMNS, detail_lines, moment_lines, waiter_cells
+from ticketing.tui.live.styles import panel
+from ticketing.tui.model import KeyView
+from ticketing.tui.query import rows_for
+from ticketing.tui.render.columns import header_line
+from ticketing.tui.render.locks import WAITER_COLUMNS, key_lines, waiter_row
 from ticketing.tui.render.nodes import node_lines
-from ticketing.tui.render.summary import health_line
-from ticketing.tui.render.text import Cell, Glyphs, Line, Tone
-from ticketing.tui.want import rows_for
+from ticketing.tui.render.summary import event_lines, health_line
+from ticketing.tui.state import DashboardState
+from ticketing.tui.text import Cell, Tone
 
 HISTORY_LINES = 4
+HISTORY_HEIGHT_MIN = 18
 
 
-class KeyScreen(TopScreen):
-    """A key: its holder, its queue in order, and what was seen of it since the page was opened."""
-
+class _DetailScreen(DashboardScreen):
     BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("escape", "back", "Back", id="back", tooltip="Back to all locks"),
-        Binding("c", "copy_key", "Copy key", id="key.copy_key", tooltip="Copy the key"),
-        Binding("t", "copy_token", "Copy token", id="key.copy_token", tooltip="Copy the fencing token"),
+        Binding("escape", "back", "Back", tooltip="Back to the overview")
     ]
 
-    def __init__(self, glyphs: Glyphs, key: str) -> None:
-        super().__init__(glyphs)
-        self.key = key
+    def __init__(self, state: DashboardState, subject: str) -> None:
+        super().__init__(state)
+        self.subject = subject
+        """The key or the node name."""
 
-    def compose(self) -> ComposeResult:
-        """From top to bottom."""
-        yield Lines(self.glyphs, id="health")
-        yield Lines(self.glyphs, id="detail")
-        yield Rows(self.glyphs, titles=self._titles, draw=self._draw, identify=_owner_of, id="waiters")
-        yield Lines(self.glyphs, id="history")
-        yield KeyBar(self.glyphs)
-
-    def on_mount(self) -> None:
-        """The queue has the cursor."""
-        self.query_one("#waiters").focus()
-        self._ask_for_rows()
+    def on_resize(self) -> None:
+        """Redraw. This also runs when the screen opens."""
         self.show()
 
-    def on_resize(self, event: events.Resize) -> None:
-        """On a low terminal the history gives way."""
-        self.query_one("#history").display = event.size.height >= 16
-        self._ask_for_rows()
-        self.call_after_refresh(self.show)
-
-    @property
-    def detail(self) -> KeyDetail | None:
-        """The latest of this key."""
-        reading = self.board.reading
-        detail = reading.detail if reading is not None else None
-        return detail if detail is not None and detail.key == self.key else None
-
-    @property
-    def grant(self) -> LockRow | None:
-        """The grant that holds it, if any."""
-        lock = self.detail.lock if self.detail is not None else None
-        return lock if lock is not None and lock.token else None
-
-    def show(self) -> None:
-        """Draws what the board has."""
-        reading = self.board.reading
-        if reading is not None:
-            self.query_one("#health", Lines).show(
-                [health_line(reading.view, self.top.freshness(), self.glyphs)]
-            )
-        detail = self.detail
-        self.query_one("#detail", Lines).show(detail_lines(detail, self.key, self.top.now_ns(), self.glyphs))
-        self.query_one("#waiters", Rows).show(detail.waiters if detail is not None else ())
-        history = self.board.key_history
-        lines: list[Line] = [[Cell("seen since this page was opened (UTC)", Tone.HEAD)]]
-        if history is not None:
-            lines += moment_lines(history.moments, HISTORY_LINES, self.glyphs)
-        self.query_one("#history", Lines).show(lines)
-
-    def _titles(self, width: int) -> Line:
-        return head_line(place(WAITER_COLUMNS, width), self.glyphs)
-
-    def _draw(self, row: WaiterRow, width: int) -> Line:
-        return row_line(place(WAITER_COLUMNS, width), waiter_cells(row, self.glyphs), self.glyphs)
-
-    @on(Rows.Moved)
-    def _ask_for_rows(self) -> None:
-        cursor = self.query_one("#waiters", Rows).cursor
-        self.top.ask(waiters=rows_for(cursor + self.size.height))
-
     def action_back(self) -> None:
-        """To where it was opened."""
-        self.top.close_detail()
-
-    def action_copy_key(self) -> None:
-        """The key exactly as it is."""
-        self.top.copy(self.key, "the key")
-
-    def action_copy_token(self) -> None:
-        """The token that holds it."""
-        if self.grant is not None:
-            self.top.copy(self.grant.token, "the token")
+        """Return to the main screen."""
+        if self.is_active:
+            self.change_query(key=None)
+            self.app.pop_screen()
 
 
-class NodeScreen(TopScreen):
-    """A node: all that is known of it."""
+class KeyScreen(_DetailScreen):
+    """One key: its holder, its queue and its recent holders."""
 
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("escape", "back", "Back", id="back", tooltip="Back to all nodes"),
-    ]
-
-    def __init__(self, glyphs: Glyphs, place: str) -> None:
-        super().__init__(glyphs)
-        self.place = place
+    BINDINGS: ClassVar[list[BindingType]] = [*LOCK_BINDINGS]
 
     def compose(self) -> ComposeResult:
-        """From top to bottom."""
-        yield Lines(self.glyphs, id="health")
-        with VerticalScroll():
-            yield Lines(self.glyphs, id="facts")
-        yield KeyBar(self.glyphs)
+        """Create the widgets."""
+        glyphs = self.glyphs
+        header = partial(header_line, WAITER_COLUMNS, glyphs=glyphs)
+        yield Lines(glyphs, id="health")
+        yield panel("Lock", Lines(glyphs, id="detail"))
+        yield panel("Queue", Rows(glyphs, header, lambda entry: entry[1].owner, id="waiters"))
+        yield panel("Changes seen (UTC)", Lines(glyphs, id="history"))
+        yield KeyBar(glyphs)
 
     def on_mount(self) -> None:
-        """Keys scroll."""
-        self.query_one(VerticalScroll).focus()
-        self.show()
+        """Start polling the key."""
+        self.state.key_history = KeyHistory()
+        self.change_query(key=self.subject, waiters=rows_for(self.app.size.height))
+
+    def on_rows_moved(self) -> None:
+        """Request more waiters as the cursor moves down."""
+        self.change_query(waiters=rows_for(self.query_one(Rows).cursor + self.size.height))
+
+    def selected_lock(self) -> Lock:
+        """Return the key's lock, which has no token while the key is free."""
+        return self._view().detail.lock or Lock(self.subject)
 
     def show(self) -> None:
-        """Draws what the board has."""
-        reading = self.board.reading
-        if reading is None:
-            return
-        self.query_one("#health", Lines).show([health_line(reading.view, self.top.freshness(), self.glyphs)])
-        node = next((node for node in reading.view.nodes if node.place == self.place), None)
-        facts = self.query_one("#facts", Lines)
-        if node is None:
-            facts.show([[Cell("this place is no part of the cluster any more", Tone.WARN)]])
-        else:
-            facts.show(node_lines(node, reading.view.leader, self.top.now_ns(), self.glyphs))
+        """Draw the current state."""
+        state, view = self.state, self._view()
+        self.query_one("#health", Lines).show([health_line(state)])
+        self.query_one("#detail", Lines).show(key_lines(state, view))
+        self.query_one(Rows).show(
+            list(enumerate(view.detail.waiters, start=1)), partial(waiter_row, self.glyphs)
+        )
+        history = self.query_one("#history", Lines)
+        history.display = self.size.height >= HISTORY_HEIGHT_MIN
+        history.show(event_lines(state.key_history.events, HISTORY_LINES, self.glyphs))
 
-    def action_back(self) -> None:
-        """To all nodes."""
-        self.top.close_detail()
+    def _view(self) -> KeyView:
+        view = self.state.snapshot.key if self.state.snapshot else None
+        return view if view and view.key == self.subject else KeyView(self.subject)
 
 
-def _owner_of(row: WaiterRow) -> str:
-    return row.owner or str(row.place)
+class NodeScreen(_DetailScreen):
+    """Everything known about one node."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*NODE_BINDINGS]
+
+    def compose(self) -> ComposeResult:
+        """Create the widgets."""
+        yield Lines(self.glyphs, id="health")
+        yield panel("Node", VerticalScroll(Lines(self.glyphs, id="detail")))
+        yield KeyBar(self.glyphs)
+
+    def selected_node(self) -> str:
+        """Return the node's name."""
+        return self.subject
+
+    def show(self) -> None:
+        """Draw the current state."""
+        assert self.state.snapshot is not None, "the node was selected from a snapshot"
+        cluster = self.state.snapshot.cluster
+        node = next((node for node in cluster.nodes if node.name == self.subject), None)
+        width = self.size.width - 3  # Two borders and the scrollbar.
+        self.query_one("#health", Lines).show([health_line(self.state)])
+        self.query_one("#detail", Lines).show(
+            node_lines(self.state, cluster, node, width)
+            if node
+            else [[Cell("this node left the cluster", Tone.WARN)]]
+        )

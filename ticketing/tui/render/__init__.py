@@ -1,1 +1,1 @@
-"""Pure functions from the model to text: rows, bars, sparklines, whole frames. No terminal, no clock, no I/O."""
+"""Functions that turn dashboard state into lines of text. They perform no I/O."""

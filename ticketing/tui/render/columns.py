@@ -1,103 +1,63 @@
-"""Tables: which columns have room, how wide they are, and lines of exactly that width."""
+"""Tables that drop their least important columns to fit a width."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
-from ticketing.tui.render.text import Cell, Glyphs, Line, Tone, fit
-
-GAP = 1
+from ticketing.tui.text import Cell, Glyphs, Line, Tone, fit
 
 
 class Column(NamedTuple):
-    """One column of a table."""
+    """One column. Widths are in terminal cells."""
 
-    name: str
     title: str
-    width: int
-    """Least width in cells, the title's included."""
+    min_width: int
     rank: int = 0
-    """Columns of the highest rank are left out first; those of rank 0 never are."""
+    """The highest rank is dropped first. Rank 0 is never dropped."""
     right: bool = False
     grow: int = 0
-    """Share of the width that is left over."""
-    middle: bool = False
-    """Cut in the middle."""
-    most: int = 1_000
-    """Greatest width."""
+    """This column's share of the spare width."""
+    cut_middle: bool = False
+    max_width: int = 1_000
 
 
-class Placed(NamedTuple):
-    """A column with the width that it got, and its number in the table's full list."""
+@lru_cache(maxsize=32)
+def column_widths(columns: tuple[Column, ...], width: int) -> dict[Column, int]:
+    """Return the columns that fit into `width`, in order, with their widths. One space separates them."""
+    widths = {column: column.min_width for column in columns}
 
-    column: Column
-    width: int
-    number: int
+    def spare() -> int:
+        return width - sum(widths.values()) - len(widths) + 1
+
+    while spare() < 0 and (least_important := max(reversed(widths), key=lambda column: column.rank)).rank:
+        del widths[least_important]
+    while spare() < 0 and any(widths.values()):
+        widths[max(widths, key=widths.__getitem__)] -= 1
+    while spare() > 0 and (growing := [c for c in widths if c.grow and widths[c] < c.max_width]):
+        for column in growing:
+            widths[column] += min(column.grow, column.max_width - widths[column], spare())
+    return widths
 
 
-def place(columns: Sequence[Column], width: int) -> list[Placed]:
-    """The columns that fit into `width`, in their order; what is left over goes to those that grow."""
-    kept = list(enumerate(columns))
-
-    def needed() -> int:
-        return sum(column.width for _, column in kept) + GAP * max(0, len(kept) - 1)
-
-    while needed() > width and any(column.rank for _, column in kept):
-        worst = max(column.rank for _, column in kept)
-        last = max(n for n, (_, column) in enumerate(kept) if column.rank == worst)
-        del kept[last]
-    widths = [column.width for _, column in kept]
-    spare = width - needed()
-    if spare < 0:
-        _squeeze(widths, -spare)
-    while spare > 0:
-        growing = [n for n, (_, column) in enumerate(kept) if column.grow and widths[n] < column.most]
-        if not growing:
-            break
-        total = sum(kept[n][1].grow for n in growing)
-        given = 0
-        for n in growing:
-            column = kept[n][1]
-            more = min(max(1, spare * column.grow // total), column.most - widths[n], spare - given)
-            widths[n] += more
-            given += more
-        spare -= given
-    return [
-        Placed(column, column_width, number)
-        for (number, column), column_width in zip(kept, widths, strict=True)
+def header_line(
+    columns: tuple[Column, ...], width: int, glyphs: Glyphs, sorted_by: str = "", rising: bool = False
+) -> Line:
+    """Return the titles, with an arrow after the title `sorted_by`."""
+    arrow = glyphs.up if rising else glyphs.down
+    titles = [
+        Cell(column.title + (arrow if column.title == sorted_by else ""), Tone.HEAD) for column in columns
     ]
+    return row_line(columns, titles, width, glyphs)
 
 
-def _squeeze(widths: list[int], missing: int) -> None:
-    """Takes what is missing from the widest: only where even the columns of rank 0 have no room."""
-    for _ in range(missing):
-        widest = max(range(len(widths)), key=lambda n: (widths[n], -n))
-        if widths[widest] == 0:
-            return
-        widths[widest] -= 1
-
-
-def head_line(placed: Sequence[Placed], glyphs: Glyphs, *, sorted_by: str = "", rising: bool = False) -> Line:
-    """The titles, with an arrow at the column that the rows are sorted by."""
+def row_line(columns: tuple[Column, ...], cells: Sequence[Cell], width: int, glyphs: Glyphs) -> Line:
+    """Return one row. `cells` has an entry for every column, including dropped ones."""
+    widths = column_widths(columns, width)
     line: list[Cell] = []
-    for column, width, _ in placed:
-        title = column.title
-        if column.name == sorted_by:
-            title += glyphs.up if rising else glyphs.down
-        _append(line, Cell(title, Tone.HEAD), column, width, glyphs)
-    return line
-
-
-def row_line(placed: Sequence[Placed], cells: Sequence[Cell], glyphs: Glyphs) -> Line:
-    """One row: `cells` are those of the table's full list of columns."""
-    line: list[Cell] = []
-    for column, width, number in placed:
-        _append(line, cells[number], column, width, glyphs)
-    return line
-
-
-def _append(line: list[Cell], cell: Cell, column: Column, width: int, glyphs: Glyphs) -> None:
-    if line:
-        line.append(Cell(" " * GAP, Tone.HEAD if cell.tone is Tone.HEAD else Tone.PLAIN))
-    line.append(Cell(fit(cell.text, width, glyphs, right=column.right, middle=column.middle), cell.tone))
+    for column, cell in zip(columns, cells, strict=True):
+        if column in widths:
+            text = fit(cell.text, widths[column], glyphs, right=column.right, middle=column.cut_middle)
+            line += [Cell(" ", Tone.HEAD if cell.tone is Tone.HEAD else Tone.PLAIN), Cell(text, cell.tone)]
+    return line[1:]

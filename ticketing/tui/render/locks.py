@@ -1,142 +1,139 @@
-"""The list of locks, and one key in full with its queue."""
+"""Render the lock table, and one key with its queue."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-from ticketing.tui.events import Event, Moment
-from ticketing.tui.model import KeyDetail, LockRow, WaiterRow
-from ticketing.tui.render.columns import Column
-from ticketing.tui.render.figures import UNKNOWN, bar, count, duration
-from ticketing.tui.render.moments import wall_time
-from ticketing.tui.render.text import Cell, Glyphs, Line, Tone, safe
+from ticketing.admin.models import Lock, Waiter
+from ticketing.tui.model import KeyView, LockList, Snapshot, held_ms, holder_name
+from ticketing.tui.render.columns import Column, header_line, row_line
+from ticketing.tui.render.numbers import bar, count, duration
+from ticketing.tui.state import DashboardState
+from ticketing.tui.text import Cell, Glyphs, Line, Tone
 
 BAR_WIDTH = 8
-LEASE_WARNED = 0.2
-"""Share of the lease below which a holder is late with its release."""
+LEASE_WARNING = 0.2
+"""A lock is highlighted when less than this fraction of its lease remains."""
 
-COLUMNS = (
-    Column("key", "KEY", 18, grow=3, middle=True),
-    Column("holder", "HOLDER", 12, rank=1, grow=2, most=60),
-    Column("remote", "FROM", 15, rank=5, grow=1, most=45, middle=True),
-    Column("token", "TOKEN", 16, rank=4, right=True, most=19),
-    Column("age", "HELD", 6, right=True),
-    Column("lease_left", "LEFT", 6, right=True),
-    Column("bar", "LEASE", BAR_WIDTH, rank=3),
-    Column("queue", "WAIT", 6, right=True),
-    Column("longest", "LONGEST", 7, rank=2, right=True),
+LOCK_COLUMNS = (
+    Column("KEY", 18, grow=3, cut_middle=True),
+    Column("HOLDER", 12, rank=1, grow=2, max_width=60),
+    Column("FROM", 15, rank=5, grow=1, max_width=45, cut_middle=True),
+    Column("TOKEN", 16, rank=4, right=True),
+    Column("HELD", 6, right=True),
+    Column("LEFT", 7, right=True),
+    Column("LEASE", BAR_WIDTH, rank=3),
+    Column("WAITERS", 8, right=True),
+    Column("MAX WAIT", 8, rank=2, right=True),
 )
 WAITER_COLUMNS = (
-    Column("place", "#", 5, right=True),
-    Column("name", "WHO", 20, grow=2),
-    Column("remote", "FROM", 15, rank=1, grow=1, most=45, middle=True),
-    Column("waited", "WAITED", 6, right=True),
-    Column("left", "GIVES UP", 8, right=True),
-    Column("lease", "LEASE", 6, rank=2, right=True),
-    Column("owner", "OWNER", 20, rank=3, right=True),
+    Column("#", 5, right=True),
+    Column("CLIENT", 20, grow=2),
+    Column("FROM", 15, rank=1, grow=1, max_width=45, cut_middle=True),
+    Column("WAITED", 6, right=True),
+    Column("TIMEOUT IN", 10, right=True),
+    Column("LEASE", 6, rank=2, right=True),
+    Column("OWNER", 20, rank=3, right=True),
 )
-SORT_RISES = {"queue": False, "age": False, "lease_left": True, "key": True}
-"""The direction of each order: the longest queue, the longest held, the least lease and the first key come first."""
+ORDERS = {
+    "queue": ("waiters", "WAITERS", False),
+    "age": ("time held", "HELD", False),
+    "lease_left": ("lease left", "LEFT", True),
+    "key": ("key", "KEY", True),
+}
+"""Each order's label, its column, and whether it is ascending."""
 
 
-def lock_cells(row: LockRow, glyphs: Glyphs, *, changed: bool = False) -> list[Cell]:
-    """One cell for each of `COLUMNS`; `changed`: it has another holder than a moment ago."""
-    ascii_only = glyphs.ascii
-    held = Tone.CHANGED if changed else Tone.PLAIN
-    if row.token:
-        holder = Cell(safe(row.name, ascii_only=ascii_only) or f"owner {row.owner}", held)
-    else:
-        holder = Cell("nobody", Tone.WARN)
-    late = row.left_share is not None and row.left_share < LEASE_WARNED
-    over = row.left_ms is not None and row.left_ms <= 0
-    left_tone = Tone.BAD if over else Tone.WARN if late else Tone.PLAIN
-    return [
-        Cell(safe(row.key, ascii_only=ascii_only), Tone.NAME),
-        holder,
-        Cell(safe(row.remote, ascii_only=ascii_only) or UNKNOWN, Tone.DIM),
-        Cell(safe(row.token) or UNKNOWN, held if changed else Tone.DIM),
-        Cell(duration(row.held_ms)),
-        Cell("over" if over else duration(row.left_ms), left_tone),
-        Cell(bar(row.left_share, BAR_WIDTH, glyphs), Tone.WARN if late else Tone.BAR),
-        Cell(count(row.waiting), Tone.NAME if row.waiting else Tone.DIM),
-        Cell(
-            duration(row.longest_wait_ms) if row.waiting else UNKNOWN, Tone.PLAIN if row.waiting else Tone.DIM
-        ),
+def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
+    """Return the table's order, filter and size, and its age if it is not current."""
+    query, listed, held = state.query, snapshot.locks, snapshot.cluster.leader.locks.held or 0
+    filters = {"prefix": query.prefix, "containing": query.contains, "after": query.after}
+    parts = [
+        f"Locks by {ORDERS[query.order][0]}",
+        *(f"{label} {text}" for label, text in filters.items() if text),
     ]
+    if listed.query.page == query.page:
+        total = f" of {count(held)}" if not query.filtered and len(listed.locks) < held else ""
+        parts.append(f"{count(len(listed.locks))}{total} shown")
+        if listed.searched:
+            parts.append(f"only {count(listed.searched)} searched")
+        if (age := state.age_ms(listed.taken_ns) or 0) > 1_500:
+            parts.append(f"{duration(age)} old")
+        if listed.error:
+            parts.append(listed.error)
+    return state.glyphs.safe(", ".join(parts))
 
 
-def waiter_cells(row: WaiterRow, glyphs: Glyphs) -> list[Cell]:
-    """One cell for each of `WAITER_COLUMNS`."""
-    ascii_only = glyphs.ascii
-    return [
-        Cell(str(row.place), Tone.DIM),
-        Cell(safe(row.name, ascii_only=ascii_only) or UNKNOWN),
-        Cell(safe(row.remote, ascii_only=ascii_only) or UNKNOWN, Tone.DIM),
-        Cell(duration(row.waited_ms)),
-        Cell(
-            duration(row.left_ms),
-            Tone.WARN if row.left_ms is not None and row.left_ms < 1_000 else Tone.PLAIN,
-        ),
-        Cell(duration(row.lease_ms)),
-        Cell(safe(row.owner) or UNKNOWN, Tone.DIM),
+def lock_header(state: DashboardState, width: int) -> Line:
+    """Return the titles of the lock table."""
+    _, column, rising = ORDERS[state.query.order]
+    return header_line(LOCK_COLUMNS, width, state.glyphs, column, rising)
+
+
+def lock_row(state: DashboardState, listed: LockList, lock: Lock, width: int) -> Line:
+    """Return one row of the lock table."""
+    glyphs, left = state.glyphs, _lease_fraction(lock)
+    changed = Tone.CHANGED if lock.key in state.handed_over else None
+    expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
+    cells = [
+        Cell(glyphs.safe_key(lock.key), Tone.NAME),
+        Cell(glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
+        Cell(glyphs.safe(lock.remote), Tone.DIM),
+        Cell(glyphs.safe(lock.token), changed or Tone.DIM),
+        Cell(duration(held_ms(lock, listed.wall_ms))),
+        Cell("expired", Tone.BAD)
+        if left == 0
+        else Cell(duration(lock.lease_left_ms), expiring or Tone.PLAIN),
+        Cell(bar(left, BAR_WIDTH, glyphs), expiring or Tone.BAR),
+        Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
+        Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
     ]
+    return row_line(LOCK_COLUMNS, cells, width, glyphs)
 
 
-def detail_lines(detail: KeyDetail | None, key: str, now_ns: int, glyphs: Glyphs) -> list[Line]:
-    """A key's holder and lease: always five lines, so that the queue below stands still."""
-    ascii_only = glyphs.ascii
-    lines: list[Line] = [[Cell("key     ", Tone.DIM), Cell(safe(key, ascii_only=ascii_only), Tone.NAME)]]
-    if detail is None:
-        return [*lines, [Cell("asking for it", Tone.DIM)], [], [], []]
-    lock = detail.lock
-    note: list[Cell] = []
-    if detail.error:
-        old = f"; what is here is {duration((now_ns - detail.taken_ns) / 1e6)} old" if detail.taken_ns else ""
-        note = [Cell(f"! {safe(detail.error, ascii_only=ascii_only)}{old}", Tone.BAD)]
-    waiting = [
-        Cell("queue   ", Tone.DIM),
-        Cell(count(detail.waiting), Tone.NAME if detail.waiting else Tone.PLAIN),
-        Cell(" waiting"),
+def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
+    """Return the row for a queue position and its waiter."""
+    position, waiter = entry
+    cells = [
+        Cell(str(position), Tone.DIM),
+        Cell(glyphs.safe(waiter.name)),
+        Cell(glyphs.safe(waiter.remote), Tone.DIM),
+        Cell(duration(waiter.waited_ms)),
+        Cell(duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN),
+        Cell(duration(waiter.lease_s and waiter.lease_s * 1_000)),
+        Cell(glyphs.safe(waiter.owner), Tone.DIM),
     ]
-    if detail.more and detail.waiting is not None:
-        waiting.append(Cell(f", the first {count(len(detail.waiters))} are listed", Tone.DIM))
-    if lock is None or not lock.token:
-        return [*lines, [Cell("holder  ", Tone.DIM), Cell("nobody", Tone.PLAIN)], [], waiting, note]
-    holder = [
-        Cell("holder  ", Tone.DIM),
-        Cell(safe(lock.name, ascii_only=ascii_only) or f"owner {lock.owner}", Tone.NAME),
-    ]
-    if lock.remote:
-        holder.append(Cell(f" from {safe(lock.remote, ascii_only=ascii_only)}"))
-    holder.append(Cell(f"  token {safe(lock.token)}", Tone.PLAIN))
-    lease = [
-        Cell("lease   ", Tone.DIM),
-        Cell(bar(lock.left_share, 2 * BAR_WIDTH, glyphs), Tone.BAR),
-        Cell(
-            f" {duration(lock.left_ms)} left of {duration(lock.lease_ms)}, held for {duration(lock.held_ms)}"
-        ),
-    ]
-    if lock.renewal:
-        lease.append(Cell(f", extended {lock.renewal} times", Tone.DIM))
-    return [*lines, holder, lease, waiting, note]
+    return row_line(WAITER_COLUMNS, cells, width, glyphs)
 
 
-def event_lines(events: Iterable[Event], lines: int, glyphs: Glyphs) -> list[Line]:
-    """The last `lines` events, newest last."""
-    last = list(events)[-lines:] if lines > 0 else []
-    return [
-        [
-            Cell(wall_time(event.wall_ms) + " ", Tone.DIM),
-            Cell(safe(event.text, ascii_only=glyphs.ascii), event.tone),
+def key_lines(state: DashboardState, view: KeyView) -> list[Line]:
+    """Return a key's holder, lease and queue length."""
+    glyphs, detail = state.glyphs, view.detail
+    lock = detail.lock or Lock()
+    rows = {"key": [Cell(glyphs.safe_key(view.key), Tone.NAME)]}
+    if view.taken_ns:
+        rows["holder"] = [Cell(glyphs.safe(holder_name(lock)), Tone.NAME)]
+        rows["lease"] = []
+        listed = f", the first {count(len(detail.waiters))} are listed" if detail.next else ""
+        rows["queue"] = [Cell(f"{count(detail.waiting)} waiting"), Cell(listed, Tone.DIM)]
+    if lock.token:
+        remote = next(iter(lock.remotes), lock.remote)
+        rows["holder"].append(Cell(glyphs.safe(f"{f' from {remote}' if remote else ''}  token {lock.token}")))
+        rows["lease"] = [
+            Cell(bar(_lease_fraction(lock), 2 * BAR_WIDTH, glyphs), Tone.BAR),
+            Cell(
+                f" {duration(lock.lease_left_ms)} left of {duration(lock.lease_s and lock.lease_s * 1_000)}"
+            ),
+            Cell(f", held for {duration(held_ms(lock, view.wall_ms))}"),
+            Cell(f", extended {lock.renewal}x" if lock.renewal else "", Tone.DIM),
         ]
-        for event in last
-    ]
+    if view.error:
+        age = f"data {duration(state.age_ms(view.taken_ns))} old: " if view.taken_ns else ""
+        rows["error"] = [Cell(glyphs.safe(age + view.error), Tone.BAD)]
+    return [[Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()]
 
 
-def moment_lines(moments: Iterable[Moment], lines: int, glyphs: Glyphs) -> list[Line]:
-    """What was seen of a key, newest last."""
-    last = list(moments)[-lines:] if lines > 0 else []
-    return [
-        [Cell(wall_time(moment.wall_ms) + " ", Tone.DIM), Cell(safe(moment.text, ascii_only=glyphs.ascii))]
-        for moment in last
-    ]
+def _lease_fraction(lock: Lock) -> float | None:
+    return (
+        lock.lease_left_ms / (lock.lease_s * 1_000)
+        if lock.lease_s and lock.lease_left_ms is not None
+        else None
+    )

@@ -1,16 +1,15 @@
-"""Numbers for a person's eyes: durations, counts, bars, sparklines. Unknown is a dash, never a zero."""
+"""Format durations, counts, bars and sparklines. An unknown value is a hyphen, never a zero."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
-from ticketing.tui.render.text import Glyphs
-
-UNKNOWN = "-"
+from ticketing.tui.text import UNKNOWN, Glyphs
 
 
 def duration(ms: float | None) -> str:
-    """At most six cells: `850ms`, `4.2s`, `59s`, `3m12s`, `2h05m`, `3d04h`, `400d`."""
+    """Format a duration in at most six cells: `850ms`, `4.2s`, `3m12s`, `2h05m`, `400d`."""
     if ms is None:
         return UNKNOWN
     if ms < 0:
@@ -31,12 +30,12 @@ def duration(ms: float | None) -> str:
     return f"{days}d{whole % 86_400 // 3_600:02d}h" if days < 100 else f"{days}d"
 
 
-def count(value: int | None) -> str:
-    """Grouped up to 999,999, from there with a letter: `1.2M`."""
+def count(value: float | None) -> str:
+    """Format a count as `999,999` or `1.2M`."""
     if value is None:
         return UNKNOWN
     if abs(value) < 1_000_000:
-        return f"{value:,}"
+        return f"{value:,.0f}"
     for limit, letter in ((10**9, "M"), (10**12, "G")):
         if abs(value) < limit:
             return f"{value / (limit / 1_000):.1f}{letter}"
@@ -44,19 +43,19 @@ def count(value: int | None) -> str:
 
 
 def rate(value: float | None) -> str:
-    """Events a second."""
+    """Format events per second."""
     if value is None:
         return UNKNOWN
     return f"{value:.1f}" if 0 < value < 10 else count(round(value))
 
 
-def share(value: float | None) -> str:
-    """0..1 as percent."""
+def percent(value: float | None) -> str:
+    """Format a fraction as a percentage."""
     return UNKNOWN if value is None else f"{value * 100:.0f}%"
 
 
 def difference(ms: float | None, error_ms: float | None, glyphs: Glyphs) -> str:
-    """A clock's difference with its error, in milliseconds: `+1.2±0.3`."""
+    """Format a clock difference and its error in milliseconds: `+1.2±0.3`."""
     if ms is None:
         return UNKNOWN
     if error_ms is None:
@@ -65,18 +64,18 @@ def difference(ms: float | None, error_ms: float | None, glyphs: Glyphs) -> str:
 
 
 def bar(fraction: float | None, width: int, glyphs: Glyphs) -> str:
-    """`width` cells filled from the left. Anything above zero shows, anything below one is not full."""
+    """Draw a progress bar. It is empty only at zero and full only at one."""
     if width <= 0:
         return ""
     if fraction is None:
         return " " * width
     steps = len(glyphs.bars)
-    most = width * steps
-    filled = round(min(1.0, max(0.0, fraction)) * most)
+    maximum = width * steps
+    filled = round(min(1.0, max(0.0, fraction)) * maximum)
     if fraction > 0 and filled == 0:
         filled = 1
-    if fraction < 1 and filled == most:
-        filled = most - 1
+    if fraction < 1 and filled == maximum:
+        filled = maximum - 1
     whole, rest = divmod(filled, steps)
     text = glyphs.bars[-1] * whole
     if rest:
@@ -85,18 +84,23 @@ def bar(fraction: float | None, width: int, glyphs: Glyphs) -> str:
 
 
 def sparkline(values: Sequence[float | None], width: int, glyphs: Glyphs) -> str:
-    """The last `width` values, newest at the right, scaled to the greatest of them; unknown ones are blank."""
+    """Draw the last `width` values, scaled to their maximum, with the newest on the right and gaps for None."""
     if width <= 0:
         return ""
     shown = list(values[-width:])
-    most = max((value for value in shown if value is not None), default=0.0)
+    maximum = max((value for value in shown if value is not None), default=0.0)
     top = len(glyphs.sparks) - 1
     drawn = []
     for value in shown:
         if value is None:
             drawn.append(" ")
-        elif value <= 0 or most <= 0:
+        elif value <= 0 or maximum <= 0:
             drawn.append(glyphs.sparks[0])
         else:
-            drawn.append(glyphs.sparks[max(1, round(value / most * top))])
+            drawn.append(glyphs.sparks[max(1, round(value / maximum * top))])
     return "".join(drawn).rjust(width)
+
+
+def utc(wall_ms: float, pattern: str = "%H:%M:%S") -> str:
+    """Format a wall-clock time in UTC, so that it can be compared with the logs of any host."""
+    return time.strftime(pattern, time.gmtime(wall_ms / 1_000))

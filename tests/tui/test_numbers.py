@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.tui.render.figures import bar, count, difference, duration, rate, share, sparkline
-from ticketing.tui.render.text import ASCII, UNICODE
+from ticketing.tui.render.numbers import bar, count, difference, duration, percent, rate, sparkline
+from ticketing.tui.text import ASCII, UNICODE
 
 
 @pytest.mark.parametrize(
@@ -28,13 +28,13 @@ from ticketing.tui.render.text import ASCII, UNICODE
         (-1_500, "-1.5s"),
     ],
 )
-def test_durations(ms: float | None, shown: str) -> None:
+def test_duration(ms: float | None, shown: str) -> None:
     assert duration(ms) == shown
 
 
-@settings(max_examples=100)
+@settings(derandomize=True, deadline=None, max_examples=100)
 @given(st.floats(0, 86_400_000 * 9_999))
-def test_no_duration_is_wider_than_its_column(ms: float) -> None:
+def test_duration_fits_its_column(ms: float) -> None:
     assert len(duration(ms)) <= 6
 
 
@@ -42,7 +42,7 @@ def test_no_duration_is_wider_than_its_column(ms: float) -> None:
     ("value", "shown"),
     [(None, "-"), (0, "0"), (1_000, "1,000"), (999_999, "999,999"), (1_200_000, "1.2M"), (7 * 10**9, "7.0G")],
 )
-def test_counts(value: int | None, shown: str) -> None:
+def test_count(value: int | None, shown: str) -> None:
     assert count(value) == shown
 
 
@@ -50,13 +50,13 @@ def test_counts(value: int | None, shown: str) -> None:
     ("value", "shown"),
     [(None, "-"), (0.0, "0"), (0.25, "0.2"), (9.94, "9.9"), (12.4, "12"), (12_345.6, "12,346")],
 )
-def test_rates(value: float | None, shown: str) -> None:
+def test_rate(value: float | None, shown: str) -> None:
     assert rate(value) == shown
 
 
-def test_shares_and_clock_differences() -> None:
-    assert share(None) == "-"
-    assert share(0.074) == "7%"
+def test_percent_and_clock_difference() -> None:
+    assert percent(None) == "-"
+    assert percent(0.074) == "7%"
     assert difference(None, None, UNICODE) == "-"
     assert difference(1.25, 0.31, UNICODE) == "+1.2±0.3"
     assert difference(-412.0, 0.5, ASCII) == "-412.0+-0.5"
@@ -77,11 +77,11 @@ def test_shares_and_clock_differences() -> None:
         (-1.0, "░░░░"),
     ],
 )
-def test_bars(fraction: float | None, shown: str) -> None:
+def test_bar(fraction: float | None, shown: str) -> None:
     assert bar(fraction, 4, UNICODE) == shown
 
 
-def test_bars_in_ascii() -> None:
+def test_ascii_bar() -> None:
     assert bar(0.5, 4, ASCII) == "##.."
     assert bar(0.01, 4, ASCII) == "#..."
     assert bar(0.5, 0, ASCII) == ""
@@ -98,5 +98,5 @@ def test_bars_in_ascii() -> None:
         ([9.0, 1.0, 1.0, 1.0, 1.0, 1.0], "█████"),
     ],
 )
-def test_sparklines_show_the_newest_at_the_right(values: list[float | None], shown: str) -> None:
+def test_sparkline(values: list[float | None], shown: str) -> None:
     assert sparkline(values, 5, UNICODE) == shown

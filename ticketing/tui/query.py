@@ -1,0 +1,41 @@
+"""The lists that the dashboard requests from the leader."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ticketing.admin.models import PAGE_MAX
+
+PAGE_MIN = 50
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A page of locks or, if `key` is set, one key with its queue."""
+
+    order: str = "queue"
+    prefix: str = ""
+    contains: str = ""
+    after: str = ""
+    """The last key of the previous page. Only the order by key has more than one page."""
+    limit: int = 100
+    key: str | None = None
+    waiters: int = 100
+
+    @property
+    def filtered(self) -> bool:
+        """Whether some keys are excluded."""
+        return bool(self.prefix or self.contains)
+
+    @property
+    def page(self) -> tuple[str, ...]:
+        """The fields that identify a page of locks, whatever its length."""
+        return self.order, self.prefix, self.contains, self.after
+
+
+def rows_for(visible: int) -> int:
+    """Return how many rows to request: enough to scroll a little further, because each row costs the leader time."""
+    rows = PAGE_MIN
+    while rows < visible + PAGE_MIN // 2:
+        rows *= 2
+    return min(PAGE_MAX, rows)

@@ -1,0 +1,61 @@
+"""What the dashboard keeps between refreshes: its settings, the latest snapshot, rates and events."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from ticketing.tui.events import EventLog, KeyHistory
+from ticketing.tui.model import NodeView, Snapshot, age_ms
+from ticketing.tui.query import Query
+from ticketing.tui.rates import Rates
+from ticketing.tui.text import UNICODE, Glyphs
+
+
+@dataclass
+class DashboardState:
+    """The state that the application updates and the screens draw."""
+
+    query: Query = field(default_factory=Query)
+    glyphs: Glyphs = UNICODE
+    interval_s: float = 1.0
+    admin: bool = False
+    """Whether the keys that change the cluster are enabled."""
+    paused: bool = False
+    clock_ns: Callable[[], int] = time.monotonic_ns
+    snapshot: Snapshot | None = None
+    leader_seen_ns: int = 0
+    rates: Rates = field(default_factory=Rates)
+    log: EventLog = field(default_factory=EventLog)
+    key_history: KeyHistory = field(default_factory=KeyHistory)
+    handed_over: set[str] = field(default_factory=set)
+    """The keys whose holder changed in the latest refresh."""
+
+    def update(self, snapshot: Snapshot) -> None:
+        """Apply the result of a refresh."""
+        tokens = {lock.key: lock.token for lock in self.snapshot.locks.locks} if self.snapshot else {}
+        self.handed_over = {
+            lock.key for lock in snapshot.locks.locks if tokens.get(lock.key, lock.token) != lock.token
+        }
+        self.snapshot = snapshot
+        if self.leader is not None:
+            self.leader_seen_ns = self.leader.status_ns
+        self.rates.add(self.leader)
+        self.log.add(snapshot.cluster, snapshot.wall_ms)
+        if snapshot.key is not None and snapshot.key.key == self.query.key:
+            self.key_history.add(snapshot.key, snapshot.wall_ms)
+
+    @property
+    def leader(self) -> NodeView | None:
+        """The serving leader in the latest snapshot."""
+        return self.snapshot.cluster.leader_node if self.snapshot else None
+
+    def age_ms(self, then_ns: int) -> float | None:
+        """Return the age of data from `then_ns`, or None if there never was any."""
+        return age_ms(then_ns, self.clock_ns())
+
+    def is_stale(self, then_ns: int) -> bool:
+        """Whether data from `then_ns` is older than both two seconds and two and a half refresh intervals."""
+        age = self.age_ms(then_ns)
+        return age is None or age > max(2_000, 2_500 * self.interval_s)
