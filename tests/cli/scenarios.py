@@ -50,7 +50,7 @@ class Scenarios:
         @pytest.mark.parametrize(("command", "code", "prepare", "as_json"), self._cases)
         def test(fake_admin, run_cli, tmp_path, monkeypatch, command, code, prepare, as_json):
             arguments = prepare(Setup(fake_admin, tmp_path, monkeypatch))
-            actual, out, err = run_cli(*command.split(), *(["-o", "json"] if as_json else []), *arguments)
+            actual, out, err = run_cli(*command.split(), *(["--json"] if as_json else []), *arguments)
             assert actual == code, (out, err)
             assert "Traceback" not in err
             assert "error: unexpected" not in err
@@ -58,6 +58,7 @@ class Scenarios:
             if not as_json:
                 assert not out.startswith("{")
                 return
+            assert out
             for result in map(json.loads, out.splitlines()):
                 assert self._json_keys[command] <= set(result) or result["error"]["exit_code"] == code
 

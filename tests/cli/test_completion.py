@@ -11,7 +11,7 @@ import pytest
 
 from tests.cli.fake_admin import error, lock
 from tests.operations.needs import missing
-from ticketing.cli.app import COMMANDS
+from ticketing.cli.app import SECTIONS
 from ticketing.cli.main import main
 
 
@@ -39,12 +39,13 @@ def complete(capsys):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("", " ".join(COMMANDS)),
+        ("", " ".join(name for section in SECTIONS.values() for name in section)),
         ("rel", "release"),
         ("node can", "can-stop"),
         ("node restart --ro", "--rolling"),
         ("node stop --node ", "node-1 node-2 node-3"),
         ("node transfer-leader --to node-2", "node-2"),
+        ("node stop ", "node-1 node-2 node-3"),
         ("status -o j", "json"),
         ("acquire --le", "--lease"),
         ("acquire stock/", "stock/1 stock/2"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -9,48 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.cli.app import COMMANDS
-
 SECRET = "a-secret-that-nobody-may-see"
 pytestmark = pytest.mark.usefixtures("isolated")
-HELPED: list[list[str]] = [
-    *([name] for name in COMMANDS),
-    *(
-        ["node", name]
-        for name in ("start", "list", "stop", "can-stop", "transfer-leader", "restart", "replace")
-    ),
-    *(["locks", name] for name in ("list", "show", "revoke")),
-    *(["token", name] for name in ("list", "add", "use", "remove")),
-    *(["cert", name] for name in ("show", "renew", "add-ca", "use-ca", "remove-ca")),
-    *(["config", name] for name in ("check", "show")),
-]
-
-
-@pytest.mark.parametrize("words", HELPED, ids=" ".join)
-@pytest.mark.parametrize("option", ["-h", "--help"])
-def test_help_has_an_example(run_cli, words: list[str], option: str) -> None:
-    code, out, err = run_cli(*words, option)
-    assert (code, err) == (0, "")
-    assert out.startswith(f"Usage: ticketing {words[0]}")
-    assert "Example: ticketing " in " ".join(out.split())
-
-
-@pytest.mark.parametrize("words", [[], *HELPED], ids=" ".join)
-def test_examples_are_not_wrapped(run_cli, monkeypatch: pytest.MonkeyPatch, words: list[str]) -> None:
-    examples = []
-    for columns in ("80", "40"):
-        monkeypatch.setenv("COLUMNS", columns)
-        _, out, _ = run_cli(*words, "--help")
-        examples.append(out[out.index("  Example: ticketing ") :].splitlines())
-    assert examples[0] == examples[1]
-    assert max(map(len, examples[0])) <= 80
-
-
-def test_commands_are_listed(run_cli) -> None:
-    code, out, _ = run_cli("--help")
-    assert code == 0
-    for name in COMMANDS:
-        assert f"\n  {name} " in out
 
 
 @pytest.mark.parametrize(
@@ -117,6 +78,12 @@ def test_usage_errors_name_the_problem(run_cli, words: list[str], message: str, 
     assert message in lines[0]
     assert hint in "".join(line for line in lines if line.startswith("hint: "))
     assert "Traceback" not in err
+    code, out, err = (
+        run_cli(words[0], "--json", *words[1:]) if words[0] != "node" else run_cli(*words, "--json")
+    )
+    failure = json.loads(out)["error"]
+    assert (code, failure["code"], failure["exit_code"]) == (2, "usage", 2)
+    assert failure["message"] in err
 
 
 def test_missing_command_shows_help_and_exits_2(

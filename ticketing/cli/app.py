@@ -17,31 +17,26 @@ from ticketing.cli.options import example, new_app
 from ticketing.cli.output import write_line
 from ticketing.cli.typer_classes import lazy_group
 
-COMMANDS: dict[str, str] = {
-    "init": "init",
-    "node": "node.group",
-    "form": "form",
-    "config": "config",
-    "dev": "dev",
-    "demo": "demo",
-    "acquire": "acquire",
-    "release": "release",
-    "locks": "locks",
-    "status": "status",
-    "clock": "clock",
-    "doctor": "doctor",
-    "token": "tokens",
-    "cert": "cert",
-    "bench": "bench",
-    "completion": "completion",
-    "top": "top",
+SECTIONS = {
+    "Get started": {"demo": "demo", "dev": "dev", "init": "init", "completion": "completion"},
+    "Locks": {"acquire": "acquire", "release": "release", "locks": "locks"},
+    "Inspect": {"status": "status", "top": "top", "doctor": "doctor", "clock": "clock", "bench": "bench"},
+    "Operate": {
+        "node": "node.group",
+        "form": "form",
+        "config": "config",
+        "token": "tokens",
+        "cert": "cert",
+        "deploy": "deploy",
+    },
 }
+"""The commands by help section, each with its module in `cli.commands`."""
 
 # The base class of command-line errors is in click or in a private module of typer, depending on the version.
 _UsageError: Any = typer.BadParameter.__mro__[1]
 
 app = new_app(
-    cls=lazy_group(COMMANDS),
+    cls=lazy_group(SECTIONS),
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=example("ticketing demo", "Run `ticketing COMMAND --help` for a command's options."),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,6 +25,14 @@ class Invocation(NamedTuple):
     command: list[str] | None
     """The command to run under a lock: everything after the first `--`. None if there is no `--`."""
     debug: bool
+
+    @property
+    def asks_for_json(self) -> bool:
+        """Whether JSON output was requested. This also works on a command line that does not parse."""
+        return any(
+            word in ("--json", "--output=json", "-ojson") or (before in ("-o", "--output") and word == "json")
+            for before, word in itertools.pairwise(["", *self.words])
+        )
 
     @classmethod
     def split(cls, arguments: Sequence[str]) -> Invocation:

@@ -51,6 +51,8 @@ class CommandFailed(Exception):  # noqa: N818
         super().__init__(message)
         self.code = code
         self.hint = hint
+        self.kind = ExitCode(code).name.lower()
+        """The error code in JSON output. `--fail-code` changes only `code`."""
 
 
 def usage_error(message: str, *, hint: str = "") -> CommandFailed:
@@ -61,7 +63,8 @@ def usage_error(message: str, *, hint: str = "") -> CommandFailed:
 def say(text: str) -> None:
     """Print a message on standard error. A failure to print it does not stop the command."""
     with contextlib.suppress(OSError, ValueError):
-        print(text, file=sys.stderr, flush=True)
+        sys.stderr.write(text + "\n")  # One write, so that lines from several threads do not mix.
+        sys.stderr.flush()
 
 
 def warn(text: str) -> None:

@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 
+from ticketing.cli import output
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.errors import ExitCode, report_error, say
-from ticketing.cli.output import OutputClosed
+from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, report_error, say
 
 
 def run_command(command: Callable[[Invocation], int | None], invocation: Invocation) -> int | None:
     """Run a command and report what it raises. Only `--debug` shows a traceback."""
+    lines_before = output.lines_written
     try:
         return command(invocation)
-    except (OutputClosed, BrokenPipeError):
+    except (output.OutputClosed, BrokenPipeError):
         return ExitCode.READER_GONE
     except Exception as error:
         if invocation.debug:
             import traceback
 
             say(traceback.format_exc().rstrip())
+        if invocation.asks_for_json and output.lines_written == lines_before:
+            failure = as_failure(error)
+            details = {
+                "code": failure.kind,
+                "exit_code": failure.code,
+                "message": str(failure),
+                "hint": failure.hint,
+            }
+            with contextlib.suppress(output.OutputClosed, CommandFailed):
+                output.write_json({"error": details})
         return report_error(error)

@@ -31,6 +31,7 @@ ADDR = Option("--addr", "HOST:PORT", "A node's client address. Repeat it or use 
 TOKEN_FILE = Option("--token-file", "FILE", "Read the client token from this file.")
 TLS = Option("--tls", "MODE", f"{', '.join(TLS_WORDS)}, or a CA file.", suggestions=TLS_WORDS)
 OUTPUT = Option("--output -o", "FORMAT", "Print text or json.", "text", suggestions=("text", "json"))
+JSON = Option("--json", None, "Short for --output json.")
 KEY = Option("--key", "KEY", "Give the key here if it starts with a hyphen.")
 
 _CONNECTION = (CONFIG, ADDR, TOKEN_FILE, TLS)

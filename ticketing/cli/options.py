@@ -71,8 +71,8 @@ def find_node(access: AdminAccess, text: str) -> tuple[str, str]:
 
 
 def example(command: str, *notes: str) -> str:
-    """Return a help epilog: a command to copy, then further lines. The marker in front prevents line wrapping."""
-    return "\n".join(("\b", f"Example: {command}", *notes))
+    """Return a help epilog: a command to copy, then further lines."""
+    return "\n".join((f"Example: {command}", *notes))
 
 
 def new_app(**settings: Any) -> typer.Typer:

@@ -16,6 +16,8 @@ from ticketing.protocol.fields import escaped
 _FIRST_MARK = "\u0300"
 """Every character below the first combining mark is one cell wide, so most tables avoid the slow import of rich."""
 
+lines_written = 0
+
 
 class OutputClosed(Exception):  # noqa: N818
     """The reader closed the pipe. The command ends without a message."""
@@ -23,6 +25,8 @@ class OutputClosed(Exception):  # noqa: N818
 
 def write_line(text: str = "") -> None:
     """Write and flush one line. Raise `OutputClosed` or `CommandFailed` if that fails."""
+    global lines_written  # noqa: PLW0603 - it describes the one standard output
+    lines_written += 1
     try:
         sys.stdout.write(text + "\n")
         sys.stdout.flush()

@@ -58,4 +58,10 @@ def caught_signals() -> Iterator[deque[int]]:
                 restore.callback(
                     signal.signal, number, signal.signal(number, lambda n, _: received.append(n))
                 )
+        # `node start` blocks SIGHUP from its first moment.
+        restore.callback(
+            signal.pthread_sigmask,
+            signal.SIG_SETMASK,
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP}),
+        )
         yield received

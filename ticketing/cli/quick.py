@@ -10,7 +10,7 @@ import argparse
 import importlib
 
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.option_table import LOCK_COMMANDS
+from ticketing.cli.option_table import JSON, LOCK_COMMANDS
 
 
 def run_without_typer(invocation: Invocation) -> int | None:
@@ -19,7 +19,7 @@ def run_without_typer(invocation: Invocation) -> int | None:
     if name not in LOCK_COMMANDS or "--" in words:
         return None
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
-    for option in LOCK_COMMANDS[name]:
+    for option in (*LOCK_COMMANDS[name], JSON):
         if option.metavar is None:
             parser.add_argument(*option.flags.split(), action="store_true")
         else:
@@ -32,5 +32,7 @@ def run_without_typer(invocation: Invocation) -> int | None:
     # Before Python 3.13, argparse turns `--key=--` into an empty list.
     if any(word.startswith("-") for word in arguments) or any(word.endswith("=--") for word in words):
         return None
+    if vars(options).pop(JSON.name):
+        options.output = "json"
     options.arguments = arguments
     return int(importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation))

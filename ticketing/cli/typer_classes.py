@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import difflib
 import importlib
-from collections.abc import Mapping
-from typing import Any
+import sys
+from collections.abc import Collection, Mapping
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from ticketing.cli.errors import ExitCode, say
+from ticketing.cli.completers import complete_node
+from ticketing.cli.errors import ExitCode, say, use_color
+from ticketing.cli.help import render_help
+from ticketing.cli.option_table import JSON
 from ticketing.cli.output import write_line
 
 
@@ -25,21 +29,61 @@ class _Help:
 
 def _show_help(ctx: Any, _option: Any, given: bool) -> None:
     if given and not ctx.resilient_parsing:
-        write_line(ctx.get_help())
+        write_line(render_help(ctx, color=use_color(sys.stdout.isatty())))
         raise typer.Exit
 
 
+def _shorthands(
+    json_switch: Annotated[bool, typer.Option(JSON.flags, help=JSON.help)] = False,
+    node_argument: Annotated[str | None, typer.Argument(metavar="[N]", autocompletion=complete_node)] = None,
+) -> None:
+    """Declare the parameters that `Command` adds. A signature is typer's only stable way to create them."""
+
+
 class Command(_Help, TyperCommand):
-    """A command without subcommands."""
+    """A command that accepts `--json` for `--output json`, and `2` for `--node 2` or `--to 2`."""
+
+    def __init__(self, *args: Any, **settings: Any) -> None:
+        super().__init__(*args, **settings)
+        template = typer.Typer(add_completion=False)
+        template.command()(_shorthands)
+        json_switch, node_argument = typer.main.get_command(template).params
+        options = {flag: parameter for parameter in self.params for flag in parameter.opts}
+        self._output: Any = options.get("--output")
+        self._node: Any = options.get("--node") or options.get("--to")
+        self._node_required = False
+        if self._output is not None:
+            self.params.append(json_switch)
+        if self._node is not None and all(parameter.param_type_name == "option" for parameter in self.params):
+            self._node_required, self._node.required = self._node.required, False
+            self.params.append(node_argument)
+
+    def invoke(self, ctx: Any) -> Any:
+        """Move the shorthands' values to the options that they stand for, and run the command."""
+        if ctx.params.pop("json_switch", False):
+            ctx.params[self._output.name] = "json"
+        if (node := ctx.params.pop("node_argument", None)) is not None:
+            if ctx.params[self._node.name]:
+                ctx.fail(f"The node is given twice, as an argument and with {self._node.opts[0]}.")
+            ctx.params[self._node.name] = (node,) if self._node.multiple else node
+        if self._node_required and ctx.params[self._node.name] is None:
+            ctx.fail(f"The node is missing: give it as an argument or with {self._node.opts[0]}.")
+        return super().invoke(ctx)
 
 
 class Group(_Help, TyperGroup):
     """A command with subcommands."""
 
+    sections: Mapping[str, Collection[str]] = {}
+
+    def section_of(self, name: str) -> str:
+        """Return the title under which the help lists a subcommand."""
+        return next((title for title, names in self.sections.items() if name in names), "Commands")
+
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Treat a missing subcommand as a usage error that shows the help."""
         if not args and not ctx.resilient_parsing:
-            say(ctx.get_help())
+            say(render_help(ctx, color=use_color(sys.stderr.isatty())))
             raise typer.Exit(ExitCode.USAGE)
         return super().parse_args(ctx, args)
 
@@ -52,10 +96,16 @@ class App(typer.Typer):
         return super().command(name, cls=Command, **settings)
 
 
-def lazy_group(modules: Mapping[str, str]) -> type[TyperGroup]:
-    """Return a group class. `modules` maps command names to modules below `cli.commands` that define `app`."""
+def lazy_group(table: Mapping[str, Mapping[str, str]]) -> type[Group]:
+    """Return a group class that imports each subcommand when it is needed.
+
+    `table` maps help sections to command names, and those to the modules below `cli.commands` that define `app`.
+    """
+    modules = {name: module for section in table.values() for name, module in section.items()}
 
     class LazyGroup(Group):
+        sections = table
+
         def list_commands(self, _ctx: Any) -> list[str]:
             return list(modules)
 

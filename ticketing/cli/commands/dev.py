@@ -22,13 +22,16 @@ from ticketing.inputs.client_file import read_client_file
 app = new_app()
 
 
-@app.command(epilog=example("ticketing dev --top"))
+@app.command(epilog=example("ticketing dev --no-auth --client-port 5225"))
 def dev(
     nodes: Annotated[str, typer.Option("--nodes", metavar="N", help="The number of nodes: 1, 3 or 5.")] = "3",
     client_port: Annotated[
         str, typer.Option(metavar="PORT", help="The first of consecutive client ports. 0 picks free ports.")
     ] = "0",
     top: Annotated[bool, typer.Option("--top", help="Show the dashboard, with sample load.")] = False,
+    no_auth: Annotated[
+        bool, typer.Option("--no-auth", help="Accept local clients without a client token.")
+    ] = False,
     output: Output = "text",
 ) -> int:
     """Run a temporary cluster for development.
@@ -47,7 +50,9 @@ def dev(
     first = whole_number(client_port, "--client-port", 0, PORT_MAX - count)
     with (
         caught_signals() as stop,
-        DevCluster(count, ports=[first + n for n in range(count)] if first else ()) as cluster,
+        DevCluster(
+            count, ports=[first + n for n in range(count)] if first else (), auth=not no_auth
+        ) as cluster,
     ):
         say(f"Starting {count} node{'s' if count > 1 else ''} in {cluster.folder}.")
         view = cluster.wait_for(lambda: bool(stop) or cluster.view(), "a leader")

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.processes import START_S, NodeProcess, stop_nodes
@@ -37,13 +39,15 @@ class DevNode(NodeProcess):
 class DevCluster:
     """A context manager that runs nodes in a temporary directory, and removes both on exit."""
 
-    def __init__(self, nodes: int = 3, *, ports: Sequence[int] = ()) -> None:
-        """`ports` are the client ports. By default, free ports are chosen."""
+    def __init__(self, nodes: int = 3, *, ports: Sequence[int] = (), auth: bool = True) -> None:
+        """`ports` are the client ports. By default, free ports are chosen. `auth` requires a client token."""
         self.folder = Path(tempfile.gettempdir()) / f"ticketing-dev-{secrets.token_hex(6)}"
         self.home = self.folder / CLUSTER_FOLDER
         self.config = self.home / CLIENT_FILE
         self.admin_config = self.home / ADMIN_FILE
         self.cluster = _plan(ports or [0] * nodes)
+        if not auth:
+            self.cluster = msgspec.structs.replace(self.cluster, client_token="")
         self.nodes: list[DevNode] = []
 
     def __enter__(self) -> DevCluster:

@@ -8,10 +8,12 @@ import select
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from ticketing.cli.errors import CommandFailed
+from ticketing.cli.errors import CommandFailed, ExitCode, say
+from ticketing.cli.local.owner import node_owner
 from ticketing.cli.polling import attempts
 from ticketing.cli.process_control import die_with_parent
 from ticketing.config.directory.ownership import give_to_owner
@@ -39,77 +41,138 @@ class NodeProcess:
 
     process: subprocess.Popen[bytes]
 
-    def __init__(self, name: str, file: Path) -> None:
+    def __init__(
+        self, name: str, file: Path, *options: str, detach: bool = False, echo: bool = False
+    ) -> None:
+        """Prepare the start, and fail if the node's owner could not start it.
+
+        Unless it is detached, the node dies with this process. With `echo`, it logs to our standard error.
+        """
         self.name = name
         self.file = file.absolute()
         self.log = self.file.parent / LOG
+        self._command = [
+            sys.executable,
+            "-m",
+            "ticketing",
+            "node",
+            "start",
+            "--config",
+            str(self.file),
+            *options,
+        ]
+        self._detach = detach
+        self._echo = threading.Thread(target=self._copy_log, daemon=True) if echo else None
+        self._owner = node_owner(self.file)
+        self._log_start = 0
+        self._started = False
 
     @property
     def pid(self) -> int:
         """The process id."""
         return self.process.pid
 
-    def start(
-        self, *options: str, detach: bool = False, output: int | None = None, pass_fds: Sequence[int] = ()
-    ) -> None:
-        """Start the node. Unless it is detached, it dies with this process. `output` defaults to its log file."""
+    def start(self, ready_fd: int | None = None) -> None:
+        """Start the process. It writes a line to `ready_fd` once it listens."""
         with contextlib.ExitStack() as cleanup:
-            if output is None:
+            output = subprocess.PIPE
+            if self._echo is None:
                 output = _open_log(self.log.parent)
                 cleanup.callback(os.close, output)
+                self._log_start = os.fstat(output).st_size
             self.process = subprocess.Popen(  # noqa: S603
-                [sys.executable, "-m", "ticketing", "node", "start", "--config", str(self.file), *options],
+                self._command + ([] if ready_fd is None else ["--ready-fd", str(ready_fd)]),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                pass_fds=pass_fds,
+                pass_fds=() if ready_fd is None else (ready_fd,),
                 start_new_session=True,
-                preexec_fn=None if detach else die_with_parent(),  # noqa: PLW1509
+                preexec_fn=None if self._detach else die_with_parent(),  # noqa: PLW1509
+                **(self._owner.popen_options() if self._owner else {}),
             )
-        if detach:
+        self._started = True
+        if self._echo is not None:
+            self._echo.start()
+        if self._detach:
             _detached.append(self.process)
 
     def running(self) -> bool:
         """Return whether the process is alive."""
-        return self.process.poll() is None
+        return self._started and self.process.poll() is None
 
     def send(self, number: int) -> None:
         """Send a signal if the process is alive."""
         self.process.send_signal(number)
 
+    def exit_code(self) -> int:
+        """Wait for the exit and the last log lines. Return the code as a shell reports it."""
+        status = self.process.wait()
+        if self._echo is not None:
+            self._echo.join(0.1)
+        return 128 - status if status < 0 else status
+
     def failure(self) -> CommandFailed:
         """Describe an unexpected exit, with the end of the log."""
-        return CommandFailed(f"{self.name} exited with code {self.process.wait()}:\n{last_lines(self.log)}")
+        code = self.exit_code()
+        log = "; see its log above" if self._echo else f":\n{last_lines(self.log, start=self._log_start)}"
+        own_code = code if code in (ExitCode.USAGE, ExitCode.REMOVED) else ExitCode.FAILURE
+        return CommandFailed(f"{self.name} exited with code {code}{log}", own_code)
+
+    def _copy_log(self) -> None:
+        assert self.process.stdout is not None
+        with self.process.stdout as lines:
+            for line in lines:
+                # JSON lines name their node themselves and must stay parsable.
+                say(
+                    ("" if line.startswith(b"{") else f"{self.name} | ")
+                    + line.decode(errors="replace").rstrip()
+                )
 
 
-def stop_nodes(nodes: Sequence[NodeProcess]) -> None:
-    """Stop nodes cleanly, without waiting for the leader's approval."""
-    for node in nodes:
-        # A second stop signal skips the approval. The two differ, because equal pending signals merge.
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCONT):
+def start_nodes(nodes: Sequence[NodeProcess], cancelled: Callable[[], bool] = bool) -> None:
+    """Start nodes together, and return when all of them listen or the caller has cancelled."""
+    with contextlib.ExitStack() as cleanup:
+        starting = {}
+        for node in nodes:
+            read, write = os.pipe()
+            cleanup.callback(os.close, read)
+            with os.fdopen(write, "wb"):
+                node.start(write)
+            starting[read] = node
+        for _ in attempts(START_S, 0.02):
+            for read in select.select(list(starting), [], [], 0)[0]:
+                node = starting.pop(read)
+                if not os.read(read, 1):
+                    raise node.failure()
+            if not starting or cancelled():
+                return
+    slow = ", ".join(f"{node.name} (process {node.pid})" for node in starting.values())
+    raise CommandFailed(f"{slow} did not start listening within {START_S:g} s", hint="check the node's log")
+
+
+def stop_nodes(nodes: Sequence[NodeProcess], approval_s: float = 0) -> None:
+    """Stop nodes cleanly, giving them `approval_s` seconds to get the leader's approval first."""
+    nodes = [node for node in nodes if node.running()]
+    # A second stop signal skips the approval. The two differ, because equal pending signals merge.
+    for number, wait_s in (
+        (signal.SIGTERM, approval_s),
+        (signal.SIGINT, STOP_S - approval_s),
+        (signal.SIGKILL, 0),
+    ):
+        for node in nodes:
             node.send(number)
-    for _ in attempts(STOP_S, 0.02):
-        if not any(node.running() for node in nodes):
-            return
+            node.send(signal.SIGCONT)
+        for _ in attempts(wait_s, 0.02):
+            if not any(node.running() for node in nodes):
+                break
     for node in nodes:
-        node.send(signal.SIGKILL)
-        node.process.wait()
+        node.exit_code()
 
 
 def start_detached(folder: Path) -> int:
     """Start a directory's node in the background, and return its pid once it listens."""
-    node = NodeProcess(f"the node in {folder}", folder / NODE_FILE)
-    read, write = os.pipe()
-    with os.fdopen(read, "rb", buffering=0) as ready:
-        with os.fdopen(write, "wb"):
-            node.start("--ready-fd", str(write), detach=True, pass_fds=[write])
-        if not select.select([ready], [], [], START_S)[0]:
-            message = (
-                f"{node.name} is running as process {node.pid}, but is not listening after {START_S:g} s"
-            )
-            raise CommandFailed(message, hint=f"see {node.log}")
-        if not ready.read(1):
-            raise node.failure()
+    node = NodeProcess(f"the node in {folder}", folder / NODE_FILE, detach=True)
+    start_nodes([node])
     return node.pid
 
 
@@ -126,10 +189,10 @@ def running_directory(cluster: Path, name: str) -> Path | None:
     return next((folder for folder in folders if node_pid(folder) is not None), None)
 
 
-def last_lines(log: Path, count: int = 5) -> str:
-    """Return the end of a log, for an error message."""
+def last_lines(log: Path, count: int = 5, start: int = 0) -> str:
+    """Return the end of a log after byte `start`, for an error message."""
     with contextlib.suppress(OSError), log.open("rb") as file:
-        file.seek(max(log.stat().st_size - _TAIL_BYTES, 0))
+        file.seek(max(log.stat().st_size - _TAIL_BYTES, start))
         return "\n".join(file.read(_TAIL_BYTES).decode(errors="replace").splitlines()[-count:])
     return ""
 

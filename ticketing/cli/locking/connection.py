@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.locking.explain import describe_holder
+from ticketing.cli.locking.explain import describe_holder, with_diagnosis
 from ticketing.cli.output import printable
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags
@@ -104,7 +104,7 @@ async def wait_for_leader(broker: TicketBroker, access: Access, within_s: float)
     except TicketError as error:
         raise failure(error, access) from None
     else:
-        raise _unreached(access, waited_s)
+        raise with_diagnosis(_unreached(access, waited_s), access)
 
 
 def _unreached(access: Access, waited_s: float) -> CommandFailed:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.cells import seconds
+from ticketing.cli.errors import CommandFailed
 from ticketing.cli.output import printable
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
@@ -34,6 +35,21 @@ def describe_holder(access: Access, key: str) -> str:
                 f"{name} (fencing token {lock.token}, lease expires in {seconds(lock.lease_left_ms)}{queue})"
             )
     return ""
+
+
+def with_diagnosis(failure: CommandFailed, access: Access) -> CommandFailed:
+    """Add the cluster's state and the next step to a failure, unless the cluster is serving."""
+    with contextlib.suppress(*_UNAVAILABLE):
+        admin = _admin_access(access)
+        from ticketing.admin.client import diagnose_replies, fetch_statuses
+
+        replies = fetch_statuses(admin, timeout_s=TIMEOUT_S)
+        diagnosis = diagnose_replies(replies)
+        if diagnosis.advice and not any(reply.error and reply.error.refused for reply in replies):
+            return CommandFailed(
+                f"{failure}\ncluster state: {diagnosis.summary}", failure.code, hint=diagnosis.advice
+            )
+    return failure
 
 
 def _admin_access(access: Access) -> AdminAccess:

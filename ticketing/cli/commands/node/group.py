@@ -7,7 +7,7 @@ from ticketing.cli.typer_classes import lazy_group
 
 _COMMANDS = ("start", "list", "stop", "can-stop", "transfer-leader", "restart", "replace")
 
-app = new_app(cls=lazy_group({name: f"node.{name.replace('-', '_')}" for name in _COMMANDS}))
+app = new_app(cls=lazy_group({"Commands": {name: f"node.{name.replace('-', '_')}" for name in _COMMANDS}}))
 
 
 @app.callback(epilog=example("ticketing node list"))

@@ -2,60 +2,175 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import sys
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
-from ticketing.cli.errors import say, warn
-from ticketing.cli.options import (
-    Node,
-    example,
-    new_app,
-)
+from ticketing.cli.arguments import seconds, wants_json
+from ticketing.cli.completers import choices
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.local.foreground import run_in_foreground
+from ticketing.cli.local.nodes import LocalNodes
+from ticketing.cli.local.owner import node_owner
+from ticketing.cli.local.startup import WAIT_S, Startup
+from ticketing.cli.options import Node, Output, example, new_app
+from ticketing.cli.output import write_json, write_line
+from ticketing.cli.process_control import in_terminal_foreground
+from ticketing.config.directory.find import choose_node, node_files
+from ticketing.config.load import load_node
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
+from ticketing.inputs.problems import ConfigError
+
+_LOG_FORMATS = ("text", "json", "auto")
 
 app = new_app()
 
 
-@app.command(epilog=example("ticketing node start --node 2"))
+@app.command(epilog=example("ticketing node start --all --detach"))
 def start(
     node: Node = None,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Start every local node that is not running.")
+    ] = False,
+    detach: Annotated[
+        bool,
+        typer.Option("--detach", "-d", help="Run in the background, and return when the cluster serves."),
+    ] = False,
+    wait: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="With --detach, give up waiting after this long.")
+    ] = None,
     config: Annotated[
-        Path | None, typer.Option("--config", metavar="FILE", help="A node.toml, or a folder with nodes.")
+        Path | None, typer.Option(metavar="FILE", help="A node.toml, its directory, or a cluster directory.")
     ] = None,
     rejoin: Annotated[
         bool,
         typer.Option(
             "--rejoin/--no-rejoin",
-            help="Where an earlier process ended: take its place under a new NodeId, or stop and say so.",
+            help="Replace this node's earlier process in the cluster (the default), or exit instead.",
         ),
     ] = True,
-    ready_fd: Annotated[
-        int | None,
+    log_format: Annotated[
+        str | None,
         typer.Option(
-            metavar="FD", help="A descriptor that gets one JSON line when the node listens.", hidden=True
+            metavar="FORMAT",
+            help="text, json or auto. Default: as in node.toml.",
+            autocompletion=choices(*_LOG_FORMATS),
         ),
     ] = None,
+    ready_fd: Annotated[
+        int | None, typer.Option(metavar="FD", help="Write one JSON line here once listening.", hidden=True)
+    ] = None,
+    output: Output = "text",
 ) -> int:
-    """Run a node in the foreground: the one of this folder, or the lowest here that is not running."""
-    from ticketing.config.directory.find import choose_node
-    from ticketing.config.directory.ownership import strangers_warning
-    from ticketing.config.load import load_node
+    """Start one node, or all nodes on this machine.
 
-    chosen = choose_node(Path.cwd(), config, node)
-    if chosen.note:
-        say(chosen.note)
-    loaded = load_node(chosen.file, rejoin=None if rejoin else False)
-    for problem in loaded.warnings:
-        if problem.key != "tls":  # the node itself says so of each listener, in its log
-            warn(str(problem))
-    if strange := strangers_warning(loaded.settings.state_dir):
-        warn(strange)
+    Without a node name, start the node in this directory, or the first stopped one in this cluster directory or in
+    ./ticketing-cluster. If root starts another user's node, the node runs as that user.
 
+    If every node is on this machine and the majority was stopped or lost, --all also forms a new domain (a new
+    lifetime of the cluster, without the old locks). It serves as soon as no old lease can be valid. One Ctrl-C stops
+    the nodes that --all started.
+
+    --detach logs to node.log in each node's directory. It exits with 7 if the cluster does not serve, and with 9 if a
+    node does not join. The nodes keep running in both cases.
+    """
+    as_json = wants_json(output)
+    if everything and node is not None:
+        raise usage_error("give either a node or --all")
+    if not detach and (as_json or wait is not None):
+        raise usage_error("--wait and JSON output need --detach", hint="for JSON logs, use --log-format json")
+    if log_format not in (None, *_LOG_FORMATS):
+        raise usage_error(f"--log-format must be one of {', '.join(_LOG_FORMATS)}, not {log_format!r}")
+    wait_s = WAIT_S if wait is None else seconds(wait, "--wait", 0, 86_400)
+    options = [*(() if rejoin else ["--no-rejoin"]), *(["--log-format", log_format] if log_format else ())]
+    config, cluster = _locate(config)
+    if everything and cluster is not None:
+        local = LocalNodes.find(cluster, *options)
+    else:
+        chosen = choose_node(Path.cwd(), config, node)
+        if chosen.note:
+            say(chosen.note)
+        if not everything and not detach:
+            siblings = _report_stopped_siblings(cluster, chosen.file, options)
+            if (
+                siblings
+                and node is None
+                and ready_fd is None
+                and sys.stdin.isatty()
+                and in_terminal_foreground()
+            ):
+                return run_in_foreground(*siblings)
+            return _run_node(chosen.file.absolute(), rejoin=rejoin, log_format=log_format, ready_fd=ready_fd)
+        local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
+    return _detach(local, wait_s, as_json=as_json) if detach else run_in_foreground(local)
+
+
+def _locate(config: Path | None) -> tuple[Path | None, Path | None]:
+    """Return the path in which to look for nodes, and the same path if it is a cluster directory."""
+    named = os.environ.get("TICKETING_CONFIG")
+    for path in (
+        [config] if config else [Path.cwd(), Path.cwd() / CLUSTER_FOLDER, *([Path(named)] if named else ())]
+    ):
+        if path.name in (CLIENT_FILE, ADMIN_FILE):
+            path = path.parent
+        if os.access(path / NODE_FILE, os.F_OK):
+            return path, None
+        if node_files(path):
+            return path, path
+    return config, None
+
+
+def _report_stopped_siblings(
+    cluster: Path | None, file: Path, options: list[str]
+) -> tuple[LocalNodes, str] | None:
+    """If other local nodes are stopped, say so, and return the local nodes and this node's name."""
+    # A problem with another node's files must not keep this node from starting.
+    with contextlib.suppress(ConfigError, CommandFailed):
+        if cluster is not None:
+            local, name = LocalNodes.find(cluster, *options), load_node(file).settings.node.place
+            if name in local.nodes and (others := [other for other in local.stopped() if other != name]):
+                say(
+                    f"Not running: {', '.join(others)}. A new cluster waits for every node;"
+                    " `ticketing node start --all` starts them."
+                )
+                return local, name
+    return None
+
+
+def _detach(local: LocalNodes, wait_s: float, *, as_json: bool) -> int:
+    startup = Startup(local)
+    started = local.start(list(local.nodes), detach=True)
+    for node in started:
+        say(f"Started {node.name} (pid {node.pid}), logging to {node.log}")
+    if not started:
+        say(f"Already running: {', '.join(local.nodes)}.")
+    leader = startup.wait(started, wait_s)
+    if as_json:
+        nodes = [{"place": node.name, "pid": node.pid, "log": str(node.log)} for node in started]
+        write_json({"domain": leader.domain, "leader": leader.place, "started": nodes})
+    else:
+        write_line(f"The cluster is serving, and {leader.place} is the leader.")
+    return ExitCode.DONE
+
+
+def _run_node(file: Path, *, rejoin: bool, log_format: str | None, ready_fd: int | None) -> int:
     from ticketing.server.run import run_node
 
+    if owner := node_owner(file):
+        say(f"Running as {owner.name}, who owns the node's files.")
+        owner.become()
+    loaded = load_node(file, rejoin=None if rejoin else False)
+    for problem in loaded.warnings:
+        if problem.key != "tls":  # The node logs this warning itself, for each listener.
+            warn(str(problem))
+    overrides = {"log_format": log_format} if log_format else {}
     return run_node(
-        loaded.settings,
+        msgspec.structs.replace(loaded.settings, **overrides),
         ready_fd=ready_fd,
-        load=lambda: load_node(chosen.file).settings,
+        load=lambda: msgspec.structs.replace(load_node(file).settings, **overrides),
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -13,6 +14,7 @@ from ticketing.admin.leader import new_id
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, as_failure, usage_error, warn
+from ticketing.cli.local.processes import node_pid
 from ticketing.cli.options import (
     AdminConfig,
     Config,
@@ -20,7 +22,7 @@ from ticketing.cli.options import (
     Output,
     Reason,
     Yes,
-    admin_access,
+    admin_access_and_directory,
     example,
     find_node,
     new_app,
@@ -53,9 +55,10 @@ def stop(
     the exit code is 1. --all needs no approval and asks for confirmation.
     """
     as_json = wants_json(output)
-    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
     if everything == (node is not None):
         raise usage_error("give either a node or --all", hint="for example: ticketing node stop 2")
+    pids = {name: node_pid(cluster / name) for name, _ in access.nodes}
     if node is None:
         results = _stop_all(access, yes=yes, reason=reason)
     else:
@@ -63,6 +66,8 @@ def stop(
         stop_node(access, name, address, reason=reason)
         results = {name: None}
     stopped = [name for name, error in results.items() if error is None]
+    for name in stopped:
+        wait_until_unlocked(cluster / name, pids[name])
     if as_json:
         write_json({"stopped": stopped})
     else:
@@ -109,6 +114,14 @@ def wait_until_gone(access: AdminAccess, name: str, address: str, incarnation: o
     raise CommandFailed(
         f"{name} agreed to stop but is still running after {EXIT_S:g} s", hint="check its log"
     )
+
+
+def wait_until_unlocked(folder: Path, pid: int | None) -> None:
+    """Wait until a local node can be started again. It unlocks its directory a moment after it closes its ports."""
+    if pid is not None and all(node_pid(folder) == pid for _ in attempts(EXIT_S, 0.02)):
+        raise CommandFailed(
+            f"process {pid} is still running in {folder} after {EXIT_S:g} s", hint="check its log"
+        )
 
 
 def _stop_all(access: AdminAccess, *, yes: bool, reason: str) -> dict[str, BaseException | None]:
