@@ -1,8 +1,9 @@
-"""The admin plane of a cluster of real processes (docs/reference/admin-api.md)."""
+"""The admin API of a cluster of real processes."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
 from functools import partial
@@ -11,25 +12,21 @@ from typing import Any
 from tests.e2e.cluster import Cluster, NodeProcess
 from tests.e2e.conftest import MakeCluster, OpenSession
 from tests.e2e.waiting import until_told
-from tests.server.asking import EventReader, ask, ask_raw
-from ticketing.node.settings import OperatorCommand
+from tests.server.admin.raw_http import EventReader, request, request_raw
 from ticketing.node.state_files import REPLACE
-from ticketing.server.state_dir import command_content, store
 
 
 async def get(node: NodeProcess, path: str) -> Any:
-    status, answer = await ask(node.admin, "GET", path, token=node.admin_token)
-    assert status == 200, answer
-    return answer
+    status, response = await request(node.admin, "GET", path, token=node.admin_token)
+    assert status == 200, response
+    return response
 
 
-async def do(node: NodeProcess, method: str, path: str, **body: object) -> tuple[int, Any]:
-    return await ask(node.admin, method, path, body, token=node.admin_token)
+async def command(node: NodeProcess, method: str, path: str, **body: object) -> tuple[int, Any]:
+    return await request(node.admin, method, path, body, token=node.admin_token)
 
 
-async def test_locks_are_listed_shown_and_revoked_and_others_name_the_leader(
-    cluster: Cluster, open_session: OpenSession
-) -> None:
+async def test_lock_routes_and_follower_redirects(cluster: Cluster, open_session: OpenSession) -> None:
     leader = await cluster.whole()
     follower = cluster.others(leader)[0]
     session = await open_session(leader)
@@ -40,15 +37,15 @@ async def test_locks_are_listed_shown_and_revoked_and_others_name_the_leader(
     for node in cluster.nodes:
         page = await until_told(partial(_all_listed, node), "every node knows the holders")
         assert [lock["key"] for lock in page["locks"]] == [f"seat/{number}" for number in range(5)]
-    shown = await get(leader, "/v1/locks/seat%2F4")
-    assert shown["waiting"] == 1
-    status, answer = await ask(follower.admin, "GET", "/v1/locks/seat%2F4", token=follower.admin_token)
-    assert (status, answer["error"]["code"]) == (421, "not_leader")
-    assert answer["error"]["leader"]["admin"] == leader.admin
-    token = shown["lock"]["token"]
+    detail = await get(leader, "/v1/locks/seat%2F4")
+    assert detail["waiting"] == 1
+    status, response = await request(follower.admin, "GET", "/v1/locks/seat%2F4", token=follower.admin_token)
+    assert (status, response["error"]["code"]) == (421, "not_leader")
+    assert response["error"]["leader"]["admin"] == leader.admin
+    token = detail["lock"]["token"]
     path = "/v1/locks/seat%2F4/revoke"
-    status, answer = await do(leader, "POST", path, token=token, reason="holder hangs", id="one")
-    assert (status, answer["revoked"]) == (200, True)
+    status, response = await command(leader, "POST", path, token=token, reason="holder hangs", id="one")
+    assert (status, response["revoked"]) == (200, True)
     assert (await waiting).what == "G"
     for node in cluster.nodes:
         await until_told(partial(_logged, node, "lock revoked"), f"{node.place} has the audit line")
@@ -63,36 +60,36 @@ async def _logged(node: NodeProcess, event: str) -> bool:
     return event in node.log.read_text(errors="replace")
 
 
-async def test_a_revocation_repeated_at_the_next_leader_acts_once(
+async def test_revoke_repeated_on_the_next_leader_acts_once(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
     leader = await cluster.whole()
     session = await open_session(leader)
     granted = await session.acquire(b"k", wait=5, lease=200)
     body = {"token": str(granted.token), "reason": "x", "id": "same"}
-    assert (await do(leader, "POST", "/v1/locks/k/revoke", **body))[1]["revoked"] is True
-    status, _ = await do(leader, "POST", "/v1/transfer", to=None)
+    assert (await command(leader, "POST", "/v1/locks/k/revoke", **body))[1]["revoked"] is True
+    status, _ = await command(leader, "POST", "/v1/transfer", to=None)
     assert status == 200
     others = cluster.others(leader)
     second = await cluster.leader()
-    await until_told(lambda: _other_leads(cluster, leader), "the lead moves")
+    await until_told(lambda: _other_leads(cluster, leader), "leadership moves")
     second = await cluster.leader()
     assert second in others
-    status, answer = await do(second, "POST", "/v1/locks/k/revoke", **body)
-    assert (status, answer) == (200, {"revoked": None, "repeated": True})
+    status, response = await command(second, "POST", "/v1/locks/k/revoke", **body)
+    assert (status, response) == (200, {"revoked": None, "repeated": True})
 
 
 async def _other_leads(cluster: Cluster, former: NodeProcess) -> bool:
     return await cluster.leader() is not former
 
 
-async def test_metrics_and_events_tell_of_a_lost_leader(cluster: Cluster, open_session: OpenSession) -> None:
+async def test_metrics_and_events_report_a_failover(cluster: Cluster, open_session: OpenSession) -> None:
     leader = await cluster.whole()
     watched = cluster.others(leader)[0]
     reader = await EventReader.follow(watched.admin, "?kinds=leader,member", token=watched.admin_token)
     session = await open_session(leader)
     await session.acquire(b"k", wait=5, lease=60)
-    _, _, content = await ask_raw(leader.admin, "GET", "/metrics", token=leader.admin_token)
+    _, _, content = await request_raw(leader.admin, "GET", "/metrics", token=leader.admin_token)
     metrics = dict(line.rsplit(" ", 1) for line in content.decode().splitlines() if line[:1] != "#")
     assert float(metrics["ticketing_serving"]) == 1
     assert float(metrics["ticketing_redundancy"]) == 1
@@ -102,51 +99,47 @@ async def test_metrics_and_events_tell_of_a_lost_leader(cluster: Cluster, open_s
     leader.kill()
     seen: list[Any] = []
 
-    def told() -> bool:
+    def new_leader_reported() -> bool:
         leads = [event["leader"] for event in seen if event["kind"] == "leader" and event["leader"]]
         lost = any(event.get("redundancy") == 0 for event in seen)
         return lost and bool(leads) and leads[-1]["place"] != leader.place
 
     async with asyncio.timeout(15):
-        while not told():
+        while not new_leader_reported():
             seen += [line for line in await reader.lines() if line is not None]
     reader.close()
 
 
-async def test_a_living_node_is_replaced_from_another_folder_at_an_operators_word(cluster: Cluster) -> None:
+async def test_running_node_is_replaced_from_another_directory(cluster: Cluster) -> None:
     leader = await cluster.whole()
     old = cluster.others(leader)[0]
-    status, answer = await do(
+    status, response = await command(
         leader, "POST", f"/v1/members/{old.place}/replace", reason="disk broken", id="replace-1"
     )
-    assert status == 200, answer
-    change = answer["change"]
+    assert status == 200, response
+    change = response["change"]
     assert (change["state"], change["command_id"]) == ("announced", "replace-1")
     assert (await get(leader, "/v1/members"))["changes"] == [change]
-    fresh = _another_folder(
-        cluster, old, OperatorCommand(command_id="replace-1", who="ana", why="disk broken")
-    )
+    fresh = _replacement_node(cluster, old, {"command_id": "replace-1", "who": "ops", "why": "disk broken"})
     fresh.start()
     try:
         assert await old.ended(30) == 12
-        new = await until_told(
-            lambda: _voter(leader, old.place, fresh), "the new process fills the place", 30
-        )
+        new = await until_told(lambda: _voter(leader, old.place, fresh), "the new process is a voter", 30)
         assert int(new["node_id"]) == 4
         assert not (fresh.folder / "state" / REPLACE).exists()
-        # The former process's folder is of no use any more: its place is filled, and it is told so.
-        status, answer = await do(leader, "DELETE", f"/v1/members/{old.place}/replace")
-        assert (status, answer["error"]["code"]) == (409, "no_undo")
+        # A completed replacement cannot be undone.
+        status, response = await command(leader, "DELETE", f"/v1/members/{old.place}/replace")
+        assert (status, response["error"]["code"]) == (409, "no_undo")
     finally:
         fresh.end()
 
 
-def _another_folder(cluster: Cluster, old: NodeProcess, command: OperatorCommand) -> NodeProcess:
-    """What a new host gets: the same place at other addresses, no permit, and the operator's command."""
+def _replacement_node(cluster: Cluster, old: NodeProcess, command: dict) -> NodeProcess:
+    """Prepare a directory with the same node name, new addresses, no permit and the operator's command."""
     folder = cluster.folder / "spare"
     shutil.copytree(old.folder, folder, ignore=shutil.ignore_patterns("state", "node.log"))
     (folder / "state").mkdir(mode=0o700)
-    store(folder / "state", REPLACE, command_content(command))
+    (folder / "state" / REPLACE).write_text(json.dumps(command))
     text = (folder / "node.toml").read_text()
     for address in (old.client, old.peer, old.admin):
         host, _, port = address.rpartition(":")
@@ -166,42 +159,41 @@ async def _voter(leader: NodeProcess, place: str, fresh: NodeProcess) -> Any:
     return None
 
 
-async def test_one_may_stop_and_then_no_other(cluster: Cluster) -> None:
+async def test_only_one_of_three_nodes_may_stop(cluster: Cluster) -> None:
     leader = await cluster.whole()
     first, second = cluster.others(leader)
 
     async def may_stop() -> bool:
         return bool((await get(leader, f"/v1/can-stop?place={first.place}"))["can_stop"])
 
-    await until_told(may_stop, "a new leader gives leave after its first second")
-    status, answer = await do(first, "POST", "/v1/leave", place=first.place)
-    assert (status, answer) == (200, {"leave": True, "stopping": True})
+    await until_told(may_stop, "a new leader approves stops after its first second")
+    status, response = await command(first, "POST", "/v1/leave", place=first.place)
+    assert (status, response) == (200, {"leave": True, "stopping": True})
     assert await first.ended() == 0
 
-    answer = await get(leader, f"/v1/can-stop?place={second.place}")
-    assert answer["can_stop"] is False
-    assert answer["redundancy_after"] == -1
-    status, answer = await do(second, "POST", "/v1/leave")
-    assert (status, answer["error"]["code"]) == (409, "no_leave")
-    assert "voters would be left living" in answer["error"]["message"]
+    response = await get(leader, f"/v1/can-stop?place={second.place}")
+    assert response["can_stop"] is False
+    assert response["redundancy_after"] == -1
+    status, response = await command(second, "POST", "/v1/leave")
+    assert (status, response["error"]["code"]) == (409, "no_leave")
     assert second.running
     assert await cluster.leader([leader, second]) is leader
-    status, answer = await do(leader, "POST", f"/v1/members/{second.place}/replace")
-    assert (status, answer["error"]["code"]) == (409, "no_replace")
-    status, answer = await do(second, "POST", "/v1/leave", force=True)
-    assert (status, answer["stopping"]) == (200, True)
+    status, response = await command(leader, "POST", f"/v1/members/{second.place}/replace")
+    assert (status, response["error"]["code"]) == (409, "no_replace")
+    status, response = await command(second, "POST", "/v1/leave", force=True)
+    assert (status, response["stopping"]) == (200, True)
     assert await second.ended() == 0
 
 
-async def test_a_leader_leaves_after_giving_its_lead_away(cluster: Cluster) -> None:
+async def test_leader_transfers_leadership_before_it_stops(cluster: Cluster) -> None:
     leader = await cluster.whole()
-    status, answer = await do(leader, "POST", "/v1/leave")
-    assert (status, answer["leave"] if status == 200 else answer) == (200, True)
+    status, response = await command(leader, "POST", "/v1/leave")
+    assert (status, response["leave"] if status == 200 else response) == (200, True)
     assert await leader.ended() == 0
     assert await cluster.leader(cluster.others(leader)) is not leader
 
 
-async def test_a_clock_that_chrony_does_not_vouch_for_does_not_lead(make_cluster: MakeCluster) -> None:
+async def test_leader_with_an_unsynchronized_clock_steps_down(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     tool = cluster.folder / "chronyc"
     good = "A,a,3,0,0.000001,0,0,0,0,0,0.001,0.001,16,Normal"
@@ -216,10 +208,10 @@ async def test_a_clock_that_chrony_does_not_vouch_for_does_not_lead(make_cluster
     leader = await cluster.whole()
     assert "stratum 3" in (await get(leader, "/v1/clock"))["source"]
     (cluster.folder / f"{leader.place}.says").write_text(good.replace("Normal", "Not synchronised"))
-    await until_told(lambda: _other_leads(cluster, leader), "the lead goes to a node whose clock is good", 20)
+    await until_told(lambda: _other_leads(cluster, leader), "a node with a good clock leads", 20)
 
     async def closed() -> bool:
         clock = await get(leader, "/v1/clock")
         return (clock["gate"], clock["source"]) == ("closed", "chrony: not synchronised")
 
-    await until_told(closed, "the node that is off says so")
+    await until_told(closed, "the old leader reports its clock")

@@ -107,3 +107,8 @@ def test_drawing_needs_a_terminal() -> None:
 def test_only_the_live_dashboard_loads_textual(code: str) -> None:
     check = f"{code}; import sys; sys.exit('textual' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", check], check=False, timeout=30).returncode == 0
+
+
+def test_dev_top_needs_a_terminal():
+    assert main(["dev", "--top"]) == 2
+    assert main(["dev", "--top", "-o", "json"]) == 2

@@ -1,9 +1,9 @@
-"""The admin plane: HTTP and JSON for operators (`docs/reference/admin-api.md`, spec 9).
+"""The server side of the admin API (docs/reference/admin-api.md).
 
-Imported in a thread while the node runs already, since aiohttp takes long to load; connections wait in the
-listener's backlog until then.
+aiohttp is slow to import, so a thread imports this package after the node has started. Until then, connections wait
+in the listen backlog.
 """
 
-from ticketing.server.admin.plane import AdminServer
+from ticketing.server.admin.app import AdminServer
 
 __all__ = ["AdminServer"]

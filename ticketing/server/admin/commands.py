@@ -1,92 +1,99 @@
-"""What every command has in common: an id under which it acts once, and an audit line that says who, what, why."""
+"""What all admin commands share: deduplication by id, the audit log, and waiting for the node's callback."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Any
 
+import msgspec
 from aiohttp import web
 
-from ticketing.node.admin.preconditions import CannotError
-from ticketing.server.admin.answers import (
-    ID_CHARS_MAX,
-    REASON_CHARS_MAX,
-    RefusedError,
-    answer,
-    check_text,
-    refused,
-)
+from ticketing.node.errors import CannotError
+from ticketing.server.admin.messages import ApiError, check_text, json_response
 from ticketing.server.log import Log
 
-IDS_MAX = 1_024
-"""Commands whose answers are remembered."""
-OPERATOR_HEADER = "Ticketing-Operator"
+REMEMBERED_MAX = 1_024
+ID_CHARS_MAX = 64
+REASON_CHARS_MAX = 256
 OPERATOR_CHARS_MAX = 128
 
-Do = Callable[[], Awaitable[dict[str, object]]]
+Result = dict[str, object]
+Action = Callable[[], Awaitable[Result]]
+_CommandKey = tuple[str, str, str]
 
 
-class Commands:
-    """The commands of one node's plane."""
+class CommandBody(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """The fields that every command accepts."""
+
+    id: str = ""
+    reason: str = ""
+
+
+class CommandRunner:
+    """Runs and audits the commands that one node receives."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._answers: dict[tuple[str, str, str], dict[str, object]] = {}
-        self._running: dict[tuple[str, str, str], asyncio.Future[dict[str, object]]] = {}
+        self._results: dict[_CommandKey, Result] = {}
+        self._running: dict[_CommandKey, asyncio.Task[Result]] = {}
 
-    async def once(self, request: web.Request, command_id: str, reason: str, do: Do) -> web.Response:
-        """Carries out a command, or gives the answer of the one that had the same id at the same address.
+    async def run(self, request: web.Request, body: CommandBody, action: Action) -> web.Response:
+        """Run `action`, or return the result of an earlier command with the same id, method and path.
 
-        A refusal is not remembered: the same command may be tried again.
+        A failure is not remembered, so a rejected command can be retried.
         """
-        check_text("id", command_id, ID_CHARS_MAX)
-        check_text("reason", reason, REASON_CHARS_MAX)
-        if not command_id:
-            return answer(await self._carry_out(request, command_id, reason, do))
-        name = (request.method, request.path, command_id)
-        known = self._answers.get(name)
-        if known is not None:
-            return answer(known)
-        running = self._running.get(name)
-        if running is not None:
-            return answer(await asyncio.shield(running))
-        # A task of its own: a caller that hangs up does not leave the command half done.
-        task = asyncio.ensure_future(self._carry_out(request, command_id, reason, do))
-        self._running[name] = task
-        task.add_done_callback(lambda ended: self._ended(name, ended))
-        return answer(await asyncio.shield(task))
+        check_text("id", body.id, ID_CHARS_MAX)
+        check_text("reason", body.reason, REASON_CHARS_MAX)
+        if not body.id:
+            return json_response(await self._audited(request, body, action))
+        key = (request.method, request.path, body.id)
+        if key in self._results:
+            return json_response(self._results[key])
+        if key not in self._running:
+            # A separate task finishes the command even if the caller disconnects.
+            self._running[key] = asyncio.create_task(self._audited(request, body, action))
+            self._running[key].add_done_callback(lambda _: self._finished(key))
+        return json_response(await asyncio.shield(self._running[key]))
 
-    def _ended(self, name: tuple[str, str, str], ended: asyncio.Future[dict[str, object]]) -> None:
-        del self._running[name]
-        if ended.cancelled() or ended.exception() is not None:
-            return
-        self._answers[name] = ended.result()
-        if len(self._answers) > IDS_MAX:
-            del self._answers[next(iter(self._answers))]
+    def _finished(self, key: _CommandKey) -> None:
+        task = self._running.pop(key)
+        if not task.cancelled() and task.exception() is None:
+            self._results[key] = task.result()
+            if len(self._results) > REMEMBERED_MAX:
+                del self._results[next(iter(self._results))]
 
-    async def _carry_out(
-        self, request: web.Request, command_id: str, reason: str, do: Do
-    ) -> dict[str, object]:
-        facts = {
+    async def _audited(self, request: web.Request, body: CommandBody, action: Action) -> Result:
+        fields = {
             "command": f"{request.method} {request.path}",
-            "id": command_id,
-            "who": who_asks(request),
-            "why": reason,
+            "id": body.id,
+            "who": operator_of(request),
+            "why": body.reason,
         }
         try:
-            done = await do()
-        except CannotError as cannot:
-            self._log("audit", "admin command refused", **facts, reason=str(cannot))
-            raise refused(cannot) from None
-        except RefusedError as refusal:
-            self._log("audit", "admin command refused", **facts, reason=str(refusal))
+            result = await action()
+        except (CannotError, ApiError) as error:
+            self._log("audit", "admin command refused", **fields, reason=str(error))
             raise
-        self._log("audit", "admin command", **facts)
-        return done
+        self._log("audit", "admin command", **fields)
+        return result
 
 
-def who_asks(request: web.Request) -> str:
-    """Who gives a command: the address, and the name that the caller gives itself (all have the same token)."""
-    name = request.headers.get(OPERATOR_HEADER, "").strip()[:OPERATOR_CHARS_MAX]
+def operator_of(request: web.Request) -> str:
+    """Return the caller's address and self-declared name. The token cannot identify it, because operators share it."""
+    name = request.headers.get("Ticketing-Operator", "").strip()[:OPERATOR_CHARS_MAX]
     remote = request.remote or "unknown"
     return f"{name} at {remote}" if name and name.isprintable() else remote
+
+
+async def await_callback(
+    start: Callable[[Callable[[Any], None]], None], timeout_s: float | None = None
+) -> Any:
+    """Call `start` with a callback. Return the value that the callback receives, or None after `timeout_s`."""
+    results: asyncio.Queue[Any] = asyncio.Queue()
+    start(results.put_nowait)
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await results.get()
+    except TimeoutError:
+        return None

@@ -1,8 +1,7 @@
-"""Connections of the admin plane: TLS, who makes room for whom, and HTTP handed to aiohttp.
+"""Admin connections: TLS, admission control, and the hand-off to aiohttp.
 
-TLS is the shell's own (`server.net.connection`), so that what a stranger can cost is bounded on this port as on
-the others; what aiohttp sees is a transport of plain bytes. Whoever has shown the token once makes room for nobody:
-strangers come and go among themselves.
+TLS comes from `server.net.connection`, so an unauthenticated caller's cost is bounded as on the other ports, and
+aiohttp sees plain bytes. A connection that has presented the admin token is never evicted.
 """
 
 from __future__ import annotations
@@ -25,36 +24,38 @@ from ticketing.server.net.listener import Acceptor, network_of
 from ticketing.server.net.tls import TlsStream, reason_of
 
 CONNECTIONS_MAX = 64
-ACCEPTS_PER_TURN = 4
+ACCEPTS_PER_ITERATION = 4
 FIRST_REQUEST_S = 10.0
-"""From accept to the end of the first request's head, TLS included."""
+"""The time from accept to the end of the first request's headers, including the TLS handshake."""
 READ_BYTES = 4 * 1024
-"""What one read brings at most."""
-STRANGER_PIECE = 1024
-"""What aiohttp gets in one turn of whoever has not shown the token. Of each piece that is no HTTP it makes a text of
-several times its size, and it takes some turns to end the connection."""
-STRANGER_BYTES_MAX = 16 * 1024
-"""What it gets of them from one request's head to the next. More waits until the request is looked at."""
+"""The size of one read."""
+UNAUTHENTICATED_CHUNK = 1024
+"""Bytes passed to aiohttp per loop iteration before authentication.
+
+For each invalid chunk aiohttp builds an error text several times its size, and it takes a few iterations to close.
+"""
+UNAUTHENTICATED_BYTES_MAX = 16 * 1024
+"""Bytes passed to aiohttp per request before authentication. The rest waits until the request is handled."""
 USER_TIMEOUT_MS = 9_000
-"""TCP_USER_TIMEOUT: a reader of the events whose machine is gone holds its place no longer."""
+"""TCP_USER_TIMEOUT. It frees the slot of an event reader whose host has disappeared."""
 HIGH_WATER = 64 * 1024
 DRAIN_S = 1.0
 
 
 class AdminConnection(Connection, asyncio.BufferedProtocol):
-    """One connection with an operator, or with whoever has dialled the port."""
+    """One connection to the admin port."""
 
     __slots__ = (
-        "_full",
-        "_going_on",
+        "_backlog",
+        "_fed_bytes",
+        "_feed_scheduled",
         "_http",
-        "_rest",
+        "_paused",
         "_timer",
-        "_unasked",
         "authorized",
         "connections",
         "remote",
-        "source_tls",
+        "tls_context",
     )
 
     def __init__(self, connections: AdminConnections, remote: str, context: ssl.SSLContext | None) -> None:
@@ -62,30 +63,30 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         super().__init__(connections.loop, tls, high=HIGH_WATER, low=HIGH_WATER // 4, drain_s=DRAIN_S)
         self.connections = connections
         self.remote = remote
-        self.source_tls = context
-        """What the connection's TLS was made of, for aiohttp."""
+        self.tls_context = context
+        """aiohttp uses this to detect HTTPS."""
         self.authorized = False
-        """A request on it has shown the token."""
+        """Whether a request on this connection has presented the admin token."""
         self._http: web.RequestHandler | None = None
-        self._full = False
-        """aiohttp wants no more for now."""
-        self._rest = b""
-        """Read, and not aiohttp's yet: there is no other read meanwhile."""
-        self._going_on = False
-        """Some of `_rest` is handed on in the next turn."""
-        self._unasked = 0
-        """Bytes that aiohttp got since the last request's head."""
-        self._timer: asyncio.TimerHandle | None = self._loop.call_later(FIRST_REQUEST_S, self._overdue)
+        self._paused = False
+        """Whether aiohttp has paused reading."""
+        self._backlog = b""
+        """Received bytes that aiohttp has not seen yet. Reading pauses while there are any."""
+        self._feed_scheduled = False
+        """Whether `_feed` runs in the next loop iteration."""
+        self._fed_bytes = 0
+        """Bytes passed to aiohttp since the last request's headers."""
+        self._timer: asyncio.TimerHandle | None = self._loop.call_later(FIRST_REQUEST_S, self._timed_out)
 
-    def asked(self, *, authorized: bool) -> None:
-        """The head of a request has come."""
+    def request_started(self, *, authorized: bool) -> None:
+        """Record that a request's headers have arrived."""
         self.authorized |= authorized
-        self._unasked = 0
+        self._fed_bytes = 0
         self._cancel_timer()
-        if self._rest:
-            self._go_on_soon()
+        if self._backlog:
+            self._schedule_feed()
 
-    def _overdue(self) -> None:
+    def _timed_out(self) -> None:
         self._timer = None
         self.connections.log("info", "no admin request in time", remote=self.remote)
         self.abort()
@@ -96,60 +97,64 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
             self._timer = None
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002, D102
-        return self.connections.room
+        return self.connections.read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:  # noqa: D102
-        self.data_received(bytes(self.connections.room[:nbytes]))
+        self.data_received(bytes(self.connections.read_buffer[:nbytes]))
 
     def shaking(self, data: bytes) -> None:  # noqa: D102
         self.connections.handshakes.add(self, data)
 
-    def shake_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
+    def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
         log = self.connections.log
-        log("warning", "TLS with an operator failed", remote=self.remote, reason=reason_of(error))
-
-    tls_failed = shake_failed
+        log(
+            "warning",
+            "TLS with an operator failed",
+            message="TLS failed on the admin port.",
+            remote=self.remote,
+            reason=reason_of(error),
+        )
 
     def opened(self) -> None:  # noqa: D102
         self._http = http = self.connections.server()
         http.connection_made(PlainTransport(self))
 
     def received(self, data: bytes) -> None:  # noqa: D102
-        self._rest += data
-        if not self._going_on:
-            self._go_on()
+        self._backlog += data
+        if not self._feed_scheduled:
+            self._feed()
 
-    def _go_on_soon(self) -> None:
-        if not self._going_on:
-            self._going_on = True
-            self._loop.call_soon(self._go_on)
+    def _schedule_feed(self) -> None:
+        if not self._feed_scheduled:
+            self._feed_scheduled = True
+            self._loop.call_soon(self._feed)
 
-    def _go_on(self) -> None:
-        """Hands on what aiohttp may have by now."""
-        self._going_on = False
+    def _feed(self) -> None:
+        """Pass as much of the backlog to aiohttp as the limits allow."""
+        self._feed_scheduled = False
         if self._http is None or self.state >= State.FINISHING:
-            self._rest = b""
+            self._backlog = b""
             return
-        size = len(self._rest)
+        size = len(self._backlog)
         if not self.authorized:
-            size = min(size, STRANGER_PIECE, STRANGER_BYTES_MAX - self._unasked)
+            size = min(size, UNAUTHENTICATED_CHUNK, UNAUTHENTICATED_BYTES_MAX - self._fed_bytes)
         if size:
-            piece, self._rest = self._rest[:size], self._rest[size:]
-            self._unasked += size
-            self._http.data_received(piece)
-            _untie_errors(self._http)
-            if self._rest:
-                self._go_on_soon()
-        self._read_on()
+            chunk, self._backlog = self._backlog[:size], self._backlog[size:]
+            self._fed_bytes += size
+            self._http.data_received(chunk)
+            _break_error_cycles(self._http)
+            if self._backlog:
+                self._schedule_feed()
+        self._update_reading()
 
-    def read_on(self, *, full: bool) -> None:
-        """Whether aiohttp can take more."""
-        self._full = full
-        self._read_on()
+    def set_reading(self, *, paused: bool) -> None:
+        """Apply aiohttp's flow control."""
+        self._paused = paused
+        self._update_reading()
 
-    def _read_on(self) -> None:
+    def _update_reading(self) -> None:
         if self.transport is not None and self.state is State.OPEN:
-            if self._full or self._rest:
+            if self._paused or self._backlog:
                 self.transport.pause_reading()
             else:
                 self.transport.resume_reading()
@@ -164,17 +169,17 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
 
     def lost(self, exc: Exception | None) -> None:  # noqa: D102
         self._cancel_timer()
-        self.connections.gone(self)
+        self.connections.remove(self)
         http, self._http = self._http, None
         if http is not None:
-            # aiohttp's task has to get what it was told of before: it breaks where a request, or the connection
-            # itself, is taken away again in the turn that brought it.
+            # aiohttp fails if it loses a connection in the iteration that delivered it or one of its requests.
             self._loop.call_soon(http.connection_lost, exc)
 
 
-def _untie_errors(http: web.RequestHandler) -> None:
-    """What is no HTTP waits in aiohttp as an error, whose frames hold the error and the connection: a knot that nobody
-    would free (`ticketing.server.run`). aiohttp has no public name for it.
+def _break_error_cycles(http: web.RequestHandler) -> None:
+    """Drop the tracebacks of queued parse errors. aiohttp has no public API for this queue.
+
+    Each traceback forms a reference cycle with the connection, and a node never runs a full garbage collection.
     """
     for message, _payload in getattr(http, "_messages", ()):
         error = getattr(message, "exc", None)
@@ -183,7 +188,7 @@ def _untie_errors(http: web.RequestHandler) -> None:
 
 
 class PlainTransport(asyncio.Transport):
-    """What aiohttp is given in place of the connection's own transport."""
+    """The transport that aiohttp sees. It carries decrypted bytes."""
 
     def __init__(self, connection: AdminConnection) -> None:
         super().__init__()
@@ -208,31 +213,31 @@ class PlainTransport(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:  # noqa: D102
         transport = self.connection.transport
         if name == "sslcontext":
-            return self.connection.source_tls
+            return self.connection.tls_context
         return default if transport is None else transport.get_extra_info(name, default)
 
     def pause_reading(self) -> None:  # noqa: D102
-        self.connection.read_on(full=True)
+        self.connection.set_reading(paused=True)
 
     def resume_reading(self) -> None:  # noqa: D102
-        self.connection.read_on(full=False)
+        self.connection.set_reading(paused=False)
 
     def get_write_buffer_size(self) -> int:  # noqa: D102
         return self.connection.pending()
 
 
 class AdminConnections:
-    """All connections of one node's admin plane, at most `CONNECTIONS_MAX`."""
+    """All admin connections of one node, at most `CONNECTIONS_MAX`."""
 
     def __init__(self, log: Log) -> None:
         self.loop = asyncio.get_running_loop()
         self.log = log
         self.server: Callable[[], web.RequestHandler]
-        """Makes aiohttp's end of a connection."""
-        self.room = memoryview(bytearray(READ_BYTES))
-        """Where the next read of any connection goes; what it brings is taken out before there is another one."""
+        """Creates aiohttp's protocol object for a connection."""
+        self.read_buffer = memoryview(bytearray(READ_BYTES))
+        """Shared by all connections. Each read is copied out before the next one."""
         self._connections: dict[AdminConnection, str] = {}
-        """The network of each, in order of arrival."""
+        """Each connection's source network, in order of arrival."""
         self._attaching: set[asyncio.Task[None]] = set()
         self.handshakes = Handshakes(self.loop)
         self._tls: Callable[[], ssl.SSLContext | None] = lambda: None
@@ -244,44 +249,44 @@ class AdminConnections:
         server: Callable[[], web.RequestHandler],
         tls: Callable[[], ssl.SSLContext | None],
     ) -> None:
-        """Begins to accept; `tls` is asked anew for each connection."""
+        """Start accepting connections. `tls` is called for each one."""
         self.server = server
         self._tls = tls
         self._acceptor = Acceptor(
             self.loop,
             sockets,
-            per_turn=ACCEPTS_PER_TURN,
+            per_turn=ACCEPTS_PER_ITERATION,
             accepted=self._accepted,
             room=lambda: CONNECTIONS_MAX,
-            turned_away=self._turned_away,
+            turned_away=self._log_rejection,
         )
         self._acceptor.start()
 
     def close_listener(self) -> None:
-        """Accepts nobody any more."""
+        """Stop accepting connections."""
         if self._acceptor is not None:
             self._acceptor.close()
             self._acceptor = None
 
     def abort_all(self) -> None:
-        """Ends every connection at once."""
+        """Close every connection immediately."""
         for connection in list(self._connections):
             connection.abort()
 
     def _accepted(self, sock: socket.socket, source: str, remote: str) -> None:
         network = network_of(source)
         if len(self._connections) >= CONNECTIONS_MAX:
-            stranger = self._who_makes_room(network)
-            if stranger is None:
+            evicted = self._eviction_candidate(network)
+            if evicted is None:
                 sock.close()
-                self._turned_away("as many operators as there is room for", remote=remote)
+                self._log_rejection("too many authenticated connections", remote=remote)
                 return
-            self._turned_away("others came, and it has not shown the token", remote=stranger.remote)
-            self.gone(stranger)
-            stranger.abort()
+            self._log_rejection("evicted before it authenticated", remote=evicted.remote)
+            self.remove(evicted)
+            evicted.abort()
         try:
             prepare_socket(sock, USER_TIMEOUT_MS)
-        except OSError:  # reset already
+        except OSError:  # The peer has already reset it.
             sock.close()
             return
         connection = AdminConnection(self, remote, self._tls())
@@ -290,13 +295,14 @@ class AdminConnections:
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
-    def _who_makes_room(self, network: str) -> AdminConnection | None:
-        """The oldest stranger of the network that has the most, with the newcomer from `network`: silent connections
-        lock no operator out, and whoever dials on and on makes room for itself.
+    def _eviction_candidate(self, network: str) -> AdminConnection | None:
+        """Return the oldest unauthenticated connection of the network that has the most, counting the new one.
+
+        Idle connections therefore cannot lock an operator out, and a flood evicts only its own connections.
         """
-        strangers = {held: of for held, of in self._connections.items() if not held.authorized}
-        counts = Counter((network, *strangers.values()))
-        return max(strangers, key=lambda held: counts[strangers[held]], default=None)
+        candidates = {each: source for each, source in self._connections.items() if not each.authorized}
+        counts = Counter((network, *candidates.values()))
+        return max(candidates, key=lambda each: counts[candidates[each]], default=None)
 
     async def _attach(self, connection: AdminConnection, sock: socket.socket) -> None:
         try:
@@ -305,24 +311,24 @@ class AdminConnections:
             sock.close()
             connection.abort()
 
-    def _turned_away(self, reason: str, *, remote: str = "") -> None:
+    def _log_rejection(self, reason: str, *, remote: str = "") -> None:
         self.log("warning", "admin connection turned away", reason=reason, remote=remote)
 
-    def gone(self, connection: AdminConnection) -> None:
-        """A connection is over."""
+    def remove(self, connection: AdminConnection) -> None:
+        """Forget a closed connection."""
         self._connections.pop(connection, None)
         self.handshakes.drop(connection)
 
 
 def connection_of(request: web.BaseRequest) -> AdminConnection | None:
-    """The connection that a request came on, while it stands."""
+    """Return a request's connection, or None if it has closed."""
     transport = request.transport
     return transport.connection if isinstance(transport, PlainTransport) else None
 
 
 def http_log(log: Log) -> logging.Logger:
-    """What aiohttp has to say, as lines of ours: bounded, and without a traceback where a stranger is at fault."""
-    logger = logging.Logger("ticketing.admin", logging.WARNING)  # noqa: LOG001 - each node its own, none global
+    """Return a logger that sends aiohttp's messages to the node's bounded log. Bad requests get no traceback."""
+    logger = logging.Logger("ticketing.admin", logging.WARNING)  # noqa: LOG001 - one logger per node
     logger.addHandler(_HttpLog(log))
     return logger
 

@@ -1,123 +1,138 @@
-"""Locks: pages, one key in full, revocation."""
+"""The routes that list, show and revoke locks."""
 
 from __future__ import annotations
 
 import asyncio
 import secrets
+from functools import partial
 
-import msgspec
 from aiohttp import web
 
-from ticketing.node.admin.queries import ORDERS
-from ticketing.server.admin.answers import (
-    TOKEN_LIMIT,
-    RefusedError,
-    answer,
-    bad_request,
-    body_of,
-    key_of,
-    limit_of,
-    query_of,
-    text_bytes,
-    whole_of,
+from ticketing.admin.models import LOCK_ORDERS, PAGE_MAX
+from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+from ticketing.server.admin.commands import (
+    CommandBody,
+    CommandRunner,
+    Result,
+    await_callback,
+    operator_of,
 )
-from ticketing.server.admin.commands import Commands, who_asks
+from ticketing.server.admin.messages import (
+    ApiError,
+    bad_request,
+    json_response,
+    parse_number,
+    read_body,
+    read_query,
+)
 from ticketing.server.node_api import NodeApi
 
 PAUSE_S = 0.001
-"""Between two slices of a page: the node goes on, and a page over a million keys takes under a second."""
+"""The node serves clients between two slices of a scan. A million keys still take under a second."""
 LISTINGS_MAX = 2
-"""Pages by key that are looked for at a time. Every release tells each of them that its key is leaving."""
-REVOKED_WITHIN_S = 10.0
+"""Concurrent scans are limited, because every release must update the cursor of each one."""
+REVOKE_TIMEOUT_S = 10.0
+LIMIT_DEFAULT = 100
 
 _OWNER_LIMIT = 1 << 64
 
 
-class RevokeBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Body of `POST /v1/locks/{key}/revoke`."""
+class RevokeBody(CommandBody):
+    """The body of `POST /v1/locks/{key}/revoke`."""
 
     token: str | int
-    reason: str
-    id: str = ""
 
 
-class LockPages:
-    """Handlers of `/v1/locks`."""
+class LockRoutes:
+    """The handlers of `/v1/locks`."""
 
-    def __init__(self, node: NodeApi, commands: Commands) -> None:
+    def __init__(self, node: NodeApi, commands: CommandRunner) -> None:
         self._node = node
         self._commands = commands
         self._listings = asyncio.Semaphore(LISTINGS_MAX)
 
     def add_to(self, router: web.UrlDispatcher) -> None:
-        """The addresses served here."""
+        """Register the routes."""
         router.add_get("/v1/locks", self._list)
-        router.add_get("/v1/locks/{key}", self._show)
-        router.add_post("/v1/locks/{key}/revoke", self._revoke)
+        # aiohttp's default pattern excludes braces, which keys may contain.
+        router.add_get("/v1/locks/{key:[^/]+}", self._show)
+        router.add_post("/v1/locks/{key:[^/]+}/revoke", self._revoke)
 
     async def _list(self, request: web.Request) -> web.Response:
-        query = query_of(request, "prefix", "after", "limit", "order")
-        limit = limit_of(query["limit"])
-        prefix, after = text_bytes("prefix", query["prefix"]), text_bytes("after", query["after"])
+        query = read_query(request, "prefix", "after", "limit", "order")
+        limit = _limit(query)
+        prefix, after = _utf8("prefix", query["prefix"]), _utf8("after", query["after"])
         order = query["order"]
         if order and order != "key":
-            if order not in ORDERS:
-                raise bad_request(f"order is key, {', '.join(ORDERS)}")
+            if order not in LOCK_ORDERS.values():
+                raise bad_request(f"order must be one of {', '.join(LOCK_ORDERS.values())}")
             if after:
-                raise bad_request(f"by {order} there is a first page only, no after")
-            return answer(self._node.reports.first(order, prefix, limit))
+                raise bad_request(f"after needs order=key, because order={order} has only one page")
+            return json_response(self._node.reports.first(order, prefix, limit))
         async with self._listings:
             listing = self._node.reports.keys(prefix, after, limit)
             try:
-                while not listing.step():  # noqa: ASYNC110 - work in slices, not a wait
+                while not listing.step():  # noqa: ASYNC110 - this does work rather than polling
                     await asyncio.sleep(PAUSE_S)
             finally:
                 listing.close()
-        return answer(listing.answer)
+        return json_response(listing.answer)
 
     async def _show(self, request: web.Request) -> web.Response:
-        query = query_of(request, "after", "limit")
-        key = key_of(request.match_info["key"])
+        query = read_query(request, "after", "limit")
+        key = _key(request)
         after = None
         if query["after"]:
-            read, _, owner = query["after"].partition(".")
-            after = (whole_of("after", read, _OWNER_LIMIT), whole_of("after", owner, _OWNER_LIMIT))
-        return answer(self._node.reports.key(key, after, limit_of(query["limit"])))
+            queued_ns, _, owner = query["after"].partition(".")
+            after = (
+                parse_number("after", queued_ns, _OWNER_LIMIT),
+                parse_number("after", owner, _OWNER_LIMIT),
+            )
+        return json_response(self._node.reports.key(key, after, _limit(query)))
 
     async def _revoke(self, request: web.Request) -> web.Response:
-        body = await body_of(request, RevokeBody)
-        key = key_of(request.match_info["key"])
-        token = whole_of("token", body.token, TOKEN_LIMIT)
+        body = await read_body(request, RevokeBody)
+        key = _key(request)
+        token = parse_number("token", body.token, TOKEN_LIMIT)
         if not body.reason.strip():
-            raise bad_request("a revocation needs a reason: it stands in every node's audit log")
+            raise bad_request("a revocation needs a reason for the audit log")
 
-        async def do() -> dict[str, object]:
-            told: asyncio.Future[dict[str, object] | None] = asyncio.get_running_loop().create_future()
+        revoke = partial(
+            self._node.operations.revoke,
+            key,
+            token,
+            command_id=body.id or secrets.token_hex(16),
+            who=operator_of(request),
+            why=body.reason,
+        )
 
-            def tell(outcome: dict[str, object] | None) -> None:
-                if not told.done():
-                    told.set_result(outcome)
-
-            self._node.operations.revoke(
-                key,
-                token,
-                command_id=body.id or secrets.token_hex(16),
-                who=who_asks(request),
-                why=body.reason,
-                told=tell,
-            )
-            try:
-                async with asyncio.timeout(REVOKED_WITHIN_S):
-                    outcome = await told
-            except TimeoutError:
-                outcome = None
+        async def action() -> Result:
+            outcome: Result | None = await await_callback(lambda done: revoke(told=done), REVOKE_TIMEOUT_S)
             if outcome is None:
-                raise RefusedError(
+                raise ApiError(
                     503,
                     "indeterminate",
-                    "whether it was carried out is not known: the leader changed, or sees no majority",
-                    "give the same command under the same id again, to the node that leads then",
+                    "the outcome is unknown, because the leader changed or cannot reach a majority",
+                    "repeat the command with the same id on the current leader",
                 )
             return outcome
 
-        return await self._commands.once(request, body.id, body.reason, do)
+        return await self._commands.run(request, body, action)
+
+
+def _limit(query: dict[str, str]) -> int:
+    return parse_number("limit", query["limit"] or LIMIT_DEFAULT, PAGE_MAX + 1, minimum=1)
+
+
+def _key(request: web.Request) -> bytes:
+    key = _utf8("the key", request.match_info["key"])
+    if problem := key_problem(key):
+        raise bad_request(problem)
+    return key
+
+
+def _utf8(name: str, text: str) -> bytes:
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise bad_request(f"{name} must be valid UTF-8") from None

@@ -1,4 +1,4 @@
-"""Requests to an admin plane, byte for byte."""
+"""A minimal HTTP client, so that tests control every byte of a request."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 TOKEN = "an admin token"
 
 
-async def ask_raw(
+async def request_raw(
     address: str,
     method: str,
     path: str,
@@ -19,7 +19,7 @@ async def ask_raw(
     tls: Any = None,
     headers: str = "",
 ) -> tuple[int, str, bytes]:
-    """Status, head and body of one answer."""
+    """Return the status, headers and body of the response."""
     port = int(address.rpartition(":")[2])
     reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls)
     content = b"" if body is None else body if isinstance(body, bytes) else json.dumps(body).encode()
@@ -27,13 +27,13 @@ async def ask_raw(
     if token is not None:
         head += f"Authorization: Bearer {token}\r\n"
     writer.write(head.encode() + b"\r\n" + content)
-    answer = await reader.read()
+    response = await reader.read()
     writer.close()
-    top, _, rest = answer.partition(b"\r\n\r\n")
+    top, _, rest = response.partition(b"\r\n\r\n")
     return int(top.split()[1]), top.decode(), rest
 
 
-async def ask(
+async def request(
     address: str,
     method: str,
     path: str,
@@ -43,8 +43,10 @@ async def ask(
     tls: Any = None,
     headers: str = "",
 ) -> tuple[int, Any]:
-    """Status and JSON of one answer."""
-    status, head, content = await ask_raw(address, method, path, body, token=token, tls=tls, headers=headers)
+    """Return the status and the JSON of the response."""
+    status, head, content = await request_raw(
+        address, method, path, body, token=token, tls=tls, headers=headers
+    )
     assert "application/json" in head
     return status, json.loads(content)
 
@@ -68,7 +70,7 @@ class EventReader:
         return cls(reader, writer)
 
     async def lines(self) -> list[Any]:
-        """The objects of the next piece that the server wrote; a blank line is None. Empty at the end."""
+        """Return the objects in the next chunk, with None for a blank line. The list is empty at the end."""
         size = int(await self._reader.readline(), 16)
         data = await self._reader.readexactly(size + 2)
         if not size:
