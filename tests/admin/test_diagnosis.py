@@ -70,7 +70,9 @@ def test_state_and_next_command(name, old):
     bodies, state, command = cases(old)[name]
     diagnosis = diagnosis_of(bodies)
     assert (diagnosis.state, diagnosis.command) == (state, command)
-    assert diagnosis_of(bodies, local=True).command == command.replace(START, f"{START} --all")
+    assert diagnosis_of(bodies, local=True).command == (
+        f"{START} --all" if command in (START, FORM) else command
+    )
 
 
 def test_cause_has_the_countdown_and_the_missing_nodes():

@@ -20,7 +20,7 @@ SILENT_MS = 2_000
 """Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
 
 FORM = "ticketing form"
-FORM_PRECONDITION = "make sure that no old node process is still running, paused or cut off on any host"
+FORM_PRECONDITION = "make sure that no old node process survives anywhere (paused or cut off)"
 FIRST_PRECONDITION = "no client is still working under an old lease"
 _FORM_ADVICE = f"{FORM_PRECONDITION}, then run `{FORM}`"
 _STATUS = "ticketing status"
@@ -177,35 +177,39 @@ def _bootstrapping(statuses: Sequence[NodeStatus], missing: set[str], local: boo
 
 
 def _no_response(local: bool) -> Diagnosis:
-    command, start = _start(local)
     return Diagnosis(
         ClusterState.NO_RESPONSE,
         "no node responds",
-        f"If the nodes are stopped, run {start}; otherwise check the network with `ticketing doctor`."
-        f" If the restarted nodes report a lost majority, {_FORM_ADVICE}.",
-        command,
+        f"If the nodes are stopped, run {_recovery(local)}."
+        " If they are running, check the network with `ticketing doctor`.",
+        _start(local)[0],
     )
 
 
 def _majority_unreachable(silent: set[str], voters: set[str], local: bool) -> Diagnosis:
-    command, start = _start(local)
     names = _list(silent) or "the other nodes"
     return Diagnosis(
         ClusterState.MAJORITY_UNREACHABLE,
         f"there is no contact with {names}, and a majority of the {len(voters)} nodes is required",
-        f"If they are paused or cut off, restore them and the cluster resumes with its locks."
-        f" If they have exited, the locks are lost: run {start}, {_FORM_ADVICE}.",
-        command,
+        "If the missing nodes are paused or cut off, restore them, and the cluster resumes with its locks."
+        f" If they have exited, run {_recovery(local)}.",
+        _start(local)[0],
     )
 
 
 def _majority_lost(lost: set[str], missing: set[str], local: bool) -> Diagnosis:
     cause = f"{_list(lost)} no longer hold the in-memory lock state, so the cluster cannot resume by itself"
-    if not missing:
-        return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
-    command, start = _start(local)
-    advice = f"Start {_list(missing)} with {start}, {_FORM_ADVICE}."
-    return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+    if local or missing:
+        return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(local)}.", _start(local)[0])
+    return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
+
+
+def _recovery(local: bool) -> str:
+    """Return the steps that recover a cluster after its nodes have exited."""
+    _, start = _start(local)
+    if local:
+        return f"{start}, which will {FORM_PRECONDITION} and then do `{FORM}` for you"
+    return f"{start}. If the nodes then report a lost majority, {_FORM_ADVICE}"
 
 
 def _clocks_apart(status: NodeStatus) -> Diagnosis:
@@ -232,7 +236,7 @@ def _wait(state: ClusterState, cause: str) -> Diagnosis:
 def _start(local: bool) -> tuple[str, str]:
     """Return the command that starts missing nodes, alone and as a phrase."""
     command = "ticketing node start --all" if local else "ticketing node start"
-    return command, f"`{command}`" if local else f"`{command}` on each host"
+    return command, f"`{command}`" if local else f"`{command}` for each stopped node"
 
 
 def _reaches_majority(status: NodeStatus) -> bool:

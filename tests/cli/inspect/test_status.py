@@ -46,7 +46,11 @@ def test_lost_majority_prints_the_cause_and_the_advice(fake_admin, run_cli):
     fake_admin.statuses(outsider(1), outsider(2), outsider(3))
     code, out, _ = run_cli("status", "--check", "-o", "json")
     diagnosis = json.loads(out)["diagnosis"]
-    assert (code, diagnosis["state"], diagnosis["command"]) == (7, "majority_lost", "ticketing form")
+    assert (code, diagnosis["state"], diagnosis["command"]) == (
+        7,
+        "majority_lost",
+        "ticketing node start --all",
+    )
     _, out, _ = run_cli("status")
     assert diagnosis["cause"] in out
     assert diagnosis["advice"] in out
