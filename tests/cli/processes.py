@@ -1,8 +1,12 @@
 """Run the `ticketing` command as a real process."""
 
+import contextlib
+import fcntl
 import os
+import signal
 import subprocess
 import sys
+import termios
 import time
 from pathlib import Path
 
@@ -26,6 +30,25 @@ def alive(pid):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except OSError:
         return False
+
+
+@contextlib.contextmanager
+def on_terminal(words, **popen):
+    """Run a process in the foreground of a new terminal, and yield it with the descriptor for typing."""
+    keyboard, terminal = os.openpty()
+
+    def attach():
+        fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+
+    process = subprocess.Popen(words, stdin=terminal, start_new_session=True, preexec_fn=attach, **popen)
+    try:
+        yield process, keyboard
+    finally:
+        process.kill()
+        process.wait()
+        os.close(keyboard)
+        os.close(terminal)
 
 
 class Ticketing:

@@ -38,7 +38,7 @@ class Invocation(NamedTuple):
     def split(cls, arguments: Sequence[str]) -> Invocation:
         """Take out the command after `--`, and `--debug`, which may stand anywhere before it."""
         words, command = list(arguments), None
-        if "--" in words and next(word for word in words if word != "--debug") == "acquire":
+        if "--" in words and next(word for word in words if word != "--debug") in ("acquire", "run"):
             cut = words.index("--")
             words, command = words[:cut], words[cut + 1 :]
         return cls([word for word in words if word != "--debug"], command, "--debug" in words)

@@ -37,6 +37,8 @@ class ExitCode(IntEnum):
     """The node was removed from the cluster."""
     START_AGAIN = 13
     """The node stopped for a restart and its supervisor should start it again."""
+    TIMED_OUT = 124
+    """The command reached `--max-time`. timeout(1) uses the same code."""
     NOT_EXECUTABLE = 126
     NOT_FOUND = 127
     INTERRUPTED = 130
@@ -51,6 +53,8 @@ class CommandFailed(Exception):  # noqa: N818
         super().__init__(message)
         self.code = code
         self.hint = hint
+        self.quiet = False
+        """Print nothing on standard error."""
         self.kind = ExitCode(code).name.lower()
         """The error code in JSON output. `--fail-code` changes only `code`."""
 
@@ -101,6 +105,8 @@ def as_failure(error: BaseException) -> CommandFailed:
 def report_error(error: BaseException) -> int:
     """Print what failed and what to do next, and return the exit code."""
     failure = as_failure(error)
+    if failure.quiet:
+        return failure.code
     for problem in error.problems if isinstance(error, ConfigError) else [failure]:
         say(f"error: {problem}")
     if failure.hint:

@@ -71,6 +71,24 @@ LOCK_COMMANDS = {
         *_CONNECTION,
         OUTPUT,
     ),
+    "run": (
+        Option("--wait", "DURATION", "Wait this long for the lock. Default: 5 s, or 0 with --hold-at-least."),
+        Option("--max-time", "DURATION", "Stop CMD after this long. Default: 0, no limit."),
+        Option(
+            "--hold-at-least",
+            "DURATION",
+            "Keep the lock this long from CMD's start, so that other hosts skip it.",
+        ),
+        Option("--name", "NAME", "The holder's name in lock lists. Default: CMD's file name."),
+        Option("--quiet -q", None, "Print no progress, and nothing if the lock is held elsewhere."),
+        Option("--pass-token", None, "Leave TICKETING_TOKEN in CMD's environment."),
+        *_LEASE,
+        Option("--no-extend", None, "Do not extend the lease while CMD runs."),
+        *_COMMAND,
+        KEY,
+        *_CONNECTION,
+        OUTPUT,
+    ),
     "release": (KEY, *_CONNECTION, OUTPUT),
 }
 """Each is implemented by `execute(options, invocation)` in the module of that name in `cli.locking`."""

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from ticketing.cli.errors import report_error
+from ticketing.cli.locking import child
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
@@ -42,12 +43,12 @@ class FakeTicket:
     def conservative_remaining(self) -> float:
         return self._end_s - time.monotonic()
 
-    async def extend(self) -> bool:
+    async def extend(self, lease_s=None) -> bool:
         if not self._extends:
             self.note("not-extended")
             raise OSError("no answer")
-        self._end_s = time.monotonic() + self._lease_s
-        self.note("extended")
+        self._end_s = time.monotonic() + (lease_s or self._lease_s)
+        self.note(f"final-{lease_s}" if lease_s else "extended")
         return True
 
     async def release(self) -> bool:
@@ -61,6 +62,8 @@ async def main(options, command):
         options.pop("lost_after", 1000),
         options.pop("extends", False),
     )
+    if options.pop("without_proc", False):
+        child._processes = list
     job = Job(command, **options)
     ticket = FakeTicket(log, job.lease_s, lost_after_s=lost_after_s, extends=extends)
     supervisor = Supervisor(job)

@@ -3,7 +3,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import pty
 import signal
 import subprocess
 import sys
@@ -13,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.processes import TIMEOUT_S, alive, until
+from tests.cli.processes import TIMEOUT_S, alive, on_terminal, until
 from ticketing.cli.locking.child import descendants
 
 SCRIPT = Path(__file__).with_name("supervised.py")
@@ -223,27 +222,47 @@ def test_command_dies_with_the_supervisor(run: Start) -> None:
 def test_command_on_a_terminal_reads_input_and_gets_ctrl_c_once(tmp_path: Path) -> None:
     log, mark = tmp_path / "log", tmp_path / "mark"
     reading = COUNTING.replace("while True:", 'mark.write(sys.stdin.readline().strip() + "\\n")\nwhile True:')
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.environ["MARK"] = str(mark)
-        settings = json.dumps({"lease_s": 30, "grace_s": 2, "log": str(log)})
-        os.execv(sys.executable, [sys.executable, str(SCRIPT), settings, sys.executable, "-c", reading])
+    settings = json.dumps({"lease_s": 30, "grace_s": 2, "log": str(log)})
+    words = [sys.executable, SCRIPT, settings, sys.executable, "-c", reading]
 
     def marks() -> list[str]:
         return mark.read_text().split() if mark.exists() else []
 
-    try:
+    with on_terminal(words, env=os.environ | {"MARK": str(mark)}) as (process, terminal):
         until(lambda: "ready" in marks())
         os.write(terminal, b"typed\n")
         until(lambda: "typed" in marks())
         os.write(terminal, b"\x03")
         until(lambda: "SIGINT" in marks())
-        os.kill(pid, signal.SIGUSR1)
+        process.send_signal(signal.SIGUSR1)
         until(lambda: "SIGUSR1" in marks())
-        os.kill(pid, signal.SIGTERM)
-        status = os.waitpid(pid, 0)[1]
-    finally:
-        os.close(terminal)
-    assert os.waitstatus_to_exitcode(status) == 7
+        process.terminate()
+        assert process.wait(TIMEOUT_S) == 7
     assert marks() == ["ready", "typed", "SIGINT", "SIGUSR1", "SIGTERM"]
     assert log.read_text().split() == ["released"]
+
+
+@pytest.mark.parametrize("script", ["exec sleep 600", "trap '' TERM; exec sleep 600"], ids=["term", "kill"])
+def test_command_on_a_terminal_is_stopped_without_proc(tmp_path, script):
+    settings = json.dumps({"lease_s": 1, "grace_s": 0.3, "log": str(tmp_path / "log"), "without_proc": True})
+    with on_terminal([sys.executable, SCRIPT, settings, "sh", "-c", script]) as (process, _):
+        assert process.wait(TIMEOUT_S) == 11
+
+
+def test_max_time_kills_a_command_that_ignores_sigterm(run):
+    running = run("sh", "-c", "trap '' TERM; sleep 600 & echo $! > $MARK; wait", max_time_s=0.5, grace_s=0.2)
+    assert (running.finish()[0], running.lock_events()) == (124, ["released"])
+    assert not alive(int(running.marks()[0]))
+
+
+def test_hold_beyond_the_longest_lease_is_extended_and_then_handed_over(run):
+    running = run("false", lease_s=2, grace_s=0.2, hold_s=251.5, extends=True)
+    assert running.finish()[0] == 1
+    assert (running.lock_events()[0], running.lock_events()[-1]) == ("extended", "final-250")
+
+
+def test_stop_signal_ends_a_hold(run):
+    running = run("true", lease_s=2, grace_s=0.2, hold_s=3600, extends=True)
+    until(running.lock_events)
+    running.process.terminate()
+    assert (running.finish()[0], running.lock_events()[-1]) == (0, "released")

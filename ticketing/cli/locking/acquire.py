@@ -69,6 +69,7 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug:
     try:
         return asyncio.run(_acquire(request, find_cluster(options), job, as_json=as_json, debug=debug))
     except CommandFailed as failure:
+        failure.quiet = request.quiet and failure.code == ExitCode.NOT_ACQUIRED
         if fail_code is not None and ExitCode.NOT_ACQUIRED <= failure.code <= ExitCode.REFUSED:
             failure.code = fail_code
         raise
@@ -93,7 +94,7 @@ async def _acquire(
     numbers = STOP_SIGNALS if supervisor is None else supervisor.signals
     with SignalRelay(numbers, leave_queue, identify_sender=job is not None) as relay:
         # Closing the broker does not release a ticket that is still referenced, so a lock can outlive this process.
-        async with open_broker(access, debug=debug) as broker:
+        async with open_broker(access, debug=debug, name=request.name) as broker:
             waiting = asyncio.create_task(request_lock(broker, access, request))
             try:
                 ticket = await waiting

@@ -63,7 +63,9 @@ class Child:
             self.send(number)
             self.send(signal.SIGCONT)
             return
-        for pid in descendants(os.getpid()):
+        # Without /proc no descendant is visible, but the command itself must always get the signal.
+        running = [] if self.exited.done() else [self.pid]
+        for pid in dict.fromkeys(running + descendants(os.getpid())):
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, number)
                 os.kill(pid, signal.SIGCONT)

@@ -34,6 +34,8 @@ class LockRequest(NamedTuple):
     wait_s: float
     lease_s: int
     budget_s: float
+    name: str = "ticketing"
+    quiet: bool = False
 
 
 class _Reasons(logging.Handler):
@@ -135,7 +137,7 @@ async def request_lock(
     """
     deadline_s = clock_s() + ask.wait_s
     await wait_for_leader(broker, access, ask.wait_s)
-    told = False
+    told = ask.quiet
     while True:
         left_s = max(deadline_s - clock_s(), 0.0)
         if ask.wait_s and not left_s:

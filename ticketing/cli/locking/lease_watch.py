@@ -6,6 +6,7 @@ that. SIGTERM is sent one grace period earlier.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import NamedTuple
@@ -32,6 +33,10 @@ class Job(NamedTuple):
     extend: bool = False
     warn_only: bool = False
     """Let the command run on when the lease expires."""
+    max_time_s: float = math.inf
+    hold_s: float = 0
+    """Keep the lock at least this long from the command's start."""
+    pass_token: bool = True
 
 
 class Action(Enum):

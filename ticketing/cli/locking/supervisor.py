@@ -10,11 +10,12 @@ import time
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.locking.child import Child
-from ticketing.cli.locking.lease_watch import KILL_RETRY_S, Action, Job, LeaseWatch
+from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import printable
 from ticketing.cli.process_control import in_terminal_foreground
 from ticketing.client import Ticket
+from ticketing.protocol.fields import LEASE_MAX
 
 _KILLS_MAX = 50
 """SIGKILL is repeated because a forking process can escape one scan of the process tree."""
@@ -31,26 +32,29 @@ class Supervisor:
         self._child: Child | None = None
         self._stop_requested = False
         self._release_interrupted = False
-        self._extension: asyncio.Task[None] | None = None
+        self._extension: asyncio.Task[bool] | None = None
         # On a terminal, job control stops and continues the whole process group by itself.
         job_control = () if self._terminal else (signal.SIGCONT, signal.SIGTSTP)
         self.signals = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, *job_control)
 
     async def run(self, ticket: Ticket, relay: SignalRelay) -> int:
-        """Run the job, release the lock whatever happens, and return the exit code."""
+        """Run the job, and return the exit code. The lock is released unless a minimum hold outlasts this call."""
+        started_s, kept = time.monotonic(), False
         try:
             # Nothing is awaited before the start, so a stop signal is either seen by the caller or forwarded.
             relay.on_signal = self._forward
             self._child = self._start(ticket, relay)
-            code = await self._wait(self._child, ticket)
+            code = await self._wait(self._child, ticket, started_s + self._job.max_time_s)
+            self._child = None  # The system may now reuse its process id.
+            kept = not self._watch.expired and await self._hold(ticket, started_s + self._job.hold_s)
         finally:
             relay.on_signal = self._interrupt_release
             if self._extension is not None:
                 self._extension.cancel()
                 await asyncio.wait([self._extension])
-            lost = await _release(ticket) is False
+            lost = not kept and await _release(ticket) is False
         if lost and not self._watch.expired:
-            warn(f"the lock was lost before {self._name} exited with code {code}")
+            warn(f"the lock was lost before it was released; {self._name} exited with code {code}")
         return ExitCode.LEASE_RAN_OUT if lost or self._watch.expired else code
 
     def _forward(self, number: int, from_terminal: bool) -> None:
@@ -82,6 +86,8 @@ class Supervisor:
             "TICKETING_DOMAIN": ticket.domain or "",
             "TICKETING_LEASE_SECONDS": str(math.floor(remaining_s)),
         }
+        if not job.pass_token:
+            environment.pop("TICKETING_TOKEN", None)
         try:
             return Child(job, environment, own_group=not self._terminal, mask=relay.original_mask)
         except OSError as error:
@@ -90,16 +96,21 @@ class Supervisor:
                 f"cannot run {self._name}: {(error.strerror or str(error)).lower()}", code
             ) from None
 
-    async def _wait(self, child: Child, ticket: Ticket) -> int:
+    async def _wait(self, child: Child, ticket: Ticket, deadline_s: float) -> int:
         """Wait for the command. If it was stopped, wait for the processes that it started too."""
-        watch, kills = self._watch, 0
+        watch, kills, timed_out = self._watch, 0, False
         while True:
             if child.exited.done():
                 if self._stop_requested and not watch.terminating:
                     child.send_to_all(signal.SIGTERM)
                     watch.start_grace(time.monotonic())
                 if not watch.terminating or kills >= _KILLS_MAX or not child.any_running():
-                    return child.exited.result()
+                    return ExitCode.TIMED_OUT if timed_out else child.exited.result()
+            elif time.monotonic() >= deadline_s and not watch.terminating:
+                timed_out = True
+                child.send_to_all(signal.SIGTERM)
+                watch.start_grace(time.monotonic())
+                warn(f"reached --max-time ({self._job.max_time_s:g} s): sent SIGTERM to {self._name}")
             action, sleep_s = watch.step(
                 time.monotonic(), ticket.conservative_remaining(), lost=bool(ticket.lost)
             )
@@ -109,6 +120,21 @@ class Supervisor:
                 await asyncio.sleep(min(sleep_s, KILL_RETRY_S))
             else:
                 await asyncio.wait([child.exited], timeout=sleep_s)
+
+    async def _hold(self, ticket: Ticket, until_s: float) -> bool:
+        """Keep the lock until `until_s`. Return True if a final lease does that, so that it must not be released.
+
+        An extension can neither shorten a lease nor exceed `LEASE_MAX`. Outside that range, this process waits.
+        """
+        lease_s = self._job.lease_s
+        while (left_s := until_s - time.monotonic()) > 0 and not self._stop_requested and not ticket.lost:
+            if lease_s <= math.ceil(left_s) <= LEASE_MAX:
+                if await _extend(ticket, math.ceil(left_s)):
+                    return True
+            elif ticket.conservative_remaining() < lease_s * 2 / 3:
+                await _extend(ticket)
+            await asyncio.sleep(min(left_s, CHECK_S))
+        return False
 
     def _perform(self, action: Action, child: Child, ticket: Ticket) -> None:
         if action is Action.EXTEND and (self._extension is None or self._extension.done()):
@@ -133,11 +159,12 @@ class Supervisor:
         warn(f"{cause}: {consequence}. {advice}")
 
 
-async def _extend(ticket: Ticket) -> None:
+async def _extend(ticket: Ticket, lease_s: int | None = None) -> bool:
     try:
-        await ticket.extend()
+        return await ticket.extend(lease_s)
     except Exception as error:
         warn(f"could not extend the lease: {error}")
+        return False
 
 
 async def _release(ticket: Ticket) -> bool | None:

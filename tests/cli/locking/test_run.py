@@ -1,0 +1,119 @@
+"""`ticketing run` and the examples of docs/guides/jobs.md, against a real node."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.cli.processes import TIMEOUT_S, Ticketing
+
+pytestmark = pytest.mark.process
+ROOT = Path(__file__).parents[3]
+GUIDE = (ROOT / "docs/guides/jobs.md").read_text()
+BIN = str(Path(sys.executable).parent)
+
+
+@pytest.fixture
+def ticketing(standalone):
+    return Ticketing(standalone.config)
+
+
+def shell(script, environment):
+    done = subprocess.run(
+        ["/bin/sh", "-ec", script], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    return done.returncode, done.stdout, done.stderr
+
+
+@pytest.mark.parametrize(
+    "block", re.findall(r"```console\n(.*?)```", GUIDE, re.DOTALL), ids=["run", "acquire"]
+)
+def test_guide_example(ticketing, block):
+    script = "\n".join(re.findall(r"(?m)^\$ (.*)", block))
+    expected = re.sub(r"(?m)^\$ .*\n", "", block)
+    assert shell(script, ticketing.environment | {"PATH": f"{BIN}:{os.defpath}"}) == (0, expected, "")
+
+
+def test_guide_crontab_runs_a_short_job_once(standalone, tmp_path):
+    job = tmp_path / "backup"
+    job.write_text(f"#!/bin/sh\necho ran >> {tmp_path}/runs\n")
+    job.chmod(0o700)
+    crontab = re.search(r"```crontab\n(.*?)```", GUIDE, re.DOTALL)[1]
+    for path, ours in {
+        "/usr/local/bin": BIN,
+        "/etc/ticketing": standalone.home,
+        "/opt/jobs": tmp_path,
+    }.items():
+        crontab = crontab.replace(path, str(ours))
+    *variables, entry = crontab.splitlines()
+    # Like cron: /bin/sh, and no inherited environment.
+    environment = dict(line.split("=") for line in variables)
+    assert [shell(entry.split(maxsplit=5)[5], environment) for _ in range(2)] == [(0, "", ""), (3, "", "")]
+    assert (tmp_path / "runs").read_text() == "ran\n"
+    held = json.loads(Ticketing(standalone.config).ok("locks", "show", "backup", "--json"))["lock"]
+    assert held["name"].startswith("backup ")
+    assert 30 < held["lease_s"] <= 120
+
+
+def test_run_extends_and_acquire_does_not(ticketing):
+    run, acquire = (
+        ticketing.start(name, name, "--lease", "2s", "--", "sleep", "3") for name in ("run", "acquire")
+    )
+    assert run.communicate(timeout=TIMEOUT_S) == ("", "")
+    assert "--extend" in acquire.communicate(timeout=TIMEOUT_S)[1]
+    assert (run.returncode, acquire.returncode) == (0, 11)
+
+
+def test_hold_shorter_than_the_lease_ends_with_a_release(ticketing):
+    started = time.monotonic()
+    ticketing.ok("run", "short", "--hold-at-least", "1500ms", "--", "true")
+    assert time.monotonic() - started >= 1.5
+    ticketing.ok("acquire", "short", "--wait", "0")
+
+
+def test_job_that_cannot_start_does_not_hold_the_lock(ticketing):
+    assert ticketing.run("run", "typo", "--hold-at-least", "1m", "--", "no-such-command")[0] == 127
+    ticketing.ok("acquire", "typo", "--wait", "0")
+
+
+def test_max_time_exits_124_and_releases(ticketing):
+    assert ticketing.run("run", "slow", "--max-time", "200ms", "--", "sleep", "600")[0] == 124
+    ticketing.ok("acquire", "slow", "--wait", "0")
+
+
+@pytest.mark.parametrize(("words", "passed"), [("run", False), ("run --pass-token", True), ("acquire", True)])
+def test_client_token_in_the_environment(ticketing, standalone, words, passed):
+    token = standalone.cluster.client_token
+    assert (token in ticketing.ok(*words.split(), "env", "--", "env", TICKETING_TOKEN=token)) is passed
+
+
+def test_quiet_hides_only_a_held_lock(ticketing):
+    ticketing.ok("acquire", "held")
+    words = ("run", "held", "--wait", "0", "-q", "--fail-code", "0", "--json", "--", "echo", "ran")
+    for variables, kind in (({}, "not_acquired"), ({"TICKETING_TOKEN": "wrong"}, "refused")):
+        code, out, err = ticketing.run(*words, **variables)
+        assert (code, json.loads(out)["error"]["code"], bool(err)) == (0, kind, kind == "refused")
+
+
+def test_revoked_lock_stops_the_named_job(ticketing):
+    script = "echo $TICKETING_FENCING_TOKEN; exec sleep 60"
+    with ticketing.start(
+        "run", "revoked", "--name", "nightly", "--lease", "3", "--", "sh", "-c", script
+    ) as job:
+        token = job.stdout.readline().strip()
+        assert "nightly" in ticketing.run("acquire", "revoked", "--wait", "0")[2]
+        ticketing.ok("locks", "revoke", "revoked", token, "--reason", "test", "--yes")
+        assert job.wait(TIMEOUT_S) == 11
+
+
+def test_lock_commands_work_in_a_client_only_install(ticketing):
+    # -S hides site-packages. The nested acquire fails and must skip the holder lookup.
+    bare = f"{sys.executable} -S -m ticketing"
+    script = f"{bare} run bare -- {bare} acquire bare --wait 0 --json"
+    code, out, _ = shell(script, ticketing.environment | {"PYTHONPATH": str(ROOT)})
+    assert (code, json.loads(out)["error"]["code"]) == (3, "not_acquired")

@@ -1,0 +1,16 @@
+"""`ticketing run`."""
+
+from ticketing.cli.completers import complete_key
+from ticketing.cli.locking.run import execute
+from ticketing.cli.options import example, lock_command
+
+_HELP = """Run a command while holding a lock.
+
+The lease is extended while CMD runs, and CMD is stopped if the lock is lost. CMD finds its fencing token in
+TICKETING_FENCING_TOKEN.
+
+Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was lost, and 124 after --max-time.
+"""
+_EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
+
+app = lock_command("run", "KEY -- CMD...", complete_key, execute, help=_HELP, epilog=_EXAMPLE)

@@ -1,0 +1,33 @@
+"""`ticketing run`: `acquire KEY -- CMD` with defaults and options for scheduled jobs."""
+
+from __future__ import annotations
+
+import math
+from argparse import Namespace
+from pathlib import Path
+
+from ticketing.cli.arguments import Invocation, seconds
+from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
+
+DURATION_MAX_S = 365 * 86_400
+WAIT_S = 5
+
+
+def execute(options: Namespace, invocation: Invocation) -> int:
+    """Run the command and return the exit code."""
+    hold_s = _duration(options.hold_at_least, "--hold-at-least", 0)
+    # A second host that waited for the hold to end would run the job again.
+    request = parse_request(options, _duration(options.wait, "--wait", 0 if hold_s else WAIT_S))
+    job = parse_job(options, request, invocation.command)._replace(
+        extend=not options.no_extend,
+        max_time_s=_duration(options.max_time, "--max-time", 0) or math.inf,
+        hold_s=hold_s,
+        pass_token=options.pass_token,
+    )
+    # The command's arguments may contain secrets, and operators see the name.
+    request = request._replace(name=options.name or Path(job.command[0]).name, quiet=options.quiet)
+    return acquire(options, request, job, debug=invocation.debug)
+
+
+def _duration(text: str | None, option: str, default: float) -> float:
+    return default if text is None else seconds(text, option, 0, DURATION_MAX_S)
