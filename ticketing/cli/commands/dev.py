@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from ticketing.cli.arguments import wants_json, whole_number
-from ticketing.cli.commands.top import live, need_terminal
+from ticketing.cli.commands.top import require_terminal, run_dashboard
 from ticketing.cli.errors import ExitCode, say, usage_error
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.options import Output, example, new_app
@@ -43,7 +43,7 @@ def dev(
     if top:
         if as_json:
             raise usage_error("--top cannot be combined with JSON output")
-        need_terminal()
+        require_terminal()
     count = whole_number(nodes, "--nodes", 0, 1000)
     if fault := count_fault(count):
         raise usage_error(f"--nodes: {fault}")
@@ -71,10 +71,9 @@ def dev(
 def _dashboard(cluster: DevCluster) -> int:
     """Run the dashboard with admin actions enabled until the user quits it."""
     from ticketing.cli.local.dev_load import Load
-    from ticketing.tui.want import Want
 
     with Load(read_client_file(cluster.config)):
-        return live(cluster.access(), Want(), interval_s=1.0, admin=True)
+        return run_dashboard(cluster.access(), admin=True)
 
 
 def _watch(cluster: DevCluster, stop: Collection[int]) -> None:
