@@ -13,7 +13,7 @@ from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import TOKEN, FakeAdmin
 from tests.cli.hosts import PLACES, Hosts
 from ticketing.admin import client as admin_client
-from ticketing.cli.diagnostics.port_probe import Knock
+from ticketing.cli.diagnostics.port_probe import Probe
 from ticketing.config.credentials.certificate_files import load_certificates, signed_by
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import read_admin_file
@@ -25,7 +25,7 @@ MakeHosts = Callable[..., Hosts]
 @pytest.fixture
 def make_hosts(fake_admin: FakeAdmin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeHosts:
     """A cluster's folder whose nodes run elsewhere; every client port lets every token in."""
-    monkeypatch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
+    monkeypatch.setattr("ticketing.cli.commands.tokens.probe", lambda *_: Probe("accepted"))
     monkeypatch.setattr("ticketing.cli.diagnostics.reload.call", plain_call)
 
     def make(**options: bool) -> Hosts:

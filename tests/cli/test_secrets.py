@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import RunCli
-from ticketing.cli.diagnostics.port_probe import Knock
+from ticketing.cli.diagnostics.port_probe import Probe
 from ticketing.cli.diagnostics.reload import Reloaded
 from ticketing.config.credentials.certificate_files import read_certificates
 from ticketing.config.credentials.secret_files import fingerprint, read_secrets
@@ -37,11 +37,11 @@ def reloaded(loaded: object, _reason: str) -> Reloaded:
 
 
 @pytest.fixture
-def doors(monkeypatch: pytest.MonkeyPatch) -> dict[str, Knock]:
+def doors(monkeypatch: pytest.MonkeyPatch) -> dict[str, Probe]:
     """What each client address says to any token; those that are not listed let it in."""
-    found: dict[str, Knock] = {}
+    found: dict[str, Probe] = {}
     monkeypatch.setattr(
-        "ticketing.cli.commands.tokens.knock", lambda address, *_: found.get(address, Knock("in"))
+        "ticketing.cli.commands.tokens.probe", lambda address, *_: found.get(address, Probe("accepted"))
     )
     return found
 
@@ -54,7 +54,7 @@ def tokens(cluster: Path, number: int = 1, kind: str = "client") -> list[str]:
 
 
 def test_a_rotation_adds_uses_and_removes_without_ever_showing_a_token(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     (old,) = tokens(cluster)
     code, out, err = run_cli("token", "add")
@@ -89,10 +89,10 @@ def test_the_list_says_which_one_is_used(cluster: Path, run_cli: RunCli) -> None
 
 
 def test_client_toml_is_not_changed_before_every_node_lets_the_token_in(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     (old,) = tokens(cluster)
-    doors["127.0.0.1:5226"] = Knock("auth_failed")
+    doors["127.0.0.1:5226"] = Probe("auth_failed")
     code, out, err = run_cli("token", "add", "-o", "json")
     told = json.loads(out)
     assert (code, told["client_config"], told["changed"]) == (0, None, ["node-1", "node-2", "node-3"])
@@ -105,7 +105,7 @@ def test_client_toml_is_not_changed_before_every_node_lets_the_token_in(
 
 
 def test_an_interrupted_addition_goes_on_with_the_same_token(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     assert run_cli("token", "add", "--dir", str(cluster / "node-1"))[0] == 0
     new = tokens(cluster, 1)[1]
@@ -118,7 +118,7 @@ def test_an_interrupted_addition_goes_on_with_the_same_token(
 
 
 def test_a_token_of_ones_own_comes_from_a_file(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     file = cluster.parent / "token"
     file.write_text("short\n")
@@ -143,7 +143,7 @@ def test_peer_secrets_are_two_at_most_and_the_new_one_stays(cluster: Path, run_c
 
 
 def test_what_would_lock_out_or_let_everybody_in_is_refused(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     (old,) = tokens(cluster)
     code, _, err = run_cli("token", "remove", fingerprint(old), "--yes")
@@ -176,7 +176,7 @@ class TestNodesThatDiffer:
     @pytest.mark.parametrize("kind", ["client", "peer", "admin"])
     @pytest.mark.parametrize("reached", [1, 2])
     def test_the_old_ones_stay_while_a_node_lacks_the_one_that_is_kept(
-        self, cluster: Path, doors: dict[str, Knock], run_cli: RunCli, kind: str, reached: int
+        self, cluster: Path, doors: dict[str, Probe], run_cli: RunCli, kind: str, reached: int
     ) -> None:
         assert run_cli("token", "add", "--kind", kind, "--dir", str(cluster / f"node-{reached}"))[0] == 0
         new = accepted(cluster, kind)[reached - 1][1]
@@ -196,7 +196,7 @@ class TestNodesThatDiffer:
 
     @pytest.mark.parametrize("kind", ["client", "peer", "admin"])
     def test_a_named_one_stays_everywhere_where_one_node_has_no_other(
-        self, cluster: Path, doors: dict[str, Knock], run_cli: RunCli, kind: str
+        self, cluster: Path, doors: dict[str, Probe], run_cli: RunCli, kind: str
     ) -> None:
         (old,) = accepted(cluster, kind)[1]
         assert run_cli("token", "add", "--kind", kind, "--dir", str(cluster / "node-1"))[0] == 0
@@ -239,7 +239,7 @@ class TestNodesThatDiffer:
 
     @pytest.mark.parametrize("words", [["add"], ["remove", "--old", "--yes"]], ids=["add", "remove"])
     def test_a_file_that_no_program_can_change_is_met_before_the_others_are_changed(
-        self, cluster: Path, doors: dict[str, Knock], run_cli: RunCli, words: list[str]
+        self, cluster: Path, doors: dict[str, Probe], run_cli: RunCli, words: list[str]
     ) -> None:
         run_cli("token", "add")
         file = cluster / "node-2/node.toml"
@@ -254,7 +254,7 @@ class TestNodesThatDiffer:
         assert files(cluster) == before
 
     def test_a_disk_that_fails_half_way_is_told_with_what_is_done(
-        self, cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+        self, cluster: Path, doors: dict[str, Probe], run_cli: RunCli
     ) -> None:
         # A folder with a name that the new file would have: it can neither be removed nor written over.
         obstacle = cluster / "node-2/.node.toml.new"
@@ -270,7 +270,7 @@ class TestNodesThatDiffer:
 
 
 def test_a_broken_client_file_is_met_before_any_node_is_changed(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli
 ) -> None:
     (cluster / "client.toml").write_text("addrs = []\n")
     before = files(cluster)
@@ -282,7 +282,7 @@ def test_a_broken_client_file_is_met_before_any_node_is_changed(
 
 @pytest.mark.parametrize("form", ["text", "json"])
 def test_a_client_file_that_cannot_be_written_is_told_beside_what_was_done(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli, form: str
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli, form: str
 ) -> None:
     (cluster / ".client.toml.new").mkdir()
     code, out, err = run_cli("token", "add", "-o", form)
@@ -315,7 +315,7 @@ def test_mistakes_are_told(cluster: Path, run_cli: RunCli, words: list[str], mes
     assert message in err
 
 
-def test_a_removal_is_confirmed(cluster: Path, doors: dict[str, Knock], run_cli: RunCli) -> None:
+def test_a_removal_is_confirmed(cluster: Path, doors: dict[str, Probe], run_cli: RunCli) -> None:
     run_cli("token", "add")
     code, _, err = run_cli("token", "remove", "--old")
     assert code == 2
@@ -324,7 +324,7 @@ def test_a_removal_is_confirmed(cluster: Path, doors: dict[str, Knock], run_cli:
 
 
 def test_a_node_that_does_not_reload_is_a_failure_and_one_elsewhere_a_warning(
-    cluster: Path, doors: dict[str, Knock], run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
+    cluster: Path, doors: dict[str, Probe], run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outcomes = {"node-1": "reloaded", "node-2": "unreachable", "node-3": "refused"}
 

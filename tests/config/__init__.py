@@ -1,1 +1,1 @@
-"""Tests of the configuration files."""
+"""Tests of the cluster directory and its files."""

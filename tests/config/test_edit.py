@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import tempfile
 import tomllib
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.config.edit import set_values, with_value
+from ticketing.config.edit import edited, set_values
 from ticketing.inputs.problems import ConfigError
 
 FILE = """\
@@ -35,19 +36,19 @@ admin_token = "x"
 """
 
 
-def test_a_list_over_several_lines_is_replaced_and_everything_else_stays() -> None:
+def test_edit_keeps_comments() -> None:
     result = with_value(FILE, "secrets.client_tokens", ["new"])
     assert 'client_tokens = ["new"]\nadmin_token = "x"' in result
     assert "# kept\n" in result
     assert "# kept too\n" in result
 
 
-def test_an_item_of_a_list_of_tables_is_found_by_its_number() -> None:
+def test_array_of_tables_is_indexed() -> None:
     result = tomllib.loads(with_value(FILE, "cluster.nodes[2].client", "c:9"))
     assert [node["client"] for node in result["cluster"]["nodes"]] == ["a:1", "c:9"]
 
 
-def test_a_missing_key_is_added_to_its_table() -> None:
+def test_missing_key_is_added() -> None:
     assert tomllib.loads(with_value(FILE, "listen.client", "0.0.0.0:1"))["listen"] == {"client": "0.0.0.0:1"}
     assert (
         tomllib.loads(with_value(FILE, "cluster.nodes[1].peer", "a:2"))["cluster"]["nodes"][0]["peer"]
@@ -56,35 +57,40 @@ def test_a_missing_key_is_added_to_its_table() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "key"),
-    [
-        ('[secrets]\na = "x"\n', "tls.ca"),
-        ('secrets = { client_tokens = ["x"], a = 1 }\n', "secrets.client_tokens"),
-        ('[secrets]\na = """\nclient_tokens = 1\n"""\n[x]\n', "secrets.a.b"),
-    ],
+    "text", ["a = 1", 'tls = { ca = "x" }', 'tls.ca = "x"', '\ufeff[tls]\r\nca = "x"\r\n']
 )
-def test_what_is_not_understood_is_refused(text: str, key: str) -> None:
-    with pytest.raises(ValueError):
-        with_value(text, key, "y")
+def test_every_table_style_can_be_edited(text):
+    assert tomllib.loads(with_value(text, "tls.ca", "y"))["tls"] == {"ca": "y"}
+
+
+def with_value(text, key, value):
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "node.toml")
+        path.write_text(text)
+        return edited(path, {key: value}).decode()
 
 
 @settings(max_examples=60, deadline=None)
-@given(value=st.lists(st.text(st.characters(exclude_categories=["Cs"]), max_size=8), max_size=3))
-def test_any_text_comes_back_as_it_was(value: list[str]) -> None:
+@given(
+    value=st.lists(
+        st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\x1b"), max_size=8), max_size=3
+    )
+)
+def test_strings_round_trip(value: list[str]) -> None:
     assert (
         tomllib.loads(with_value(FILE, "secrets.client_tokens", value))["secrets"]["client_tokens"] == value
     )
 
 
-def test_a_file_that_cannot_be_followed_is_left_alone(tmp_path: Path) -> None:
+def test_impossible_edit_changes_nothing(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
-    path.write_text('secrets = { client_tokens = ["x"] }\n')
+    path.write_text('secrets = "x"\n')
     with pytest.raises(ConfigError, match=r"set secrets\.client_tokens by hand"):
         set_values(path, {"secrets.client_tokens": ["y"]})
     assert "x" in path.read_text()
 
 
-def test_a_changed_file_is_its_owners_alone(tmp_path: Path) -> None:
+def test_edited_file_is_private(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(FILE)
     path.chmod(0o644)

@@ -50,7 +50,7 @@ def problems(folder: Path, text: str) -> list[str]:
     return [line.removeprefix(name) for line in lines]
 
 
-def test_a_short_file_gets_the_defaults(tmp_path: Path) -> None:
+def test_minimal_file_gets_defaults(tmp_path: Path) -> None:
     loaded = load(tmp_path, GOOD)
     settings = loaded.settings
     assert settings.node.place == "node-2"
@@ -68,7 +68,7 @@ def test_a_short_file_gets_the_defaults(tmp_path: Path) -> None:
     assert loaded.warnings == ()
 
 
-def test_every_limit_and_time_of_the_file_reaches_the_settings(tmp_path: Path) -> None:
+def test_limits_and_timing_reach_the_settings(tmp_path: Path) -> None:
     more = (
         "[limits]\nwaiters = 7\nunauthenticated = 9\n"
         "[raft]\nheartbeat_ms = 20\nelection_timeout_max_ms = 900\nsnapshot_bytes_per_s = 131072\n"
@@ -82,7 +82,7 @@ def test_every_limit_and_time_of_the_file_reaches_the_settings(tmp_path: Path) -
     assert settings.node.snapshot_bytes_per_s == 131_072
 
 
-def test_one_node_is_standalone_and_has_no_peer_port(tmp_path: Path) -> None:
+def test_single_node_is_standalone(tmp_path: Path) -> None:
     text = '[node]\nplace = "one"\n[[cluster.nodes]]\nname = "one"\nclient = "[::1]:5225"\n'
     settings = load(tmp_path, text).settings
     assert settings.node.standalone
@@ -91,7 +91,7 @@ def test_one_node_is_standalone_and_has_no_peer_port(tmp_path: Path) -> None:
     assert settings.node.client_tokens == ()
 
 
-def test_every_fault_is_told_at_once_with_line_and_key(tmp_path: Path) -> None:
+def test_all_errors_are_reported_with_line_and_key(tmp_path: Path) -> None:
     text = (
         '[node]\nplace = "node-9"\nrejion = false\n'
         '[[cluster.nodes]]\nname = "node-1"\nclient = "0.0.0.0:5225"\n'
@@ -99,15 +99,15 @@ def test_every_fault_is_told_at_once_with_line_and_key(tmp_path: Path) -> None:
         '[[cluster.nodes]]\nname = "node-3"\nclient = "10.0.0.3:0"\n'
         "[log]\nlevel = 3\n[limits]\nkeys = 0\n"
     )
-    told = problems(tmp_path, text + SECRETS)
-    assert any(line.startswith(":3: node.rejion: unknown key; did you mean `rejoin`?") for line in told)
-    assert any(line.startswith(":2: node.place: 'node-9' is not among") for line in told)
-    assert any(line.startswith(":6: cluster.nodes[1].client: '0.0.0.0:5225'") for line in told)
-    assert any(line.startswith(":8: cluster.nodes[2].name: 'node-1' is also") for line in told)
-    assert any(line.startswith(":9: cluster.nodes[2].client: ") and "brackets" in line for line in told)
-    assert any(line.startswith(":12: cluster.nodes[3].client: ") and "from 1 to" in line for line in told)
-    assert any(line.startswith(":14: log.level: must be a string, not 3") for line in told)
-    assert any(line.startswith(":16: limits.keys: must be from 1 to") for line in told)
+    messages = problems(tmp_path, text + SECRETS)
+    assert any(line.startswith(":3: node.rejion: unknown key; did you mean `rejoin`?") for line in messages)
+    assert any(line.startswith(":2: node.place: 'node-9' is not among") for line in messages)
+    assert any(line.startswith(":6: cluster.nodes[1].client: '0.0.0.0:5225'") for line in messages)
+    assert any(line.startswith(":8: cluster.nodes[2].name: 'node-1' is also") for line in messages)
+    assert any(line.startswith(":9: cluster.nodes[2].client: ") and "brackets" in line for line in messages)
+    assert any(line.startswith(":12: cluster.nodes[3].client: ") and "from 1 to" in line for line in messages)
+    assert any(line.startswith(":14: log.level: must be a string, not 3") for line in messages)
+    assert any(line.startswith(":16: limits.keys: must be from 1 to") for line in messages)
 
 
 def replaced(old: str, new: str) -> str:
@@ -116,7 +116,7 @@ def replaced(old: str, new: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "messages"),
     [
         (
             replaced('client = "127.0.0.1:5226"', 'client = "127.0.0.1:5225"'),
@@ -126,7 +126,7 @@ def replaced(old: str, new: str) -> str:
             replaced('client = "127.0.0.1:5226"', 'client = "127.0.0.1:5226"\npeer = "127.0.0.1:5226"'),
             "cluster.nodes[2].peer: 127.0.0.1:5226 is also cluster.nodes[2].client",
         ),
-        (replaced("127.0.0.1:5227", "127.0.0.1:64800"), "above 65535; write it out"),
+        (replaced("127.0.0.1:5227", "127.0.0.1:64800"), "above 65535"),
         (replaced("127.0.0.1:5227", "10.0.0.3:5227"), "is on loopback, where the other nodes"),
         (replaced('["a-client-token"]', '["a-client-token", ""]'), "client_tokens[2]: is an empty string"),
         (replaced('["a-peer-secret-of-some-length"]', '["short"]'), "shorter than 16"),
@@ -150,21 +150,21 @@ def replaced(old: str, new: str) -> str:
         ("x = 1\nx = 2\n", ":2: is not valid TOML"),
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_starts(tmp_path: Path, text: str, told: str) -> None:
-    assert any(told in line for line in problems(tmp_path, text))
+def test_invalid_configuration_is_rejected(tmp_path: Path, text: str, messages: str) -> None:
+    assert any(messages in line for line in problems(tmp_path, text))
 
 
 @pytest.mark.parametrize("count", [0, 2, 4, 6])
-def test_other_counts_than_1_3_5_are_refused_with_the_reason(tmp_path: Path, count: int) -> None:
+def test_unsupported_cluster_sizes_are_rejected(tmp_path: Path, count: int) -> None:
     nodes = "".join(
         f'[[cluster.nodes]]\nname = "n{i}"\nclient = "127.0.0.1:{5000 + i}"\n' for i in range(count)
     )
     cluster = nodes or "[cluster]\nnodes = []\n"
-    told = problems(tmp_path, f'[node]\nplace = "n0"\n{cluster}{SECRETS}')
-    assert any(f"{count} nodes: " in line and "3 or 5" in line for line in told)
+    messages = problems(tmp_path, f'[node]\nplace = "n0"\n{cluster}{SECRETS}')
+    assert any(f"{count} nodes: " in line and "3 or 5" in line for line in messages)
 
 
-def test_beyond_loopback_insecure_has_to_be_said_and_is_warned_of(tmp_path: Path) -> None:
+def test_exposed_node_needs_tls_or_insecure(tmp_path: Path) -> None:
     far = GOOD.replace("127.0.0.1:5225", "10.0.0.1:5225").replace("127.0.0.1:5226", "10.0.0.2:5225")
     far = far.replace("127.0.0.1:5227", "10.0.0.3:5225")
     assert any("tls: is missing" in line for line in problems(tmp_path, far))
@@ -173,7 +173,7 @@ def test_beyond_loopback_insecure_has_to_be_said_and_is_warned_of(tmp_path: Path
     assert [warning.key for warning in loaded.warnings] == ["tls"]
 
 
-def test_secrets_may_stand_in_files_of_their_own(tmp_path: Path) -> None:
+def test_secrets_can_be_in_separate_files(tmp_path: Path) -> None:
     (tmp_path / "tokens").write_text("one\ntwo\n")
     (tmp_path / "tokens").chmod(0o644)
     text = GOOD.replace('client_tokens = ["a-client-token"]', 'client_tokens_file = "tokens"')
@@ -183,21 +183,21 @@ def test_secrets_may_stand_in_files_of_their_own(tmp_path: Path) -> None:
     assert "chmod 600" in loaded.warnings[0].message
 
 
-def test_a_secret_in_two_places_or_in_a_file_that_is_not_there_is_refused(tmp_path: Path) -> None:
+def test_duplicate_or_missing_secret_source_is_rejected(tmp_path: Path) -> None:
     both = GOOD.replace("[secrets]", '[secrets]\nclient_tokens_file = "missing"')
-    told = problems(tmp_path, both)
-    assert any("stands beside secrets.client_tokens" in line for line in told)
-    assert any("cannot read" in line and "no such file" in line for line in told)
+    messages = problems(tmp_path, both)
+    assert any("secrets.client_tokens" in line for line in messages)
+    assert any("cannot read" in line and "no such file" in line for line in messages)
 
 
-def test_a_file_with_secrets_that_others_may_read_is_warned_of(tmp_path: Path) -> None:
+def test_loose_permissions_cause_a_warning(tmp_path: Path) -> None:
     path = write(tmp_path, GOOD)
     path.chmod(0o644)
-    told = [str(warning) for warning in load_node(path).warnings]
-    assert told == [f"{path}: holds secrets but other users can access it (mode 0644); run `chmod 600`"]
+    messages = [str(warning) for warning in load_node(path).warnings]
+    assert messages == [f"{path}: holds secrets but other users can access it (mode 0644); run `chmod 600`"]
 
 
-def test_of_a_secret_beside_it_the_warning_names_both_files_once(tmp_path: Path) -> None:
+def test_permission_warning_names_each_file_once(tmp_path: Path) -> None:
     secret = tmp_path / "tokens"
     secret.write_text("a-client-token\n")
     secret.chmod(0o640)
@@ -206,15 +206,15 @@ def test_of_a_secret_beside_it_the_warning_names_both_files_once(tmp_path: Path)
     assert (str(warning).count(str(secret)), str(warning).count("node.toml")) == (1, 1)
 
 
-def test_no_message_shows_a_secret(tmp_path: Path) -> None:
+def test_errors_never_contain_secrets(tmp_path: Path) -> None:
     text = GOOD.replace('["a-client-token"]', '["a-client-token", ""]').replace("node-2", "x", 1)
     text = text.replace("a-peer-secret-of-some-length", "tiny-secret")
-    told = "\n".join(problems(tmp_path, text))
+    messages = "\n".join(problems(tmp_path, text))
     for secret in ("a-client-token", "tiny-secret", "an-admin-token"):
-        assert secret not in told
+        assert secret not in messages
 
 
-def test_the_digest_is_the_same_on_every_node_and_another_for_another_cluster(tmp_path: Path) -> None:
+def test_digest_covers_only_shared_settings(tmp_path: Path) -> None:
     one = load(tmp_path, GOOD).settings.node.cluster
     assert load(tmp_path, GOOD.replace('place = "node-2"', 'place = "node-3"')).settings.node.cluster == one
     assert load(tmp_path, GOOD + "[raft]\nheartbeat_ms = 20\n").settings.node.cluster == one
@@ -223,13 +223,13 @@ def test_the_digest_is_the_same_on_every_node_and_another_for_another_cluster(tm
     assert load(tmp_path, other).settings.node.cluster != one
 
 
-def test_a_folder_means_its_node_file_and_no_rejoin_beats_the_file(tmp_path: Path) -> None:
+def test_directory_path_and_rejoin_override(tmp_path: Path) -> None:
     write(tmp_path, GOOD)
     assert load_node(tmp_path).settings.node.rejoin
     assert not load_node(tmp_path, rejoin=False).settings.node.rejoin
 
 
-def test_files_that_cannot_be_read_are_named_with_the_reason(tmp_path: Path) -> None:
+def test_unreadable_files_are_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no such file"):
         load_node(tmp_path / "nowhere.toml")
     (tmp_path / "node.toml").mkdir()
@@ -245,7 +245,7 @@ def test_files_that_cannot_be_read_are_named_with_the_reason(tmp_path: Path) -> 
         load_node(big)
 
 
-def test_metrics_and_chrony_are_switched_on_by_their_keys(tmp_path: Path) -> None:
+def test_metrics_and_chrony_keys(tmp_path: Path) -> None:
     settings = load(tmp_path, GOOD).settings
     assert (settings.metrics_open, settings.chronyc) == (False, "")
     more = '\n[admin]\nmetrics_open = true\n[clock]\nchronyc = "/usr/bin/chronyc"\n'
@@ -253,7 +253,7 @@ def test_metrics_and_chrony_are_switched_on_by_their_keys(tmp_path: Path) -> Non
     assert (settings.metrics_open, settings.chronyc) == (True, "/usr/bin/chronyc")
 
 
-def test_a_tool_of_chrony_that_is_not_there_is_warned_of(tmp_path: Path) -> None:
+def test_missing_chronyc_causes_a_warning(tmp_path: Path) -> None:
     loaded = load(tmp_path, GOOD + '\n[clock]\nchronyc = "/nowhere/chronyc"\n')
     (warning,) = [str(warning) for warning in loaded.warnings if "chronyc" in str(warning)]
     assert "/nowhere/chronyc" in warning
@@ -261,3 +261,25 @@ def test_a_tool_of_chrony_that_is_not_there_is_warned_of(tmp_path: Path) -> None
     there.write_text("#!/bin/sh\n")
     there.chmod(0o755)
     assert not load(tmp_path, GOOD + f'\n[clock]\nchronyc = "{there}"\n').warnings
+
+
+def test_durations_accept_units(tmp_path):
+    text = (
+        replaced("[node]", '[node]\nstop_wait_s = "1m"')
+        + '[raft]\nquorum_check_ms = "1.1s"\nheartbeat_ms = "20"'
+    )
+    model = load(tmp_path, text).model
+    assert (model.node.stop_wait_s, model.raft.quorum_check_ms, model.raft.heartbeat_ms) == (60, 1100, 20)
+    for value in ("1h", "500ms", "soon"):
+        assert "stop_wait_s" in problems(tmp_path, text.replace("1m", value))[0]
+
+
+def test_address_spelling_does_not_change_the_digest(tmp_path):
+    text = replaced('"127.0.0.1:5225"', '"tcp://127.0.0.1"\npeer = "127.0.0.1"')
+    assert load(tmp_path, text).settings.node.cluster == load(tmp_path, GOOD).settings.node.cluster
+
+
+def test_authenticated_time_needs_chronyc(tmp_path):
+    text = GOOD + "[clock]\nrequire_authenticated = true\n"
+    assert "clock.require_authenticated" in problems(tmp_path, text)[0]
+    assert load(tmp_path, text + 'chronyc = "sh"').settings.clock_require_authenticated

@@ -1,1 +1,1 @@
-"""Configuration files: models, checks, and the cluster folder that `ticketing init` writes."""
+"""Create, validate and edit the files of a cluster directory."""

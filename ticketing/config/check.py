@@ -1,4 +1,4 @@
-"""All that can be said of configuration files without running anything: `config check` and `config show`."""
+"""Offline checks for `config check` and `config show`."""
 
 from __future__ import annotations
 
@@ -6,20 +6,22 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
-
+from ticketing.certificates import CertificateCheck, NodeCertificate
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.models import NodeFile
+from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.client_models import AdminFile, ClientFile
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem, config_error
-from ticketing.inputs.reader import TomlFile, read_toml
+from ticketing.inputs.reader import TomlFile, field_names, is_secret, read_toml
 
-SECRET_KEYS = frozenset(("client_tokens", "peer_secrets", "admin_token", "admin_tokens", "token"))
+_MODELS: dict[str, type] = {"node": NodeFile, "client": ClientFile, "admin": AdminFile}
 
 
 class Checked(NamedTuple):
-    """One file: what it is, and what is wrong or unwise about it."""
+    """The errors and warnings of one file."""
 
     file: Path
     kind: str
@@ -29,7 +31,7 @@ class Checked(NamedTuple):
 
 
 class Value(NamedTuple):
-    """One effective value. Secrets are not in it, only whether there is one."""
+    """One effective value. Secrets are masked."""
 
     key: str
     value: str
@@ -38,14 +40,14 @@ class Value(NamedTuple):
 
 
 def check_path(path: Path) -> list[Checked]:
-    """Checks a file, or every file of a node's or a cluster's folder, and that its nodes agree."""
+    """Check a file, or all files of a node or cluster directory and their consistency."""
     if not path.is_dir():
         return [_check_file(path)[0]]
     files = [path / name for name in (NODE_FILE, CLIENT_FILE, ADMIN_FILE) if (path / name).is_file()]
     files += node_files(path).values()
     if not files:
         raise config_error(
-            f"holds none of {NODE_FILE}, {CLIENT_FILE}, {ADMIN_FILE} and no node's folder", file=path
+            f"holds none of {NODE_FILE}, {CLIENT_FILE}, {ADMIN_FILE} and no node directory", file=path
         )
     found = [_check_file(file) for file in files]
     nodes = [loaded for _, loaded in found if loaded is not None]
@@ -53,7 +55,7 @@ def check_path(path: Path) -> list[Checked]:
 
 
 def file_kind(path: Path) -> str:
-    """Which of the three files it is: by its name, else by what is in it."""
+    """Classify a file as `node`, `client` or `admin` by its name, or else by its content."""
     kinds = {NODE_FILE: "node", CLIENT_FILE: "client", ADMIN_FILE: "admin"}
     if path.name in kinds:
         return kinds[path.name]
@@ -61,10 +63,18 @@ def file_kind(path: Path) -> str:
     return "client" if "addrs" in data else "admin" if "nodes" in data else "node"
 
 
-def node_values(path: Path) -> list[Value]:
-    """Every effective value of a node's file, in the order of the model; `ConfigError` where it has faults."""
-    loaded = load_node(path)
-    return list(_values(loaded.model, read_toml(loaded.file), ""))
+def effective_values(path: Path) -> list[Value]:
+    """List every value of a node, client or admin file, including defaults, or raise `ConfigError`.
+
+    A node directory stands for its `node.toml`, and a cluster directory for its `client.toml`.
+    """
+    if path.is_dir():
+        path /= NODE_FILE if (path / NODE_FILE).exists() else CLIENT_FILE
+    checked, _ = _check_file(path)
+    if checked.problems:
+        raise ConfigError(checked.problems)
+    file = read_toml(path)
+    return list(_values(file.read(_MODELS[checked.kind]), file, ""))
 
 
 def _check_file(path: Path) -> tuple[Checked, LoadedNode | None]:
@@ -87,24 +97,31 @@ def _agreeing(checked: Checked, loaded: LoadedNode | None, first: LoadedNode | N
     return checked._replace(problems=(Problem(checked.file, "cluster", message),))
 
 
-def _values(model: msgspec.Struct, file: TomlFile, path: str) -> Iterator[Value]:
-    for name in model.__struct_fields__:
-        key = f"{path}.{name}" if path else name
-        value = getattr(model, name)
-        if isinstance(value, msgspec.Struct):
-            yield from _values(value, file, key)
-        elif isinstance(value, tuple) and value and isinstance(value[0], msgspec.Struct):
-            for number, item in enumerate(value, start=1):
-                yield from _values(item, file, f"{key}[{number}]")
-        else:
-            line = file.line(key)
-            yield Value(key, _shown(name, value), f"line {line}" if line else "default")
+def _values(value: Any, file: TomlFile, key: str) -> Iterator[Value]:
+    if names := field_names(value):
+        for name in names:
+            yield from _values(getattr(value, name), file, f"{key}.{name}" if key else name)
+    elif isinstance(value, tuple) and value and field_names(value[0]):
+        for number, item in enumerate(value, start=1):
+            yield from _values(item, file, f"{key}[{number}]")
+    else:
+        line = file.line(key)
+        yield Value(key, display_value(key, value), f"line {line}" if line else "default")
 
 
-def _shown(name: str, value: Any) -> str:
-    if name in SECRET_KEYS:
+def display_value(key: str, value: Any) -> str:
+    """Format a value for `config show`, masking secrets."""
+    if is_secret(key):
         count = len(value) if isinstance(value, tuple) else int(bool(value))
         return f"({count} not shown)" if count else "(none)"
     if isinstance(value, bool):
         return "true" if value else "false"
+    if isinstance(value, tuple):
+        value = ", ".join(value)
     return str(value) if value not in ("", None) else "-"
+
+
+def check_certificate(node: LoadedNode) -> CertificateCheck:
+    """Check a node's TLS files as the node itself does."""
+    hosts = [parse_address(text).host for text in (node.spec.peer, node.spec.client, node.spec.admin) if text]
+    return NodeCertificate(node.tls.ca, node.tls.certificate, node.tls.key).check(hosts)

@@ -1,131 +1,67 @@
-"""Changing single values of a TOML file as people wrote it: comments, order and everything else stay as they are.
-
-Every change is checked by reading the result: it holds what was there before, the one value apart. Where a file is
-written in a way that this cannot follow, nothing is changed and the person is told what to write.
-"""
+"""Edit configuration files while preserving comments, layout and ownership."""
 
 from __future__ import annotations
 
-import copy
-import json
-import os
+import contextlib
 import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ticketing.config.directory.ownership import keep_owner
-from ticketing.inputs.files import reason
-from ticketing.inputs.lines import find_lines
+from ticketing.config.directory.ownership import permissions_for
+from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.problems import ConfigError, config_error, half_way
 from ticketing.inputs.reader import read_toml
+from ticketing.server.state_dir import write_atomically
 
 Scalar = str | int | bool
-_PART = re.compile(r"([^.\[\]]+)(?:\[(\d+)\])?")
 
 
-def with_value(text: str, key: str, value: Scalar | list[str]) -> str:
-    """The text with `key` (`secrets.client_tokens`, `cluster.nodes[2].peer`) set, which is added to its table where it
-    is missing. `ValueError` where that cannot be done.
+def edited(path: Path, values: Mapping[str, object]) -> bytes:
+    """Return the content of a TOML file with `values` set, without writing it.
+
+    Keys are spelled as in `Problem.key`, for example `cluster.nodes[2].peer`. Missing tables are created.
+
+    Raises:
+        ConfigError: The file is invalid, or the result would differ in more than these values.
+
     """
-    before = tomllib.loads(text)
-    lines = text.splitlines(keepends=True)
-    known = find_lines(text)
-    table, _, name = key.rpartition(".")
-    new = f"{name} = {_literal(value)}\n"
-    if key in known:
-        start = known[key] - 1
-        lines[start : start + _length(lines[start:])] = [new]
-    elif table in known:
-        lines.insert(known[table], new)
-    elif not table:
-        lines.insert(0, new)
-    else:
-        raise ValueError(f"there is no table [{table}]")
-    result = "".join(lines)
-    try:
-        _set(before, key, value)
-    except (TypeError, AttributeError, LookupError):
-        raise ValueError(f"{key} is not where it is looked for") from None
-    try:
-        after = tomllib.loads(result)
-    except tomllib.TOMLDecodeError:
-        after = None
-    if after != before:
-        raise ValueError(f"{key} is written in a way that is not understood")
-    return result
+    import tomlkit  # Slow to import, and starting a node does not need it.
 
-
-def set_values(path: Path, values: dict[str, Scalar | list[str]]) -> None:
-    """Sets values in a file; `ConfigError` where that cannot be done, and then nothing is changed."""
-    replace_file(path, edited(path, values))
-
-
-def edited(path: Path, values: dict[str, Scalar | list[str]]) -> bytes:
-    """A file's content with these values set; `ConfigError` where that cannot be done. Nothing is written."""
-    read_toml(path)
-    try:
-        text = path.read_text(encoding="utf-8")
+    expected = read_toml(path).data
+    with contextlib.suppress(
+        ValueError, TypeError, AttributeError, LookupError, tomlkit.exceptions.TOMLKitError
+    ):
+        document = tomlkit.parse(read_bytes(path).decode("utf-8-sig"))
         for key, value in values.items():
-            text = with_value(text, key, value)
-    except ValueError as error:
-        names = ", ".join(values)
-        raise config_error(
-            f"cannot be changed by program ({error}): set {names} by hand", file=path
-        ) from None
-    return text.encode()
+            _assign(expected, key, value)
+            _assign(document, key, value)
+        if tomllib.loads(text := tomlkit.dumps(document)) == expected:
+            return text.encode()
+    raise config_error(f"cannot be edited automatically; set {', '.join(values)} by hand", file=path)
+
+
+def _assign(table: Any, key: str, value: object) -> None:
+    *parents, name = re.findall(r"\w+", key)
+    for part in parents:
+        table = table[int(part) - 1] if part.isdigit() else table.setdefault(part, {})
+    table[name] = value
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Puts new content into a file, all of it or nothing; the file's owner alone may open it.
-
-    Its owner stays, whoever changes it, and a group that was let in (mode 0640): a node reads it as its own user. A
-    link is followed: what it leads to is replaced.
-    """
+    """Replace a file atomically, following symbolic links and keeping its owner, or raise `ConfigError`."""
     path = path.resolve()
-    fresh = path.with_name(f".{path.name}.new")
     try:
-        fresh.unlink(missing_ok=True)
-        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(content)
-                file.flush()
-                keep_owner(descriptor, path)
-                os.fsync(descriptor)
-            fresh.replace(path)
-        except BaseException:
-            fresh.unlink(missing_ok=True)
-            raise
+        mode, owner = permissions_for(path)
+        write_atomically(path, content, mode=mode, owner=owner)
     except OSError as error:
         raise config_error(f"cannot write: {reason(error)}", file=path) from None
 
 
-def _literal(value: Scalar | list[str]) -> str:
-    """JSON's strings, numbers, truth values and lists of strings are TOML's as well, but for one control character."""
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-def _length(lines: list[str]) -> int:
-    """How many lines the value takes that begins on the first."""
-    for count in range(1, len(lines) + 1):
-        try:
-            tomllib.loads("".join(lines[:count]))
-        except tomllib.TOMLDecodeError:
-            continue
-        return count
-    return 1
-
-
-def _set(data: dict[str, Any], key: str, value: Scalar | list[str]) -> None:
-    place: Any = data
-    *tables, name = _PART.findall(key)
-    for table, number in tables:
-        place = place.setdefault(table, {})
-        if number:
-            place = place[int(number) - 1]
-    place[name[0]] = copy.copy(value)
+def set_values(path: Path, values: Mapping[str, object]) -> None:
+    """Set values in a TOML file. On `ConfigError` the file is unchanged."""
+    replace_file(path, edited(path, values))
 
 
 def replace_files(wanted: Mapping[Path, bytes]) -> list[Path]:

@@ -1,4 +1,4 @@
-"""`node.toml` into `ServerSettings`, with every fault of the file told at once."""
+"""Load `node.toml` into `ServerSettings`, reporting all errors at once."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ import msgspec
 
 from ticketing import __version__
 from ticketing.config.models import NodeFile
-from ticketing.config.places import check_places, listen_addresses
-from ticketing.config.shared import cluster_digest
+from ticketing.config.topology import check_nodes, cluster_digest, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
-from ticketing.inputs.files import reason
+from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.problems import Problem
+from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.raft.types import RaftSettings
@@ -23,25 +22,47 @@ from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
 from ticketing.units import MS, SECOND
 
 SECRET_CHARS_MIN = 16
-"""A peer secret or admin token that is shorter can be guessed from a recorded handshake."""
+"""A shorter peer secret or admin token could be guessed from a recorded handshake."""
 
 _LEVELS = ("debug", "info", "warning", "error")
 _FORMATS = ("auto", "text", "json")
 
 
 class LoadedNode(msgspec.Struct, frozen=True):
-    """What a node's file says, and what is unwise about it."""
+    """A valid `node.toml` and its warnings."""
 
     file: Path
     settings: ServerSettings
     model: NodeFile
     warnings: tuple[Problem, ...] = ()
 
+    @property
+    def name(self) -> str:
+        """The node's name."""
+        return self.settings.node.place
+
+    @property
+    def spec(self) -> NodeSpec:
+        """The node's entry in `[[cluster.nodes]]`."""
+        return next(spec for spec in self.settings.node.places if spec.name == self.name)
+
+    @property
+    def tls(self) -> TlsFiles:
+        """The TLS files of a node that is known to use TLS."""
+        assert self.settings.tls is not None, f"{self.name} does not use TLS"
+        return self.settings.tls
+
 
 def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
-    """Reads a node's file, or the `node.toml` of a folder; `ConfigError` has every fault that was found.
+    """Load a node's configuration. This does not read `state/`.
 
-    `rejoin`, where given, takes the place of the file's own. What `state/` holds is not read here.
+    Args:
+        path: The file, or the directory that contains `node.toml`.
+        rejoin: Overrides `node.rejoin` if given.
+
+    Raises:
+        ConfigError: Lists every error in the file.
+
     """
     if path.is_dir():
         path = path / NODE_FILE
@@ -49,29 +70,26 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     file = read_toml(path)
     model = file.read(NodeFile)
     if model is None:
-        _check_what_is_there(file)
-        file.raise_if_invalid()
-        raise AssertionError("a model is missing only where a problem was noted")
+        _check_incomplete_file(file)
+        raise file.error()
     seen = signatures(_files(file, model)) | own
-    places = check_places(file, model.cluster)
-    _check_place(file, model)
-    listen = listen_addresses(file, model, places)
-    tokens, secrets, admin_tokens = _secrets(file, model, standalone=len(places) == 1)
+    nodes = check_nodes(file, model.cluster)
+    _check_choices(file, model)
+    listen = listen_addresses(file, model, nodes)
+    tokens, secrets, admin_tokens = _secrets(file, model, standalone=len(nodes) == 1)
     tls = _tls(file, model)
-    _check_exposure(file, model, places, listen, tls=tls is not None, tokens=bool(tokens))
+    _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
     file.raise_if_invalid()
     raft = model.raft
     node = NodeSettings(
         place=model.node.place,
-        places=places,
-        standalone=len(places) == 1,
+        places=nodes,
+        standalone=len(nodes) == 1,
         client_tokens=tokens,
         peer_secrets=secrets,
-        cluster=cluster_digest(
-            places, delta_ms=model.cluster.delta_ms, first_token=model.cluster.first_token
-        ),
+        cluster=cluster_digest(nodes, delta_ms=model.cluster.delta_ms, first_token=model.cluster.first_token),
         first_token_floor=model.cluster.first_token,
         rejoin=model.node.rejoin if rejoin is None else rejoin,
         legacy_resend=model.node.legacy_resend,
@@ -105,8 +123,8 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     return LoadedNode(path, settings, model, tuple(file.warnings))
 
 
-def _check_what_is_there(file: TomlFile) -> None:
-    """A file that lacks a table is still searched for faults in those that it has."""
+def _check_incomplete_file(file: TomlFile) -> None:
+    """Report invalid addresses even if a required key is missing."""
     cluster = file.data.get("cluster")
     nodes = cluster.get("nodes") if isinstance(cluster, dict) else None
     for number, table in enumerate(nodes if isinstance(nodes, list) else [], start=1):
@@ -119,8 +137,8 @@ def _check_what_is_there(file: TomlFile) -> None:
                     file.problem(f"cluster.nodes[{number}].{key}", str(error))
 
 
-def _check_place(file: TomlFile, model: NodeFile) -> None:
-    names = [place.name for place in model.cluster.nodes]
+def _check_choices(file: TomlFile, model: NodeFile) -> None:
+    names = [node.name for node in model.cluster.nodes]
     if model.node.place not in names:
         known = ", ".join(names) or "none"
         file.problem("node.place", f"{model.node.place!r} is not among cluster.nodes ({known})")
@@ -135,38 +153,40 @@ def _check_place(file: TomlFile, model: NodeFile) -> None:
 def _secrets(
     file: TomlFile, model: NodeFile, *, standalone: bool
 ) -> tuple[tuple[str, ...], tuple[bytes, ...], tuple[str, ...]]:
-    """Client tokens, peer secrets and admin tokens, from the file itself or from files of their own."""
+    """Return the client tokens, peer secrets and admin tokens."""
     table = model.secrets
-    tokens = _either(file, "client_tokens", table.client_tokens, table.client_tokens_file)
-    peers = _either(file, "peer_secrets", table.peer_secrets, table.peer_secrets_file)
-    here = ((table.admin_token,) if table.admin_token else ()) + table.admin_tokens
-    admins = _either(file, "admin_token", here, table.admin_token_file)
-    if any((table.client_tokens, table.peer_secrets, here)):
+    tokens = _inline_or_file(file, "client_tokens", table.client_tokens, table.client_tokens_file)
+    peers = _inline_or_file(file, "peer_secrets", table.peer_secrets, table.peer_secrets_file)
+    inline = ((table.admin_token,) if table.admin_token else ()) + table.admin_tokens
+    admins = _inline_or_file(file, "admin_token", inline, table.admin_token_file)
+    if any((table.client_tokens, table.peer_secrets, inline)):
         file.check_mode(file.path)
     for number, token in enumerate(tokens, start=1):
         if not token:
             file.problem(
                 f"secrets.client_tokens[{number}]",
-                "is an empty string, which would let everybody in; remove it (an empty list means: no token)",
+                "is an empty string, which would admit any client; remove it (an empty list disables authentication)",
             )
     for number, secret in enumerate(peers, start=1):
         if len(secret) < SECRET_CHARS_MIN:
             file.problem(f"secrets.peer_secrets[{number}]", f"is shorter than {SECRET_CHARS_MIN} characters")
     if len(peers) > 2:
-        file.problem("secrets.peer_secrets", "has more than two: the one in use, and one being rotated out")
+        file.problem(
+            "secrets.peer_secrets", "has more than two entries; keep the current secret and at most one other"
+        )
     if not peers and not standalone and not table.peer_secrets_file:
-        file.problem("secrets.peer_secrets", "is missing: nodes prove themselves to each other with it")
+        file.problem("secrets.peer_secrets", "is missing; nodes need it to authenticate to each other")
     if any(len(admin) < SECRET_CHARS_MIN for admin in admins):
         key = "admin_tokens" if len(table.admin_token) >= SECRET_CHARS_MIN else "admin_token"
         file.problem(f"secrets.{key}", f"is shorter than {SECRET_CHARS_MIN} characters")
     return tokens, tuple(secret.encode() for secret in peers), admins
 
 
-def _either(file: TomlFile, key: str, here: tuple[str, ...], path: str) -> tuple[str, ...]:
-    if here and path:
-        file.problem(f"secrets.{key}_file", f"stands beside secrets.{key}; keep one of them")
+def _inline_or_file(file: TomlFile, key: str, inline: tuple[str, ...], path: str) -> tuple[str, ...]:
+    if inline and path:
+        file.problem(f"secrets.{key}_file", f"cannot be combined with secrets.{key}; remove one of them")
     if not path:
-        return here
+        return inline
     content = file.secret(f"secrets.{key}_file", path)
     if content is None:
         return ()
@@ -180,8 +200,8 @@ def _tls(file: TomlFile, model: NodeFile) -> TlsFiles | None:
     if model.tls is None:
         return None
     for key in ("ca", "certificate", "key"):
-        if fault := _unreadable(file.beside(getattr(model.tls, key))):
-            file.problem(f"tls.{key}", fault)
+        if error := _unreadable(file.beside(getattr(model.tls, key))):
+            file.problem(f"tls.{key}", error)
     file.check_mode(file.beside(model.tls.key), "tls.key")
     return TlsFiles(
         ca=file.beside(model.tls.ca).absolute(),
@@ -191,11 +211,13 @@ def _tls(file: TomlFile, model: NodeFile) -> TlsFiles | None:
 
 
 def _unreadable(path: Path) -> str:
-    """Why a file cannot be read by whoever runs this, found out by opening it; empty where it can."""
+    """Explain why the current user cannot read a file. Return an empty string if it is readable."""
     try:
         if not path.is_file():
             return f"there is no file {path}"
-        path.open("rb").close()
+        read_bytes(path)
+    except ConfigError as error:
+        return f"cannot read {error}"
     except OSError as error:
         return f"cannot read {path}: {reason(error)}"
     return ""
@@ -204,26 +226,29 @@ def _unreadable(path: Path) -> str:
 def _check_exposure(
     file: TomlFile,
     model: NodeFile,
-    places: tuple[NodeSpec, ...],
+    nodes: tuple[NodeSpec, ...],
     listen: tuple[str, str, str],
     *,
     tls: bool,
     tokens: bool,
 ) -> None:
-    """Beyond loopback: TLS and a client token, or the operator's explicit word that there be none."""
-    hosts = [parse_address(place.client).host for place in places]
+    """Require TLS and a client token on non-loopback addresses, unless `insecure` is set."""
+    hosts = [parse_address(node.client).host for node in nodes]
     hosts += [parse_address(text).host for text in listen if text]
     if all(is_loopback(host) for host in hosts):
         return
     note = file.warning if model.node.insecure else file.problem
-    ask = "" if model.node.insecure else "; or say `insecure = true` in [node] to do without"
+    advice = "" if model.node.insecure else "; configure it, or set `insecure = true` in [node]"
     if not tls:
         note(
             "tls",
-            f"is missing, and this node can be reached from other machines: tokens and locks are open{ask}",
+            f"is missing, and this node can be reached from other machines, so sessions can be hijacked{advice}",
         )
     if not tokens:
-        note("secrets.client_tokens", f"is missing: everybody who reaches the client port is let in{ask}")
+        note(
+            "secrets.client_tokens",
+            f"is missing, so anyone who reaches the client port can take locks{advice}",
+        )
 
 
 def _check_clock(file: TomlFile, model: NodeFile) -> None:
@@ -232,7 +257,7 @@ def _check_clock(file: TomlFile, model: NodeFile) -> None:
     if model.clock.chronyc and shutil.which(model.clock.chronyc) is None:
         file.warning(
             "clock.chronyc",
-            f"there is no program {model.clock.chronyc!r} here: this node would count as one whose clock is off",
+            f"cannot find the program {model.clock.chronyc!r}; this node's clock would count as unsynchronised",
         )
 
 
@@ -268,7 +293,7 @@ def _check_timing(file: TomlFile, model: NodeFile) -> None:
 
 
 def _files(file: TomlFile, model: NodeFile) -> tuple[Path, ...]:
-    """Everything that is read, which may change under a running node: the file, secrets, certificates."""
+    """Return every file that a running node watches for changes."""
     names = [
         model.secrets.client_tokens_file,
         model.secrets.peer_secrets_file,

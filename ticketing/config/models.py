@@ -1,7 +1,4 @@
-"""`node.toml` as it is written; the two small files are in `client_models`.
-
-Times end in their unit. What is left out of a file has the default that stands here.
-"""
+"""The schema of `node.toml`. `python -m tests.config.reference` builds the reference page from these docstrings."""
 
 from __future__ import annotations
 
@@ -26,123 +23,160 @@ Bytes = Annotated[int, msgspec.Meta(ge=64 * 1024, le=64 * 1024 * MIB)]
 
 
 class NodeEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """`[[cluster.nodes]]`: one place, with its addresses as others are to dial it."""
+    """One table per node (1, 3 or 5), with the addresses that others connect to."""
 
     name: str
-    """`node-1`; commands and files name places."""
+    """Node name: up to 40 of `a-z`, `0-9` and hyphens."""
     client: str
+    """Client address. The default port is 5225."""
     peer: str = ""
-    """Left out: the client port + 1000 on the same host. A standalone node has none."""
+    """Peer address; by default the client port + 1000. A standalone node has none."""
     admin: str = ""
-    """Left out: the client port + 2000 on the same host."""
+    """Admin API address; by default the client port + 2000."""
 
 
 class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[cluster]`: must be the same in every node's file, or the nodes do not form a domain."""
+    """Must be identical on all nodes."""
 
     nodes: tuple[NodeEntry, ...]
+    """The nodes of the cluster."""
     delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = 500
-    """Δ: wall clocks further apart than this close the clock gate (spec 8)."""
+    """Largest difference between wall clocks at which locks are granted."""
     first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0
-    """A new domain's first token is at least this."""
+    """Lowest fencing token of a new domain."""
 
 
 class NodeTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[node]`: which of the places this process fills, and how it lives."""
+    """This node's identity and lifecycle."""
 
     place: str
+    """This node's name in `cluster.nodes`."""
     state: str = STATE_FOLDER
-    """Folder of the permit and of the records of earlier domains; from the folder of the file."""
+    """State directory. It must survive restarts and belong to one node."""
     rejoin: bool = True
-    """Take an ended process's place under a new NodeId without being told to."""
+    """Rejoin automatically after a restart."""
     insecure: bool = False
-    """Listen beyond loopback without TLS or without client tokens."""
+    """Allow non-loopback addresses without TLS or client tokens."""
     legacy_resend: bool = False
-    """For clients of version 0.3.0 that never fork after import (spec 5)."""
+    """Return the existing grant when a 0.3.0 client resends. Unsafe if applications fork after importing it."""
     refuse_legacy_clients: bool = False
+    """Close sessions that send the legacy `A` frame (npm 0.1.0, PyPI and crate 0.3.0)."""
     stop_wait_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 25
-    """How long a node that is told to stop asks the leader for leave."""
+    """How long a stopping node waits for the leader's approval."""
 
 
 class ListenTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[listen]`: where to listen, when that is not where others dial. A wildcard host is allowed here."""
+    """Listen addresses; by default this node's entry in `cluster.nodes`. Wildcards are allowed."""
 
     client: str = ""
+    """For clients."""
     peer: str = ""
+    """For other nodes."""
     admin: str = ""
+    """For the admin API."""
 
 
 class SecretsTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[secrets]`: each here or in a file of its own (`*_file`, one secret a line where there may be two)."""
+    """Set each kind inline or in a file with one secret per line, but not both."""
 
     client_tokens: tuple[str, ...] = ()
+    """Accepted client tokens. An empty list disables client authentication."""
     client_tokens_file: str = ""
+    """File of client tokens."""
     peer_secrets: tuple[str, ...] = ()
-    """The first is used to prove, each is accepted: two while one is rotated."""
+    """One or two secrets of at least 16 characters. A node presents the first and accepts both."""
     peer_secrets_file: str = ""
+    """File of peer secrets."""
     admin_token: str = ""
+    """Admin token of at least 16 characters."""
     admin_tokens: tuple[str, ...] = ()
-    """Further ones that open the admin plane as well, while the token is rotated."""
+    """Additional admin tokens, used during rotation."""
     admin_token_file: str = ""
+    """File of admin tokens."""
 
 
 class TlsTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[tls]`: PEM files, from the folder of the file. Without this table there is no TLS."""
+    """PEM files. Omit this table to disable TLS."""
 
     ca: str
+    """Trusted root CAs."""
     certificate: str
+    """Node certificate, followed by any intermediates."""
     key: str
+    """Private key without a passphrase."""
 
 
 class AdminTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[admin]`: the admin plane of this node."""
+    """The admin API."""
 
     metrics_open: bool = False
-    """`/metrics` without the admin token."""
+    """Serve `/metrics` without the admin token."""
 
 
 class ClockTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[clock]`: further sources on this machine's wall clock."""
+    """Optional checks of the wall clock."""
 
     chronyc: str = ""
-    """chrony's tool, by name or path. While it does not call the clock synchronised, this node counts as outside."""
+    """Name or path of `chronyc`. If set, the clock counts as wrong unless chrony reports it synchronised."""
     require_authenticated: bool = False
+    """Require that chrony's sources use NTS or a key. Needs `chronyc`."""
 
 
 class LogTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[log]`."""
+    """Logging to standard error."""
 
     format: str = "auto"
+    """`text`, `json` or `auto` (text on a terminal)."""
     level: str = "info"
+    """`debug`, `info`, `warning` or `error`."""
 
 
 class LimitsTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[limits]`: bounds of this node (spec 3, 4); beyond them an acquire is answered `B` at once."""
+    """Capacity. An acquire beyond a limit fails as busy."""
 
     waiters_per_session: Count = _LIMITS.waiters_per_session
+    """Queued acquires per session."""
     waiters_per_key: Count = _LIMITS.waiters_per_key
+    """Queued acquires per key."""
     waiters: Count = _LIMITS.waiters
+    """Queued acquires in total."""
     keys: Count = _LIMITS.keys
+    """Keys in use."""
     sessions: Count = _LIMITS.sessions
+    """Client sessions."""
     held_back: Count = _LIMITS.held_back
+    """Requests deferred until a leader can serve them."""
     unauthenticated: Count = _SHELL.unauthenticated
+    """Connections that have not authenticated yet."""
     unauthenticated_per_source: Count = _SHELL.unauthenticated_per_source
+    """Unauthenticated connections per source address."""
 
 
 class RaftTable(msgspec.Struct, frozen=True, kw_only=True):
-    """`[raft]`: timing and bounds of consensus (spec 9)."""
+    """Consensus timing and memory. The defaults suit nodes in one region."""
 
     heartbeat_ms: Millis = _RAFT.heartbeat_ns // MS
+    """Heartbeat interval; at most a quarter of `leader_lease_ms`."""
     election_timeout_min_ms: Millis = _RAFT.election_timeout_min_ns // MS
+    """Shortest election timeout; at least `leader_lease_ms`."""
     election_timeout_max_ms: Millis = _RAFT.election_timeout_max_ns // MS
+    """Longest election timeout; at least 1.5 times the shortest."""
     leader_lease_ms: Millis = _RAFT.leader_lease_ns // MS
+    """How long a follower refuses votes after hearing from the leader."""
     quorum_check_ms: Millis = _RAFT.quorum_check_ns // MS
+    """A leader steps down after this long without a majority; at least `election_timeout_min_ms`."""
     uncommitted_bytes_max: Bytes = _RAFT.uncommitted_bytes_max
+    """Uncommitted log entries on the leader."""
     uncommitted_bytes_reserved: Bytes = _RAFT.uncommitted_bytes_reserved
+    """The share of `uncommitted_bytes_max` that grants cannot use; at most half."""
     inflight_bytes_max: Bytes = _RAFT.inflight_bytes_max
+    """Unacknowledged entries per follower."""
     log_keep_bytes: Bytes = _RAFT.log_keep_bytes
+    """Log kept for lagging followers."""
     learner_log_bytes_max: Bytes = _RAFT.learner_log_bytes_max
+    """Log kept while a new member catches up."""
     snapshot_bytes_per_s: Bytes = 64 * MIB
+    """Snapshot transfer rate."""
 
 
 class NodeFile(msgspec.Struct, frozen=True, kw_only=True):

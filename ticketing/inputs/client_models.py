@@ -1,4 +1,4 @@
-"""`client.toml` and `admin.toml` as they are written; apart from `node.toml`, for commands that start fast."""
+"""The schemas of `client.toml` and `admin.toml`. The reference page is built from these docstrings."""
 
 from __future__ import annotations
 
@@ -6,26 +6,35 @@ from typing import NamedTuple
 
 
 class ClientFile(NamedTuple):
-    """`client.toml`: what a program needs to reach the cluster."""
+    """Connection settings for applications."""
 
     addrs: tuple[str, ...]
+    """Client addresses, in any order. The default port is 5225."""
     token: str = ""
+    """Client token."""
     token_file: str = ""
+    """File that holds the client token, instead of `token`."""
     tls: str = "off"
-    """`off`, `system-roots`, `insecure-skip-verify`, or a CA file (from the folder of the file)."""
+    """`off`, `system-roots`, `insecure-skip-verify` or a CA file."""
 
 
 class AdminNodeEntry(NamedTuple):
-    """`[[nodes]]` of `admin.toml`."""
+    """One table per node."""
 
     name: str
+    """Node name."""
     admin: str
+    """Admin API address. The default port is 7225."""
 
 
 class AdminFile(NamedTuple):
-    """`admin.toml`: what an operator's commands need to reach every node."""
+    """Connection settings for operator commands."""
 
     nodes: tuple[AdminNodeEntry, ...]
+    """The nodes of the cluster."""
     token: str = ""
+    """Admin token."""
     token_file: str = ""
+    """File that holds the admin token, instead of `token`."""
     tls: str = "off"
+    """As in `client.toml`."""

@@ -112,13 +112,13 @@ class TomlFile:
     def _value(self, kind: Any, limits: Any, value: Any, path: str) -> Any:
         if get_origin(kind) is tuple:
             return self._items(get_args(kind)[0], limits, value, path)
-        if hasattr(kind, "_fields") or hasattr(kind, "__struct_fields__"):
+        if field_names(kind):
             if isinstance(value, dict):
                 table = self._table(kind, value, path)
                 return _MISSING if table is None else table
             self.problem(path, f"must be a table ([{path}]), not {_describe(value)}")
             return _MISSING
-        if isinstance(value, str) and "\0" in value and not _is_secret(path):
+        if isinstance(value, str) and "\0" in value and not is_secret(path):
             self.problem(path, "must not contain a NUL character")
             return _MISSING
         if kind is int and isinstance(value, str) and path.endswith(("_s", "_ms")):
@@ -131,7 +131,7 @@ class TomlFile:
             self.problem(
                 path,
                 f"must be {_KINDS[kind]}"
-                + ("; put it in quotes" if _is_secret(path) else f", not {_describe(value)}"),
+                + ("; put it in quotes" if is_secret(path) else f", not {_describe(value)}"),
             )
             return _MISSING
         if error_text := _out_of_range(value, limits):
@@ -158,13 +158,17 @@ def read_toml(path: Path) -> TomlFile:
     return TomlFile(path, data, text)
 
 
+def field_names(model: object) -> tuple[str, ...]:
+    """Return the field names of a model class or instance, or nothing for any other value."""
+    return getattr(model, "_fields", ()) or getattr(model, "__struct_fields__", ())
+
+
 @functools.cache
 def _fields(model: type[Any]) -> dict[str, tuple[Any, Any, bool]]:
     hints = get_type_hints(model, include_extras=True)
-    names: tuple[str, ...] = getattr(model, "_fields", ()) or model.__struct_fields__
     required = _required(model)
     found: dict[str, tuple[Any, Any, bool]] = {}
-    for name in names:
+    for name in field_names(model):
         kind, limits = hints[name], None
         if hasattr(kind, "__metadata__"):
             limits = kind.__metadata__[0]
@@ -195,7 +199,8 @@ def _duration(text: str, key: str) -> int:
     return int(value)
 
 
-def _is_secret(key: str) -> bool:
+def is_secret(key: str) -> bool:
+    """Whether the value of `key` must never be displayed."""
     return bool(re.search(r"(^token|(admin|client)_tokens?|peer_secrets)(\[\d+\])?$", key))
 
 

@@ -10,7 +10,7 @@ from tests.cli.hosts import Hosts
 from tests.cli.scenarios import Scenarios
 from tests.cli.test_replace import Scene as Replacing
 from ticketing.admin import client as admin_client
-from ticketing.cli.diagnostics.port_probe import Knock
+from ticketing.cli.diagnostics.port_probe import Probe
 
 scenario = Scenarios(
     {
@@ -36,7 +36,7 @@ def _cluster(s, **options: bool) -> Hosts:
     """A cluster's folder as `init` writes it, whose nodes run here."""
     hosts = Hosts(s.admin, s.folder / "ticketing-cluster", shared=True, **options)
     s.patch.chdir(s.folder)
-    s.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("in"))
+    s.patch.setattr("ticketing.cli.commands.tokens.probe", lambda *_: Probe("accepted"))
     s.patch.setattr("ticketing.cli.diagnostics.reload.call", _without_tls)
     return hosts
 
@@ -126,14 +126,14 @@ def _(s):
 
 @scenario("doctor", 0)
 def _(s):
-    s.patch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in"))
+    s.patch.setattr("ticketing.cli.diagnostics.checks.probe", lambda *_: Probe("accepted"))
     s.patch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: 1_796_000_000_000 * 1_000_000)
     return []
 
 
 @scenario("doctor", 9)
 def _(s):
-    s.patch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("auth_failed"))
+    s.patch.setattr("ticketing.cli.diagnostics.checks.probe", lambda *_: Probe("auth_failed"))
     return []
 
 
@@ -191,7 +191,7 @@ def _(s):
 @scenario("token use", 9)
 def _(s):
     _, name = _second_token(s)
-    s.patch.setattr("ticketing.cli.commands.tokens.knock", lambda *_: Knock("auth_failed"))
+    s.patch.setattr("ticketing.cli.commands.tokens.probe", lambda *_: Probe("auth_failed"))
     return [name]
 
 

@@ -1,4 +1,4 @@
-"""`ticketing config ...`: what the files say, and what is wrong with them."""
+"""The `ticketing config` commands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ticketing.cli.arguments import wants_json
 from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.config.check import Checked, check_path, node_values
+from ticketing.config.check import Checked, check_path, display_value, effective_values
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 
 app = new_app(no_args_is_help=True)
@@ -26,11 +26,14 @@ def config_group() -> None:
 @app.command(epilog=example("ticketing config check ticketing-cluster"))
 def check(
     file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="node.toml, client.toml, admin.toml, or a folder.")
+        Path, typer.Argument(metavar="FILE", help="node.toml, client.toml, admin.toml, or a directory.")
     ],
     output: Output = "text",
 ) -> int:
-    """Every error at once, with file, line and key. Exit code 2 where there is one."""
+    """Validate configuration files.
+
+    Reports every error with its file, line and key, and exits with 2 if there is one.
+    """
     as_json = wants_json(output)
     found = check_path(file)
     bad = [problem for checked in found for problem in checked.problems]
@@ -50,7 +53,9 @@ def check(
 def show(
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="FILE", help="A node's file or folder; none: how commands find the cluster."),
+        typer.Argument(
+            metavar="FILE", help="A TOML file or its directory. Default: the connection settings."
+        ),
     ] = None,
     config: Config = None,
     addr: Addr = None,
@@ -58,19 +63,17 @@ def show(
     tls: Tls = None,
     output: Output = "text",
 ) -> int:
-    """Effective values, with where each came from. Secrets are never shown."""
+    """Show effective values and their sources.
+
+    Secrets are masked.
+    """
     as_json = wants_json(output)
     if file is not None:
-        rows = [(value.key, value.value, value.source) for value in node_values(file)]
+        rows = [(value.key, value.value, value.source) for value in effective_values(file)]
     else:
-        typed = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
-        access = find_access(typed, os.environ, Path.cwd())
-        values = {
-            "addrs": ", ".join(access.addrs),
-            "token": "(1 not shown)" if access.token else "(none)",
-            "tls": access.tls,
-        }
-        rows = [(key, values[key], source) for key, source in access.sources]
+        flags = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
+        access = find_access(flags, os.environ, Path.cwd())
+        rows = [(key, display_value(key, getattr(access, key)), source) for key, source in access.sources]
     if as_json:
         write_json(
             {"values": [{"key": key, "value": value, "source": source} for key, value, source in rows]}

@@ -1,4 +1,4 @@
-"""`ticketing doctor`: everything that commonly goes wrong, checked."""
+"""The `ticketing doctor` command."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, ask_all
+from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import FAIL, OK, WARN, Finding
@@ -22,45 +22,47 @@ from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags, find_access, find_admin
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError
+from ticketing.units import MS
 
 app = new_app()
 
 
 @app.command(epilog=example("ticketing doctor --config ticketing-cluster"))
 def doctor(
-    all_shown: Annotated[bool, typer.Option("--all", help="Show what is well too.")] = False,
+    show_all: Annotated[bool, typer.Option("--all", help="Also show checks that passed.")] = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Files and modes, names, ports, certificates, tokens, clocks, versions, limits. Exit code 9 where one fails.
+    """Diagnose a cluster and suggest fixes.
 
-    On a node's host, without client.toml, it goes by the node.toml that is here.
+    Checks files, DNS, ports, certificates, tokens, clocks, versions and limits. Exits with 9 if a check fails.
+    On a node's host, it uses the node.toml in the current directory if there is no client.toml.
     """
     as_json = wants_json(output)
-    typed = ConnectionFlags(config=config, admin_config=admin_config)
+    flags = ConnectionFlags(config=config, admin_config=admin_config)
     try:
-        access = find_access(typed, os.environ, Path.cwd())
+        access = find_access(flags, os.environ, Path.cwd())
     except ConfigError:
-        node = _node_here() if typed == ConnectionFlags() else None
+        node = _local_node() if flags == ConnectionFlags() else None
         if node is None:
             raise
-        found = examine(*_as_the_node(node), [], node.file.absolute().parent)
+        found = examine(*_access_from_node(node), [], node.file.absolute().parent)
     else:
         folder = None if access.file is None else access.file.absolute().parent
-        found = examine(access, *_admin(typed), folder)
+        found = examine(access, *_admin(flags), folder)
     verdicts = [finding.verdict for finding in found]
     if as_json:
         write_json({"ok": FAIL not in verdicts, "findings": [finding._asdict() for finding in found]})
     else:
-        _show(found, all_shown=all_shown)
+        _show(found, show_all=show_all)
     return ExitCode.UNHEALTHY if FAIL in verdicts else ExitCode.DONE
 
 
 def examine(
     access: Access, admin: AdminSettings | None, problems: list[Finding], folder: Path | None
 ) -> list[Finding]:
-    """Everything, from what lies in `folder` to what the nodes say."""
+    """Run all checks on the files in `folder` and on the running nodes."""
     found = list(problems)
     nodes: list[LoadedNode] = []
     if folder is not None:
@@ -68,60 +70,54 @@ def examine(
         nodes = _nodes(folder)
     addresses = [*access.addrs, *(address for _, address in (admin.nodes if admin else ()))]
     found += checks.names(addresses)
-    found += checks.doors(access)
+    found += checks.client_ports(access)
     found += checks.certificates(nodes)
     found += checks.secrets(nodes, access, admin)
     if admin is None:
         return found
-    answers = ask_all(AdminAccess(admin.nodes, admin.token, admin.tls), "/v1/status")
-    found += checks.statuses(answers)
-    peers = {
-        answer.place: address
-        for answer in answers
-        if answer.facts is not None and (address := (answer.facts.get("addresses") or {}).get("peer"))
-    }
-    found += checks.peer_ports(peers.items())
-    if peers or any(answer.facts is not None for answer in answers):
-        found += checks.clocks(answers, time.time_ns() // 1_000_000)
-    found += replicas(AdminAccess(admin.nodes, admin.token, admin.tls), answers)
-    return found
+    api = AdminAccess(admin.nodes, admin.token, admin.tls)
+    replies = fetch_statuses(api)
+    found += checks.clocks(replies, time.time_ns() // MS)
+    found += checks.peer_ports(replies)
+    found += checks.statuses(replies)
+    return found + replicas(api, replies)
 
 
-def _admin(typed: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
+def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
     try:
-        return find_admin(typed, os.environ, Path.cwd()), []
+        return find_admin(flags, os.environ, Path.cwd()), []
     except ConfigError as error:
-        if typed.admin_config is not None:
+        if flags.admin_config is not None:
             raise
         return None, [
-            Finding("config", "admin.toml", WARN, str(problem), "without it the nodes cannot be asked")
+            Finding("config", "admin.toml", WARN, str(problem), "pass --admin-config to check the nodes too")
             for problem in error.problems
         ]
 
 
-def _node_here() -> LoadedNode | None:
-    """The node of this folder, whose file is without fault or told with all of them."""
+def _local_node() -> LoadedNode | None:
+    """Load the `node.toml` in the current directory, if there is one."""
     if not (Path.cwd() / NODE_FILE).is_file():
         return None
     return load_node(Path.cwd())
 
 
-def _as_the_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
-    """A way to the cluster by what a node knows itself."""
+def _access_from_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
+    """Derive connection settings from a node's own configuration."""
     settings = loaded.settings
     tls = "off" if settings.tls is None else str(settings.tls.ca)
     token = settings.node.client_tokens[0] if settings.node.client_tokens else ""
     places = settings.node.places
     return (
         Access(
-            tuple(place.client for place in places),
+            tuple(node.client for node in places),
             token,
             tls,
             None,
             sources=(("token", str(loaded.file)),),
         ),
         AdminSettings(
-            tuple((place.name, place.admin) for place in places), settings.admin_token, tls, loaded.file
+            tuple((node.name, node.admin) for node in places), settings.admin_token, tls, loaded.file
         ),
     )
 
@@ -133,12 +129,12 @@ def _nodes(folder: Path) -> list[LoadedNode]:
         try:
             found.append(load_node(file))
         except ConfigError:
-            continue  # told by the check of the files
+            continue  # `checks.files` reports it.
     return found
 
 
-def _show(found: list[Finding], *, all_shown: bool) -> None:
-    shown = [finding for finding in found if all_shown or finding.verdict != OK]
+def _show(found: list[Finding], *, show_all: bool) -> None:
+    shown = [finding for finding in found if show_all or finding.verdict != OK]
     if shown:
         write_table(
             ("", "CHECK", "SUBJECT", "FOUND"),
@@ -147,4 +143,4 @@ def _show(found: list[Finding], *, all_shown: bool) -> None:
     for hint in dict.fromkeys(finding.hint for finding in shown if finding.hint):
         say(f"hint: {hint}")
     counts = {verdict: sum(finding.verdict == verdict for finding in found) for verdict in (OK, WARN, FAIL)}
-    write_line(f"{counts[OK]} well, {counts[WARN]} to look at, {counts[FAIL]} wrong")
+    write_line(f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed")

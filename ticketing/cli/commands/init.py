@@ -1,7 +1,8 @@
-"""`ticketing init`: writes a whole cluster's folder."""
+"""The `ticketing init` command."""
 
 from __future__ import annotations
 
+import shlex
 import time
 from pathlib import Path
 from typing import Annotated
@@ -25,16 +26,19 @@ def init(
     nodes: Annotated[str, typer.Option(metavar="N", help="3 or 5; 1 is a standalone node.")] = "3",
     host: Annotated[
         list[str] | None,
-        typer.Option(metavar="HOST", help="Once a node, in order; none: all on loopback, ports counted up."),
+        typer.Option(
+            metavar="HOST", help="One per node, in order. Default: loopback with consecutive ports."
+        ),
     ] = None,
-    folder: Annotated[Path, typer.Option("--dir", metavar="DIR", help="The folder to write.")] = Path(
+    folder: Annotated[Path, typer.Option("--dir", metavar="DIR", help="The directory to create.")] = Path(
         CLUSTER_FOLDER
     ),
     tls: Annotated[
-        bool | None, typer.Option("--tls/--no-tls", help="Default: on beyond loopback.", show_default=False)
+        bool | None,
+        typer.Option("--tls/--no-tls", help="Default: on, except on loopback.", show_default=False),
     ] = None,
     client_port: Annotated[
-        str, typer.Option(metavar="PORT", help="Peers use it + 1000, admins + 2000.")
+        str, typer.Option(metavar="PORT", help="The peer port is 1000 higher, the admin port 2000.")
     ] = str(CLIENT_PORT),
     first_token: Annotated[
         str, typer.Option(metavar="N", help="Fencing tokens start at this or above.")
@@ -43,12 +47,15 @@ def init(
         bool,
         typer.Option(
             "--permit/--no-permit",
-            help="Put the one-time formation permit into each node's folder (not where disks do not last).",
+            help="Let the nodes bootstrap by themselves once. Disable this on ephemeral disks.",
         ),
     ] = True,
     output: Output = "text",
 ) -> int:
-    """Write a whole cluster: addresses, secrets, certificates, and one folder a node. Never overwrites."""
+    """Create the configuration for a new cluster.
+
+    Writes addresses, secrets, certificates and one directory per node. Never overwrites existing files.
+    """
     as_json = wants_json(output)
     cluster = plan_cluster(
         nodes=whole_number(nodes, "--nodes", 0, 1000),
@@ -65,12 +72,12 @@ def init(
     else:
         _explain(cluster, folder)
     if not cluster.tls and not _local(cluster):
-        warn("without TLS everybody on the way can take over sessions; this is for networks of your own")
+        warn("without TLS, anyone on the network can take over sessions; use this only on a trusted network")
     return ExitCode.DONE
 
 
 def _local(cluster: Cluster) -> bool:
-    return all(is_loopback(parse_address(place.client).host) for place in cluster.places)
+    return all(is_loopback(parse_address(node.client).host) for node in cluster.places)
 
 
 def _summary(cluster: Cluster, folder: Path) -> dict[str, object]:
@@ -82,39 +89,33 @@ def _summary(cluster: Cluster, folder: Path) -> dict[str, object]:
         "permit": bool(cluster.permit),
         "nodes": [
             {
-                "place": place.name,
-                "folder": str(folder.absolute() / place.name),
-                "client": place.client,
-                "peer": place.peer or None,
-                "admin": place.admin,
+                "place": node.name,
+                "folder": str(folder.absolute() / node.name),
+                "client": node.client,
+                "peer": node.peer or None,
+                "admin": node.admin,
             }
-            for place in cluster.places
+            for node in cluster.places
         ],
     }
 
 
 def _explain(cluster: Cluster, folder: Path) -> None:
-    write_line(f"Wrote {folder}{'/' if not str(folder).endswith('/') else ''}")
-    write_line("  client.toml   for programs and for `ticketing acquire`")
-    write_line("  admin.toml    for the operator alone")
+    write_line(f"Wrote {folder}/")
+    write_line("  client.toml   for applications and `ticketing acquire`")
+    write_line("  admin.toml    for operators only")
     if cluster.tls:
-        write_line("  ca/           the certificate authority; its key stays here, with the operator")
-    for place in cluster.places:
-        write_line(f"  {place.name + '/':13} clients at {place.client}")
+        write_line("  ca/           the certificate authority; keep its key on this machine")
+    for node in cluster.places:
+        write_line(f"  {node.name + '/':13} clients at {node.client}")
+    enter = "" if folder in (Path(CLUSTER_FOLDER), Path()) else f"cd {shlex.quote(str(folder))} && "
     if _local(cluster):
-        write_line(
-            f"Next: `cd {folder}` and `ticketing node start`, once a node, each in a terminal of its own."
-        )
+        write_line(f"Next: {enter}ticketing node start --all")
     else:
-        write_line("Next: copy each node's folder to its host and run `ticketing node start` in it.")
-    if cluster.permit:
-        say("The nodes form a domain by themselves within one hour from now; later: `ticketing form`.")
-        say(
-            "If all nodes are lost within that hour and the folders are copied anew, wait until every lease"
-            " that was granted is over (at most 250 s) before you start them: they would serve at once."
-        )
-    elif len(cluster.places) > 1:
-        say(
-            "No permit was written: once all nodes run, `ticketing form` makes the domain. It serves 250 s later;"
-            " with --first at once, which is safe where no domain ever ran."
-        )
+        write_line("Next: copy each node's directory to its host and run `ticketing node start` in it.")
+    if not cluster.permit and len(cluster.places) > 1:
+        say("There is no bootstrap permit. When all nodes are running, run `ticketing form --first`.")
+        say("Omit --first if this cluster replaces one whose leases may still be running.")
+    elif cluster.permit and not _local(cluster):
+        say("Start the nodes within one hour, or the cluster waits 250 s before its first grant.")
+        say("If you lose all nodes within that hour, let every lease expire before you start fresh copies.")

@@ -18,7 +18,7 @@ import typer
 from ticketing.admin.client import AdminAccess, AdminError, call
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.confirm import confirm
-from ticketing.cli.diagnostics.port_probe import knock
+from ticketing.cli.diagnostics.port_probe import probe
 from ticketing.cli.diagnostics.reload import Reloaded, have_it, reload_node, told
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
@@ -331,8 +331,8 @@ def _closed_to_clients(access: Access, secret: str) -> list[str]:
     made = context(access.tls, logging.getLogger("ticketing.quiet"))
     found = []
     for address in access.addrs:
-        done = knock(address, secret, made)
-        if done.outcome != "in":
+        done = probe(address, secret, made)
+        if done.outcome != "accepted":
             reason = (
                 "does not accept it yet" if done.outcome == "auth_failed" else done.detail or done.outcome
             )

@@ -1,4 +1,4 @@
-"""Knocking at a node's client port: whether it is one, which leader it names, and whether a token opens it."""
+"""Probe a node's client port with one handshake."""
 
 from __future__ import annotations
 
@@ -7,52 +7,52 @@ import ssl
 import time
 from typing import NamedTuple
 
-from ticketing.admin.client import tls_reason
+from ticketing.admin.errors import tls_reason
 from ticketing.inputs.addresses import parse_address
 from ticketing.protocol.handshake import READY, ClientHandshake
 
-KNOCK_S = 3.0
+TIMEOUT_S = 3.0
 _CHUNK = 4096
 
 
-class Knock(NamedTuple):
-    """What came of it."""
+class Probe(NamedTuple):
+    """The result of a probe."""
 
     outcome: str
-    """`in`; `auth_failed` or another reason that the node gave; `protocol`; `tls`; `unreachable`."""
+    """`accepted`; `auth_failed` or another reason that the node gave; `protocol`; `tls`; `unreachable`."""
     detail: str = ""
     leader: str | None = None
     """The client address of the leader that the node names."""
     domain: str | None = None
-    ends_ms: int | None = None
-    """When the certificate that it shows ends, where it was verified; Unix milliseconds."""
+    expires_ms: int | None = None
+    """Expiry of the node's certificate in Unix milliseconds, if it was verified."""
 
 
-def knock(address: str, token: str, context: ssl.SSLContext | None, *, within_s: float = KNOCK_S) -> Knock:
-    """Goes through one handshake and leaves again. A wrong token is answered after one second."""
+def probe(address: str, token: str, context: ssl.SSLContext | None, *, within_s: float = TIMEOUT_S) -> Probe:
+    """Connect, authenticate and disconnect. A node takes one second to reject a wrong client token."""
     host, port = parse_address(address)
     deadline_s = time.monotonic() + within_s
     try:
         connection = socket.create_connection((host, port), timeout=within_s)
     except OSError as error:
-        return Knock("unreachable", _reason(error))
+        return Probe("unreachable", connection_error(error))
     try:
-        ends_ms = None
+        expires_ms = None
         if context is not None:
             secured = context.wrap_socket(connection, server_hostname=host)
             connection = secured
-            ends = (secured.getpeercert() or {}).get("notAfter")
-            ends_ms = int(ssl.cert_time_to_seconds(ends)) * 1000 if isinstance(ends, str) else None
-        return _shake(connection, token, deadline_s)._replace(ends_ms=ends_ms)
+            expiry = (secured.getpeercert() or {}).get("notAfter")
+            expires_ms = int(ssl.cert_time_to_seconds(expiry)) * 1000 if isinstance(expiry, str) else None
+        return _handshake(connection, token, deadline_s)._replace(expires_ms=expires_ms)
     except ssl.SSLError as error:
-        return Knock("tls", tls_reason(error))
+        return Probe("tls", tls_reason(error))
     except OSError as error:
-        return Knock("unreachable", _reason(error))
+        return Probe("unreachable", connection_error(error))
     finally:
         connection.close()
 
 
-def _shake(connection: socket.socket, token: str, deadline_s: float) -> Knock:
+def _handshake(connection: socket.socket, token: str, deadline_s: float) -> Probe:
     handshake = ClientHandshake(token)
     while handshake.outcome is None:
         left_s = deadline_s - time.monotonic()
@@ -61,7 +61,7 @@ def _shake(connection: socket.socket, token: str, deadline_s: float) -> Knock:
         connection.settimeout(left_s)
         data = connection.recv(_CHUNK)
         if not data:
-            return Knock("protocol", "it closed the connection: is that the client port?")
+            return Probe("protocol", "the connection was closed; check that this is the client port")
         if answer := handshake.feed(data):
             connection.sendall(answer)
     banner = handshake.banner
@@ -69,11 +69,12 @@ def _shake(connection: socket.socket, token: str, deadline_s: float) -> Knock:
     if banner is not None and banner.domain is not None:
         domain = str(banner.domain)
     if handshake.outcome != READY:
-        return Knock(handshake.outcome, "", None, domain)
-    return Knock("in", "", handshake.leader, domain)
+        return Probe(handshake.outcome, "", None, domain)
+    return Probe("accepted", "", handshake.leader, domain)
 
 
-def _reason(error: OSError) -> str:
+def connection_error(error: OSError) -> str:
+    """Describe a socket error."""
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "timed out"
     return (error.strerror or str(error)).lower()

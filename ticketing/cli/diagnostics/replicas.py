@@ -1,76 +1,63 @@
-"""`ticketing doctor`: whether all nodes have the same replicated state, on a cluster that is in use."""
+"""Compare the replicated state of all members while the cluster is in use."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-from ticketing.admin.client import AdminAccess, Answer, ask_all
+from ticketing.admin.client import AdminAccess, Reply, call_all
+from ticketing.admin.models import Checksum, parse, to_int
 from ticketing.cli.diagnostics.checks import FAIL, OK, WARN, Finding
 
 ROUNDS = 4
-"""Nodes that are asked while entries come are asked for an index a little ahead, further ahead each time."""
+"""Under load, each round requests the checksum at an index further ahead, so that all nodes can wait for it."""
 AHEAD_S = 0.5
 AHEAD_MIN = 2
-PATIENCE_S = 30.0
-"""A node waits 3 s for the index, and reckons a million locks in a few seconds."""
-
-_SUBJECT = "replicas"
+TIMEOUT_S = 30.0
+"""A node waits up to 3 s for the index, and needs a few seconds for a million locks."""
 
 
-def replicas(
-    access: AdminAccess, answers: Sequence[Answer], *, clock_s: Callable[[], float] = time.monotonic
-) -> list[Finding]:
-    """One finding, or none where fewer than two members answer. `answers`: of `/v1/status`."""
-    places = [answer.place for answer in answers if _applied(answer.facts) is not None]
-    if len(places) < 2:
+def replicas(access: AdminAccess, statuses: Sequence[Reply]) -> list[Finding]:
+    """Return one finding, or none if fewer than two members respond."""
+    applied = {
+        (reply.name, reply.address): index
+        for reply in statuses
+        if reply.status and (index := to_int(reply.status.raft.applied_index)) is not None
+    }
+    if len(applied) < 2:
         return []
-    asked = access._replace(nodes=tuple(node for node in access.nodes if node[0] in places))
-    ahead = 0
-    began_s = clock_s()
-    began_at = max(_applied(answer.facts) or 0 for answer in answers)
-    seen: dict[str, dict[str, Any]] = {}
+    members = access._replace(nodes=tuple(applied))
+    first = newest = max(applied.values())
+    started_s, ahead = time.monotonic(), 0
     for _ in range(ROUNDS):
-        at = max((int(facts["index"]) for facts in seen.values()), default=began_at) + ahead
-        told = ask_all(asked, f"/v1/checksum?at={at}", timeout_s=PATIENCE_S)
-        if any(answer.error is not None for answer in told):
-            silent = "; ".join(
-                f"{answer.place} {answer.error}" for answer in told if answer.error is not None
-            )
-            return [Finding("state", _SUBJECT, WARN, f"cannot be compared: {silent}", "")]
-        seen = {answer.place: answer.facts for answer in told if answer.facts is not None}
-        if not all(str(facts.get("index")).isdigit() and facts.get("checksum") for facts in seen.values()):
-            return [Finding("state", _SUBJECT, WARN, "cannot be compared: a node tells no checksum", "")]
-        if len({str(facts["index"]) for facts in seen.values()}) == 1:
-            return [_judged(seen)]
-        newest = max(int(facts["index"]) for facts in seen.values())
-        rate = (newest - began_at) / max(clock_s() - began_s, 0.1)
+        replies = call_all(members, f"/v1/checksum?at={newest + ahead}", timeout_s=TIMEOUT_S)
+        sums = {reply.name: parse(Checksum, reply.body) for reply in replies}
+        for reply in replies:
+            if not sums[reply.name].checksum or to_int(sums[reply.name].index) is None:
+                return [
+                    _finding(WARN, f"cannot be compared: {reply.name} {reply.error or 'sent no checksum'}")
+                ]
+        indexes = {to_int(item.index) or 0 for item in sums.values()}
+        if len(indexes) == 1:
+            return [_compare(sums)]
+        newest = max(indexes)
+        rate = (newest - first) / max(time.monotonic() - started_s, 0.1)
         ahead = max(AHEAD_MIN, 2 * ahead, round(rate * AHEAD_S))
-    where = ", ".join(f"{place} at {facts['index']}" for place, facts in seen.items())
-    return [Finding("state", _SUBJECT, WARN, f"were never met at the same index ({where})", "run it again")]
-
-
-def _judged(seen: dict[str, dict[str, Any]]) -> Finding:
-    index = next(iter(seen.values()))["index"]
-    sums = {place: str(facts.get("checksum")) for place, facts in seen.items()}
-    if len(set(sums.values())) == 1:
-        held = next(iter(seen.values())).get("held")
-        return Finding(
-            "state", _SUBJECT, OK, f"{', '.join(sums)} are equal at index {index}, {held} locks held"
+    return [
+        _finding(
+            WARN, "cannot be compared: they never reported the same index", "run `ticketing doctor` again"
         )
-    shown = ", ".join(f"{place} {checksum}" for place, checksum in sums.items())
-    return Finding(
-        "state",
-        _SUBJECT,
-        FAIL,
-        f"differ at index {index}: {shown}",
-        "a fault of ours: restart the nodes that are in the minority, one by one, and report it with all logs",
-    )
+    ]
 
 
-def _applied(facts: dict[str, Any] | None) -> int | None:
-    """How far a member has applied; None where it is none."""
-    raft = (facts or {}).get("raft")
-    text = raft.get("applied_index") if isinstance(raft, dict) else None
-    return int(text) if isinstance(text, str) and text.isascii() and text.isdigit() else None
+def _compare(sums: dict[str, Checksum]) -> Finding:
+    first = next(iter(sums.values()))
+    if all(item.checksum == first.checksum for item in sums.values()):
+        return _finding(OK, f"{', '.join(sums)} are equal at index {first.index}, {first.held} locks held")
+    listing = ", ".join(f"{name} {item.checksum}" for name, item in sums.items())
+    hint = "this is a bug: restart the nodes in the minority one at a time, and report it with all logs"
+    return _finding(FAIL, f"differ at index {first.index}: {listing}", hint)
+
+
+def _finding(verdict: str, detail: str, hint: str = "") -> Finding:
+    return Finding("state", "replicas", verdict, detail, hint)

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
 from ticketing.config.credentials.issuing import Pem, make_node_certificate
-from ticketing.config.directory.create import certificate_hosts
 from ticketing.config.edit import replace_file
 from ticketing.config.load import LoadedNode
+from ticketing.config.topology import certificate_hosts
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.files import reason
 from ticketing.inputs.layout import AUTHORITY_FOLDER

@@ -1,7 +1,6 @@
-"""The cluster's own certificate authority and one certificate a node (PEM, ECDSA on P-256).
+"""Issue the cluster CA and node certificates (PEM, ECDSA on P-256).
 
-A node's certificate serves clients and admins and proves the node to its peers, so it is for both uses and
-names the place's host. Slow to import; only what makes or shows certificates needs it.
+A node certificate is valid for both server and client authentication, because peers authenticate each other.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-AUTHORITY_DAYS = 3650
+CA_DAYS = 3650
 NODE_DAYS = 397
-"""Long enough to be renewed once a year, short enough that the way to renew is known when it matters."""
+"""Allows for yearly renewal, which keeps the procedure familiar."""
 
-_SLACK = datetime.timedelta(hours=1)
-"""Certificates begin a little in the past: the clocks of the hosts may differ when they are first used."""
+_BACKDATE = datetime.timedelta(hours=1)
+"""Validity starts in the past because the hosts' clocks may differ."""
 
 
 class Pem(NamedTuple):
@@ -32,26 +31,27 @@ class Pem(NamedTuple):
 
 
 def make_authority(name: str, now: datetime.datetime) -> Pem:
-    """A self-signed certificate authority that may sign nothing but end certificates."""
+    """Create a self-signed CA that can sign only leaf certificates."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)
     builder = (
-        _builder(subject, subject, key.public_key(), now, AUTHORITY_DAYS)
+        _builder(subject, subject, key.public_key(), now, CA_DAYS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(sign_certificates=True), critical=True)
     )
     return Pem(_pem(builder.sign(key, hashes.SHA256())), _key_pem(key))
 
 
-def make_node_certificate(authority: Pem, place: str, hosts: Sequence[str], now: datetime.datetime) -> Pem:
-    """A certificate for `place` that names each of `hosts` (names or IP addresses), signed by `authority`."""
-    issuer = x509.load_pem_x509_certificate(authority.certificate)
-    issuer_key = serialization.load_pem_private_key(authority.key, password=None)
-    assert isinstance(issuer_key, ec.EllipticCurvePrivateKey), "the authority's key is of the kind made here"
+def make_node_certificate(ca: Pem, name: str, hosts: Sequence[str], now: datetime.datetime) -> Pem:
+    """Issue a certificate and key for the node `name`, valid for each DNS name or IP address in `hosts`."""
+    issuer = x509.load_pem_x509_certificate(ca.certificate)
+    issuer_key = serialization.load_pem_private_key(ca.key, password=None)
+    if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
+        raise TypeError("only elliptic-curve CA keys are supported")
     key = ec.generate_private_key(ec.SECP256R1())
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     builder = (
-        _builder(_name(place), issuer.subject, key.public_key(), now, NODE_DAYS)
+        _builder(_name(name), issuer.subject, key.public_key(), now, NODE_DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(sign_certificates=False), critical=True)
         .add_extension(
@@ -79,7 +79,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _SLACK)
+        .not_valid_before(now - _BACKDATE)
         .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )

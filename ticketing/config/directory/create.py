@@ -1,4 +1,4 @@
-"""What `ticketing init` writes: a whole cluster's folder, complete or not at all."""
+"""Create a cluster directory atomically."""
 
 from __future__ import annotations
 
@@ -14,18 +14,16 @@ from pathlib import Path
 import msgspec
 
 from ticketing.config.directory.templates import admin_toml, client_toml, node_toml
-from ticketing.config.places import count_fault
+from ticketing.config.topology import certificate_hosts, parse_host, size_error
 from ticketing.inputs.addresses import (
     ADMIN_OFFSET,
     CLIENT_PORT,
     PEER_OFFSET,
     PORT_MAX,
     Address,
-    canonical_host,
     is_loopback,
-    is_name,
-    is_wildcard,
     parse_address,
+    split_list,
 )
 from ticketing.inputs.files import reason
 from ticketing.inputs.layout import (
@@ -43,13 +41,13 @@ from ticketing.node.state_files import PERMIT
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster to be written: what was asked for, and the secrets drawn for it."""
+    """The nodes, options and secrets of a new cluster."""
 
     places: tuple[NodeSpec, ...]
     tls: bool
     first_token: int = 0
     permit: str = ""
-    """The one-time permit's random id; empty: none is written, the operator forms the domain."""
+    """Random id of the one-time bootstrap permit. If empty, the operator must run `ticketing form`."""
     permit_made_ms: int = 0
     client_token: str
     peer_secret: str
@@ -66,14 +64,14 @@ def plan_cluster(
     permit: bool = True,
     now_ms: int,
 ) -> Cluster:
-    """Places, addresses and secrets of a new cluster; `ConfigError` names every option that does not do.
+    """Choose addresses and secrets for a new cluster, or raise `ConfigError` with every invalid option.
 
-    Hosts given: the same ports on each. None: loopback, ports counted up. `tls` left open: on beyond
-    loopback. A standalone node forms anew at each start and needs no permit.
+    With `hosts`, all nodes use the same ports. Otherwise they use consecutive ports on loopback. TLS defaults
+    to on unless the nodes are on loopback. A standalone node needs no permit.
     """
     problems: list[Problem] = []
-    if fault := count_fault(nodes):
-        raise config_error(fault, key="--nodes")
+    if error := size_error(nodes):
+        raise config_error(error, key="--nodes")
     names = _hosts(hosts, nodes, problems)
     ports = [client_port] * nodes if hosts else [client_port + n for n in range(nodes)]
     if client_port < 1 or ports[-1] + ADMIN_OFFSET > PORT_MAX:
@@ -82,7 +80,7 @@ def plan_cluster(
             Problem(
                 None,
                 "--client-port",
-                f"must be from 1 to {highest}: peers use it + {PEER_OFFSET}, admins + {ADMIN_OFFSET}",
+                f"must be from 1 to {highest}: the admin port is {ADMIN_OFFSET} higher",
             )
         )
     if not 0 <= first_token <= FIRST_TOKEN_MAX:
@@ -90,7 +88,7 @@ def plan_cluster(
     if problems:
         raise ConfigError(problems)
     places = tuple(
-        _place(f"node-{n}", host, port, standalone=nodes == 1)
+        _node_spec(f"node-{n}", host, port, standalone=nodes == 1)
         for n, (host, port) in enumerate(zip(names, ports, strict=True), start=1)
     )
     return make_cluster(
@@ -105,7 +103,7 @@ def plan_cluster(
 def make_cluster(
     places: Sequence[NodeSpec], *, tls: bool, first_token: int = 0, permit: bool = True, now_ms: int
 ) -> Cluster:
-    """Draws the secrets of a cluster with these places."""
+    """Generate the secrets for a cluster of the given nodes."""
     return Cluster(
         places=tuple(places),
         tls=tls,
@@ -119,16 +117,14 @@ def make_cluster(
 
 
 def write_cluster(cluster: Cluster, folder: Path) -> None:
-    """Writes the cluster to `folder`, which must not be there yet or be empty; `ConfigError` where it cannot.
+    """Write the cluster to a new or empty directory, or raise `ConfigError`.
 
-    Everything is written beside it first and moved there whole: an interrupted `init` leaves no half cluster.
-    Files are born with mode 0600 in folders of mode 0700.
+    Files are staged in a sibling directory, so an interrupted `init` leaves no partial cluster. Files are
+    created with mode 0600 and directories with mode 0700.
     """
     folder = folder.absolute()
     if problem := _occupied(folder):
-        raise config_error(
-            problem, file=folder, hint="choose another folder with --dir, or move this one away first"
-        )
+        raise config_error(problem, file=folder, hint="choose another directory with --dir, or move this one")
     try:
         folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         draft = Path(tempfile.mkdtemp(prefix=f".{folder.name}.", dir=folder.parent))
@@ -143,13 +139,13 @@ def write_cluster(cluster: Cluster, folder: Path) -> None:
 
 def _occupied(folder: Path) -> str:
     if folder.is_symlink() and not folder.exists():
-        return "is a link that leads nowhere"
+        return "is a broken symbolic link"
     if not folder.exists():
         return ""
     if not folder.is_dir():
-        return "is there already and is no folder"
+        return "already exists and is not a directory"
     if any(folder.iterdir()):
-        return "is there already; nothing in it was touched"
+        return "already exists; nothing in it was touched"
     return ""
 
 
@@ -161,11 +157,11 @@ def _write_all(cluster: Cluster, folder: Path) -> None:
     write_secret(
         folder / ADMIN_FILE, admin_toml(cluster.places, token=cluster.admin_token, tls=cluster.tls).encode()
     )
-    for place in cluster.places:
-        home = folder / place.name
+    for node in cluster.places:
+        home = folder / node.name
         make_folder(home)
         make_folder(home / STATE_FOLDER)
-        write_secret(home / NODE_FILE, _node_file(cluster, place).encode())
+        write_secret(home / NODE_FILE, _node_file(cluster, node).encode())
         if cluster.permit:
             permit = {"permit": cluster.permit, "made_ms": cluster.permit_made_ms}
             write_secret(home / STATE_FOLDER / PERMIT, json.dumps(permit).encode() + b"\n")
@@ -177,29 +173,21 @@ def _write_certificates(cluster: Cluster, folder: Path) -> None:
     from ticketing.config.credentials.issuing import make_authority, make_node_certificate
 
     now = datetime.datetime.now(datetime.UTC)
-    authority = make_authority(f"ticketing cluster of {cluster.places[0].client}"[:64], now)
+    ca = make_authority(f"ticketing cluster of {cluster.places[0].client}"[:64], now)
     make_folder(folder / AUTHORITY_FOLDER)
-    write_secret(folder / AUTHORITY_FOLDER / "ca.pem", authority.certificate)
-    write_secret(folder / AUTHORITY_FOLDER / "ca.key", authority.key)
-    for place in cluster.places:
-        pair = make_node_certificate(authority, place.name, certificate_hosts(place), now)
-        home = folder / place.name / TLS_FOLDER
+    write_secret(folder / AUTHORITY_FOLDER / "ca.pem", ca.certificate)
+    write_secret(folder / AUTHORITY_FOLDER / "ca.key", ca.key)
+    for node in cluster.places:
+        pair = make_node_certificate(ca, node.name, certificate_hosts(node), now)
+        home = folder / node.name / TLS_FOLDER
         make_folder(home)
-        write_secret(home / "ca.pem", authority.certificate)
+        write_secret(home / "ca.pem", ca.certificate)
         write_secret(home / "node.pem", pair.certificate)
         write_secret(home / "node.key", pair.key)
 
 
-def certificate_hosts(place: NodeSpec) -> tuple[str, ...]:
-    """The hosts that a place's certificate names: its addresses', and on loopback all of its names."""
-    hosts = [parse_address(address).host for address in (place.client, place.peer, place.admin) if address]
-    if any(is_loopback(host) for host in hosts):
-        hosts += ["localhost", "127.0.0.1", "::1"]
-    return tuple(dict.fromkeys(hosts))
-
-
 def write_secret(path: Path, content: bytes) -> None:
-    """Creates a file that only its owner may open, from its first moment; never touches one that is there."""
+    """Create a file with mode 0600. Fail if it exists."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
@@ -208,7 +196,7 @@ def write_secret(path: Path, content: bytes) -> None:
 
 
 def make_folder(path: Path) -> None:
-    """Creates a folder that only its owner may enter."""
+    """Create a directory with mode 0700."""
     path.mkdir(mode=0o700)
 
 
@@ -216,80 +204,47 @@ def _move(draft: Path, folder: Path) -> None:
     if not folder.exists():
         draft.rename(folder)
         return
-    # The caller may stand in an empty folder of this name: it is filled, not replaced.
+    # Fill the empty directory instead of replacing it: it may be the user's working directory.
     folder.chmod(0o700)
     for child in sorted(draft.iterdir()):
         child.rename(folder / child.name)
 
 
-def _node_file(cluster: Cluster, place: NodeSpec) -> str:
-    beyond = not is_loopback(parse_address(place.client).host)
+def _node_file(cluster: Cluster, node: NodeSpec) -> str:
+    exposed = not is_loopback(parse_address(node.client).host)
     return node_toml(
-        place,
+        node,
         cluster.places,
-        listen=_listen(place),
         client_token=cluster.client_token,
         peer_secret=cluster.peer_secret,
         admin_token=cluster.admin_token,
         first_token=cluster.first_token,
         tls=cluster.tls,
-        insecure=beyond and not cluster.tls,
+        insecure=exposed and not cluster.tls,
     )
-
-
-def _listen(place: NodeSpec) -> tuple[str, str, str]:
-    """A host given by name is listened for on every address: it may mean another one in a container."""
-    host = parse_address(place.client).host
-    if is_loopback(host) or not is_name(host):
-        return "", "", ""
-    client, peer, admin = (
-        f"[::]:{parse_address(address).port}" if address else ""
-        for address in (place.client, place.peer, place.admin)
-    )
-    return client, peer, admin
 
 
 def _hosts(hosts: Sequence[str], nodes: int, problems: list[Problem]) -> list[str]:
     if not hosts:
         return ["127.0.0.1"] * nodes
+    found, errors = [], []
+    hosts = split_list(hosts)
     if len(hosts) != nodes:
-        problems.append(
-            Problem(
-                None, "--host", f"given {len(hosts)} times for {nodes} nodes; give it once a node, in order"
-            )
-        )
-    found: list[str] = []
+        errors.append(f"given {len(hosts)} times for {nodes} nodes; give one host per node, in order")
     for text in hosts:
         try:
-            host = canonical_host(text)
+            found.append(host := parse_host(text))
+            if found.count(host) == 2:
+                errors.append(f"{host} is given twice; omit --host to run all nodes on this machine")
         except ValueError as error:
-            problems.append(
-                Problem(None, "--host", f"{error} (only the host; ports come from --client-port)")
-            )
-            continue
-        if is_wildcard(host):
-            problems.append(
-                Problem(
-                    None, "--host", f"{text!r} is every address of a machine; give one that others can dial"
-                )
-            )
-        elif host in found:
-            problems.append(
-                Problem(
-                    None,
-                    "--host",
-                    f"{host} is given twice; several nodes on one host are for loopback, without --host",
-                )
-            )
-        found.append(host)
-    if found and any(is_loopback(host) for host in found) and not all(is_loopback(host) for host in found):
-        problems.append(
-            Problem(None, "--host", "some are on loopback, where the other machines cannot reach them")
-        )
+            errors.append(str(error))
+    if len(set(map(is_loopback, found))) > 1:
+        errors.append("some are on loopback, where the other hosts cannot reach them")
+    problems += [Problem(None, "--host", error) for error in errors]
     return found
 
 
-def _place(name: str, host: str, port: int, *, standalone: bool) -> NodeSpec:
+def _node_spec(name: str, host: str, port: int, *, standalone: bool) -> NodeSpec:
     return NodeSpec(
         name=name,
         client=str(Address(host, port)),

@@ -1,4 +1,4 @@
-"""Which node's folder is meant, and whether a process is running in it."""
+"""Find node directories and tell whether their nodes are running."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.inputs.values import parse_node_name
 from ticketing.server.state_dir import running_pid
 
 
 class Chosen(NamedTuple):
-    """The file of the node to start, and what to say about the choice."""
+    """The configuration file of the node to start, and a note that explains the choice."""
 
     file: Path
     note: str = ""
@@ -24,46 +24,40 @@ place_name = parse_node_name
 
 
 def choose_node(here: Path, config: Path | None = None, node: str | None = None) -> Chosen:
-    """The node that `node start` means; `ConfigError` says where was looked and what was found.
+    """Select the node for `node start`, or raise `ConfigError` with the search path.
 
-    `config` may be a node's file, its folder, or a cluster's folder. Where several nodes are, and none is
-    named, the lowest that is not running.
+    `config` is a node's file, a node directory or a cluster directory. Without `node`, the first node that
+    is not running is selected.
     """
     if config is not None and not config.is_dir():
-        return Chosen(_named(config, node))
+        return Chosen(_check_name(config, node))
     folders = [config] if config is not None else [here, here / CLUSTER_FOLDER]
     for folder in folders:
         if (folder / NODE_FILE).is_file():
-            return Chosen(_named(folder / NODE_FILE, node))
+            return Chosen(_check_name(folder / NODE_FILE, node))
         if files := node_files(folder):
-            return _of_several(folder, files, node)
+            return _choose_from(folder, files, node)
     looked = ", ".join(str(folder / NODE_FILE) for folder in folders)
-    raise ConfigError(
-        [
-            Problem(
-                None,
-                "",
-                f"no node is configured here (looked for {looked} and for node-1, node-2 ... beside)",
-            )
-        ],
-        hint="`ticketing init` writes a cluster's folder; --config names a node's file or folder",
+    raise config_error(
+        f"no node is configured here (looked for {looked} and for node subdirectories)",
+        hint="create a cluster with `ticketing init`, or pass a node's file or directory with --config",
     )
 
 
 def node_files(folder: Path) -> dict[str, Path]:
-    """The nodes whose folders stand in `folder`, by place, lowest first."""
+    """Map the name of each node directory in `folder` to its `node.toml`, in numeric order."""
     found = {child.name: child / NODE_FILE for child in _children(folder) if _has_node_file(child)}
     return dict(sorted(found.items(), key=lambda item: _order(item[0])))
 
 
 def is_running(file: Path) -> bool:
-    """Whether a process runs on the state folder of the node that `file` configures."""
+    """Whether a process holds the state directory of the node that `file` configures."""
     table = _node_table(file)
     state = table.get("state", STATE_FOLDER)
     return running_pid(file.parent / (state if isinstance(state, str) else STATE_FOLDER)) is not None
 
 
-def _named(file: Path, node: str | None) -> Path:
+def _check_name(file: Path, node: str | None) -> Path:
     if node is not None and file.is_file():
         place = _node_table(file).get("place")
         if isinstance(place, str) and place != parse_node_name(node):
@@ -78,20 +72,19 @@ def _node_table(file: Path) -> dict[str, Any]:
     return table if isinstance(table, dict) else {}
 
 
-def _of_several(folder: Path, files: dict[str, Path], node: str | None) -> Chosen:
+def _choose_from(folder: Path, files: dict[str, Path], node: str | None) -> Chosen:
     if node is not None:
         name = parse_node_name(node)
         if name not in files:
-            raise config_error(f"has no {name}; there are {', '.join(files)}", file=folder, key="--node")
+            raise config_error(f"has no {name}; its nodes are {', '.join(files)}", file=folder, key="--node")
         return Chosen(files[name])
     running = [name for name, file in files.items() if is_running(file)]
     free = [name for name in files if name not in running]
     if not free:
         raise config_error(f"every node here is running already ({', '.join(running)})", file=folder)
-    verb = "run" if len(running) > 1 else "runs"
-    beside = f" ({', '.join(running)} {verb} already)" if running else ""
+    others = f" (already running: {', '.join(running)})" if running else ""
     return Chosen(
-        files[free[0]], f"starting {free[0]} of {', '.join(files)}{beside}" if len(files) > 1 else ""
+        files[free[0]], f"starting {free[0]} of {', '.join(files)}{others}" if len(files) > 1 else ""
     )
 
 

@@ -1,4 +1,4 @@
-"""Whose the files are: a node reads them as its own user, whoever has written them."""
+"""Keep files readable by the node's user when root or another user writes them."""
 
 from __future__ import annotations
 
@@ -8,71 +8,65 @@ import pwd
 import stat
 from pathlib import Path
 
-from ticketing.inputs.files import reason
 from ticketing.inputs.problems import config_error
 
 
-def keep_owner(descriptor: int, path: Path) -> None:
-    """Makes a new file, which only we may open yet, one that whoever reads the one at `path` can read.
+def permissions_for(path: Path) -> tuple[int, tuple[int, int] | None]:
+    """Return the mode and the (uid, gid) for a file that replaces `path`. None means the current user.
 
-    Where none is there it goes with its folder. `ConfigError` where that is not ours to give.
+    The mode is 0600, or 0640 if a group already had read access. A new file belongs to its directory's owner.
+
+    Raises:
+        ConfigError: The current user cannot write the file without changing who can read it.
+
     """
-    by_root = os.geteuid() == 0
-    try:
-        former = path.stat()
-    except FileNotFoundError:
-        give_to_owner(descriptor, path.parent)
-        return
-    group_reads = former.st_mode & 0o047 == 0o040
-    own = os.fstat(descriptor)
-    if own.st_uid != former.st_uid or (own.st_gid != former.st_gid and (by_root or group_reads)):
-        try:
-            os.fchown(descriptor, former.st_uid, former.st_gid)
-        except OSError as error:
-            user = user_name(former.st_uid)
-            raise config_error(
-                f"cannot write: it belongs to {user}, and would not any more ({reason(error)})",
-                file=path,
-                hint=f"run this as {user}" + ("" if by_root or former.st_uid == 0 else ", or as root"),
-            ) from None
-    if group_reads:
-        os.fchmod(descriptor, 0o640)
+    if not os.access(path.parent, os.W_OK | os.X_OK):
+        raise config_error("cannot write: its directory is missing or read-only", file=path)
+    exists = path.exists()
+    old = (path if exists else path.parent).stat()
+    group_reads = exists and old.st_mode & 0o047 == 0o040
+    is_root = os.geteuid() == 0
+    loses_group = group_reads and old.st_gid not in (os.getegid(), *os.getgroups())
+    if exists and not is_root and (old.st_uid != os.geteuid() or loses_group):
+        message = f"cannot write without changing its owner ({user_name(old.st_uid)}) or group"
+        raise config_error(message, file=path, hint="run this command as the owner or as root")
+    return 0o640 if group_reads else 0o600, (old.st_uid, old.st_gid) if is_root or group_reads else None
 
 
-def give_to_owner(made: int, of: Path) -> None:
-    """What root has made for a node belongs to the user whose folder `of` is, or the node could not open it.
+def give_to_owner(created: int, reference: Path) -> None:
+    """If root created a file, transfer it to the owner of `reference`.
 
-    `made` is a descriptor: in a folder of his that user may put a link where the file was.
+    `created` is a descriptor, because that user could replace the path with a link.
     """
-    owner, own = of.stat(), os.fstat(made)
+    owner, own = reference.stat(), os.fstat(created)
     if os.geteuid() == 0 and owner.st_uid != 0 and own.st_uid == 0:
         if not stat.S_ISDIR(own.st_mode) and own.st_nlink > 1:
-            raise OSError(errno.EPERM, "it goes by another name as well")
-        os.fchown(made, owner.st_uid, owner.st_gid)
+            raise OSError(errno.EPERM, "refusing to change the owner of a hard link")
+        os.fchown(created, owner.st_uid, owner.st_gid)
 
 
-def give_folder_to_owner(made: Path, of: Path) -> None:
-    """The same for a folder that was made, without what is in it."""
-    descriptor = os.open(made, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+def give_folder_to_owner(created: Path, reference: Path) -> None:
+    """Apply `give_to_owner` to a directory, but not to its content."""
+    descriptor = os.open(created, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
-        give_to_owner(descriptor, of)
+        give_to_owner(descriptor, reference)
     finally:
         os.close(descriptor)
 
 
-def give_all_to_owner(made: Path, of: Path) -> None:
-    """The same with all that is in it, from the leaves up: until all is done nobody else gets in."""
-    for _, folders, files, home in os.fwalk(made, topdown=False):
+def give_all_to_owner(created: Path, reference: Path) -> None:
+    """Apply `give_to_owner` to a tree, bottom-up, so that the new owner cannot enter it until the end."""
+    for _, folders, files, home in os.fwalk(created, topdown=False):
         if os.fstat(home).st_uid != os.geteuid():
-            raise OSError(errno.EPERM, "another folder was put in its place", str(made))
+            raise OSError(errno.EPERM, "another user replaced the directory", str(created))
         for name in (*folders, *files):
             kind = os.O_DIRECTORY if name in folders else 0
             descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | kind, dir_fd=home)
             try:
-                give_to_owner(descriptor, of)
+                give_to_owner(descriptor, reference)
             finally:
                 os.close(descriptor)
-    give_folder_to_owner(made, of)
+    give_folder_to_owner(created, reference)
 
 
 def is_strangers(folder: Path) -> bool:
@@ -92,7 +86,7 @@ def strangers_warning(folder: Path) -> str:
 
 
 def user_name(number: int) -> str:
-    """A user as people know it."""
+    """Return the login name for a user id."""
     try:
         return pwd.getpwuid(number).pw_name
     except KeyError:

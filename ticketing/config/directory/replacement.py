@@ -13,11 +13,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.config.directory.create import certificate_hosts, make_folder, write_secret
+from ticketing.config.directory.create import make_folder, write_secret
 from ticketing.config.directory.find import node_files
 from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.edit import Scalar, edited, replace_files, set_values
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.topology import certificate_hosts
 from ticketing.inputs.addresses import (
     Address,
     canonical_host,

@@ -1,18 +1,19 @@
-"""The text of the files that `init` writes: each option's reason, default and danger."""
+"""Render the commented TOML files that `ticketing init` writes."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 
+import tomli_w
+
+from ticketing.config.topology import node_addresses, wildcard_listeners
 from ticketing.node.settings import NodeSpec
 
 
 def node_toml(
-    place: NodeSpec,
-    places: Sequence[NodeSpec],
+    node: NodeSpec,
+    nodes: Sequence[NodeSpec],
     *,
-    listen: tuple[str, str, str],
     client_token: str,
     peer_secret: str,
     admin_token: str,
@@ -20,165 +21,81 @@ def node_toml(
     tls: bool,
     insecure: bool,
 ) -> str:
-    """`node.toml` of `place`. `listen` is client, peer, admin; empty where it is the place's own address."""
-    parts = [_NODE.format(place=_quoted(place.name), insecure=_INSECURE if insecure else "")]
-    parts.append(
-        _CLUSTER.format(first_token=f"first_token = {first_token}" if first_token else "# first_token = 0")
+    """Render the `node.toml` of `node`. An empty client token disables client authentication."""
+    entries = "\n".join(
+        f"[[cluster.nodes]]\n{_keys(name=item.name, **node_addresses(item))}" for item in nodes
     )
-    parts += [_place(item) for item in places]
-    parts.append(_listen(listen))
-    parts.append(
-        _SECRETS.format(
-            client_token=_quoted(client_token) if client_token else "",
-            peer=_PEER.format(secret=_quoted(peer_secret)) if place.peer else "",
-            admin_token=_quoted(admin_token),
-        )
-    )
-    parts.append(_TLS if tls else _NO_TLS)
-    parts.append(_REST)
-    return "".join(parts)
-
-
-def client_toml(places: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
-    """`client.toml`: for programs and for the commands that take and release locks."""
-    addrs = "".join(f"    {_quoted(place.client)},\n" for place in places)
-    return _CLIENT.format(addrs=addrs, token=_quoted(token), tls=_quoted("ca/ca.pem" if tls else "off"))
-
-
-def admin_toml(places: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
-    """`admin.toml`: for the operator's commands."""
-    text = _ADMIN.format(token=_quoted(token), tls=_quoted("ca/ca.pem" if tls else "off"))
-    for place in places:
-        text += f"\n[[nodes]]\nname = {_quoted(place.name)}\nadmin = {_quoted(place.admin)}\n"
-    return text
-
-
-def _quoted(text: str) -> str:
-    """A TOML basic string; JSON's escapes are all among TOML's."""
-    return json.dumps(text)
-
-
-def _place(place: NodeSpec) -> str:
-    lines = ["", "[[cluster.nodes]]", f"name = {_quoted(place.name)}", f"client = {_quoted(place.client)}"]
-    if place.peer:
-        lines.append(f"peer = {_quoted(place.peer)}")
-    lines.append(f"admin = {_quoted(place.admin)}")
-    return "\n".join(lines) + "\n"
-
-
-def _listen(listen: tuple[str, str, str]) -> str:
-    text = _LISTEN
-    for name, address in zip(("client", "peer", "admin"), listen, strict=True):
-        if address:
-            text += f"{name} = {_quoted(address)}\n"
-    return text
-
-
-_NODE = """\
-# One node of a ticketing cluster. Paths are meant from the folder of this file. `ticketing config check`
-# tells everything that is wrong with it. It holds secrets: keep it at mode 0600.
+    tls_prefix = "" if tls else "# "
+    return f"""\
+# One node of a ticketing cluster. This file holds secrets: keep it at mode 0600.
+# Paths are relative to this file. Validate it with `ticketing config check`.
+# docs/reference/configuration.md lists every key.
 
 [node]
-# Which of the places under [cluster] this process fills.
-place = {place}
-
-# Folder of the one-time formation permit and of the records of earlier domains. It must outlive the
-# process and belong to this node alone: a copy of it on two hosts is two processes that claim one place.
+# This node's name in [[cluster.nodes]].
+{_keys(place=node.name)}
+# The state directory must survive restarts. Never share it or copy it between hosts.
 state = "state"
 
-# A process that starts where an earlier one ended takes that one's place under a new NodeId. With false
-# it stops instead and names the command; restarts then need a person.
+# After a restart, rejoin the cluster automatically. With false, every restart needs an operator.
 # rejoin = true
 
-# Seconds for which a node that is told to stop asks the leader for leave, before it stops without.
-# Whatever starts and stops it must allow more than this (60 is a good figure).
+# How long a stopping node waits for the leader's approval. Give the supervisor a longer timeout (60 s).
 # stop_wait_s = 25
 
-# Programs of the published client 0.3.0 may send a request again under the same owner. True answers these
-# with the grant they had; safe only where no such program forks after importing the client.
+# Return the existing grant when a 0.3.0 client resends a request.
+# This is safe only if no application forks after importing that client.
 # legacy_resend = false
-{insecure}
-"""
 
-_INSECURE = """
-# Listen beyond loopback without TLS. Everybody on the way can read tokens' answers and take over
-# sessions: for networks that nobody else is on. Written because the cluster was made with --no-tls.
-insecure = true
-"""
-
-_CLUSTER = """\
-# What all nodes must agree on: it is the same in every node's file, or they do not form a domain.
+# Close sessions that use the legacy acquire frame: the unsafe npm client 0.1.0, but also 0.3.0 clients.
+# refuse_legacy_clients = false
+{_INSECURE if insecure else ""}
+# This section must be identical on all nodes.
 [cluster]
-# The greatest difference between two nodes' wall clocks, in milliseconds, with which locks are still
-# granted. Larger hides broken time synchronisation; smaller stops granting on a network with slow round
-# trips.
+# The largest difference between wall clocks at which locks are granted. A large value hides broken time
+# synchronisation. A small value stops grants on a slow network.
 # delta_ms = 500
 
-# A new domain's first fencing token is at least this. Needed only where a database remembers higher
-# tokens than the clock's (Unix seconds x 2^20) and the records of earlier domains give. Raising it is
-# safe; tokens never fall.
-{first_token}
-"""
-
-_LISTEN = """
-# Where to listen, when that is not the address above (a wildcard may stand here, never above). Default:
-# the addresses of this node's place.
+# The lowest fencing token of a new domain (one cluster lifetime). Set it only if a database already holds
+# tokens above Unix seconds x 2^20. Raising it is safe.
+{"" if first_token else "# "}{_keys(first_token=first_token)}
+{entries}
+# Listen addresses, if they differ from this node's addresses above. Wildcards are allowed only here.
 [listen]
-"""
-
-_SECRETS = """
-# Each secret may stand in a file of its own instead: client_tokens_file, peer_secrets_file,
-# admin_token_file.
+{_keys(**wildcard_listeners(node))}
+# Change these with `ticketing token rotate`. To keep them in separate files, use client_tokens_file,
+# peer_secrets_file and admin_token_file.
 [secrets]
-# Any of them opens a client session. To change it without a pause: add the new one on every node, move
-# the clients, remove the old one.
-client_tokens = [{client_token}]
-{peer}
-# Opens the admin plane of this node: status, replacing nodes, revoking locks. While it is rotated a further one
-# stands in admin_tokens (a list).
-admin_token = {admin_token}
-"""
+# Clients authenticate with any of these. An empty list disables client authentication.
+{_keys(client_tokens=[client_token] if client_token else [])}
+# Nodes authenticate to each other with the first secret and accept either of two.
+{_keys(peer_secrets=[peer_secret] if node.peer else [])}
+# Grants full access to the admin API, including replacing nodes and revoking locks.
+{_keys(admin_token=admin_token)}
+# One certificate serves clients, peers and the admin API. TLS is required on addresses other than loopback.
+{tls_prefix}[tls]
+{tls_prefix}ca = "tls/ca.pem"
+{tls_prefix}certificate = "tls/node.pem"
+{tls_prefix}key = "tls/node.key"
 
-_PEER = """
-# Nodes prove themselves to each other with the first; each is accepted (two while one is rotated).
-# Whoever has it can pose as a node.
-peer_secrets = [{secret}]
-"""
-
-_TLS = """
-# The certificate names this node's host; it serves clients and admins and proves the node to its peers.
-[tls]
-ca = "tls/ca.pem"
-certificate = "tls/node.pem"
-key = "tls/node.key"
-"""
-
-_NO_TLS = """
-# No TLS. Beyond loopback it is required unless [node] says `insecure = true`.
-# [tls]
-# ca = "tls/ca.pem"
-# certificate = "tls/node.pem"
-# key = "tls/node.key"
-"""
-
-_REST = """
 [admin]
-# Let Prometheus read /metrics without the admin token. It shows figures and places, no keys and no names.
+# Serve /metrics without the admin token. Metrics contain no lock keys or client names.
 # metrics_open = false
 
 [clock]
-# chrony's own tool, "chronyc" by name or with its path: a further source on this machine's wall clock. While
-# chrony does not call the clock synchronised, or does not answer, this node counts as one whose clock is off:
-# where it leads it gives the lead away, and where all nodes say so nothing is granted. Default: not asked.
+# Set to "chronyc" to consult chrony. A leader whose chrony is unsynchronised or silent transfers leadership.
+# If that applies to all nodes, no lock is granted.
 # chronyc = ""
 
+# Also require that chrony's sources use NTS or a key.
+# require_authenticated = false
+
 [log]
-# `text`, `json`, or `auto`: text on a terminal, JSON lines elsewhere.
+# "text", "json" or "auto" (text on a terminal, JSON lines otherwise).
 # format = "auto"
 # level = "info"
 
-# Bounds of this node. Beyond them an acquire is answered "busy" at once. Raising them takes memory: about
-# 1 KiB a waiter and a held key.
+# An acquire beyond these limits fails as busy. Each waiter and each held key takes up to 1 KiB.
 [limits]
 # waiters_per_session = 50000
 # waiters_per_key = 100000
@@ -186,8 +103,8 @@ _REST = """
 # keys = 1000000
 # sessions = 20000
 
-# Consensus. The defaults are for nodes in one region. Shorter timeouts replace a dead leader sooner and
-# mistake a busy machine for a dead one more often: every mistake drops the queue.
+# The defaults suit nodes in one region. Shorter timeouts replace a dead leader sooner, but cause more
+# needless elections on busy hosts.
 [raft]
 # heartbeat_ms = 50
 # leader_lease_ms = 400
@@ -196,29 +113,41 @@ _REST = """
 # quorum_check_ms = 800
 """
 
-_CLIENT = """\
-# How programs and `ticketing acquire` reach the cluster. Copy it to the hosts of the programs (with the
-# CA file, if `tls` names one). It holds a secret: keep it at mode 0600.
 
-# The nodes' client addresses, in any order: the client finds the leader.
-addrs = [
-{addrs}]
+def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
+    """Render `client.toml`."""
+    return f"""\
+# Connection settings for applications and `ticketing acquire`. Copy this file, and the CA file that `tls`
+# names, to the application hosts. It holds a secret: keep it at mode 0600.
 
-# One of the nodes' client_tokens. It may stand in a file of its own instead: token_file.
-token = {token}
+# Client addresses in any order. The client finds the leader.
+{tomli_w.dumps({"addrs": [node.client for node in nodes]})}
+# One of the nodes' client_tokens. To keep it in a separate file, use token_file.
+{_keys(token=token)}
+# "off", "system-roots", a CA file relative to this file, or (for tests only) "insecure-skip-verify".
+{_keys(tls="ca/ca.pem" if tls else "off")}"""
 
-# "off", "system-roots", a CA file (meant from the folder of this file), or, for tests alone,
-# "insecure-skip-verify".
-tls = {tls}
-"""
 
-_ADMIN = """\
-# How an operator's commands (`ticketing status`, `ticketing node ...`) reach the nodes. Not for the hosts
-# of programs: the token opens everything. Keep it at mode 0600.
+def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
+    """Render `admin.toml`."""
+    entries = "\n".join(f"[[nodes]]\n{_keys(name=node.name, admin=node.admin)}" for node in nodes)
+    return f"""\
+# Connection settings for operator commands such as `ticketing status`. The admin token grants full control:
+# keep this file at mode 0600 and off the application hosts.
 
-# The nodes' admin_token. It may stand in a file of its own instead: token_file.
-token = {token}
+# The nodes' admin_token. To keep it in a separate file, use token_file.
+{_keys(token=token)}
+# Takes the same values as in client.toml.
+{_keys(tls="ca/ca.pem" if tls else "off")}
+{entries}"""
 
-# As in client.toml.
-tls = {tls}
+
+def _keys(**values: object) -> str:
+    """Serialize values. A list with one item stays on one line, so that grep and sed can find it."""
+    return tomli_w.dumps(values, indent=0).replace("[\n", "[").replace(",\n]", "]")
+
+
+_INSECURE = """
+# Set by `init --no-tls`. Anyone on the network can read traffic and take over sessions.
+insecure = true
 """

@@ -30,7 +30,7 @@ def plan(nodes: int = 3, **options: object) -> Cluster:
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.parametrize("tls", [False, True])
-def test_what_is_written_loads_on_every_node_without_a_warning(tmp_path: Path, nodes: int, tls: bool) -> None:
+def test_generated_files_load_without_warnings(tmp_path: Path, nodes: int, tls: bool) -> None:
     folder = tmp_path / "cluster"
     write_cluster(plan(nodes, tls=tls), folder)
     loaded = [load_node(folder / f"node-{n}") for n in range(1, nodes + 1)]
@@ -48,14 +48,14 @@ def test_what_is_written_loads_on_every_node_without_a_warning(tmp_path: Path, n
     assert admin.tls == access.tls == (str(folder / "ca" / "ca.pem") if tls else "off")
 
 
-def test_every_file_is_born_private_whatever_the_umask(tmp_path: Path) -> None:
+def test_files_are_private_under_any_umask(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     write_cluster(plan(tls=True), folder)
     for path in [folder, *folder.rglob("*")]:
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
 
 
-def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
+def test_nothing_is_overwritten(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     folder.mkdir()
     (folder / "mine").write_text("precious")
@@ -65,7 +65,7 @@ def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
     assert (folder / "mine").read_text() == "precious"
 
 
-def test_an_empty_folder_is_filled_and_made_private(tmp_path: Path) -> None:
+def test_empty_directory_is_filled(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     folder.mkdir(mode=0o777)
     write_cluster(plan(), folder)
@@ -73,14 +73,14 @@ def test_an_empty_folder_is_filled_and_made_private(tmp_path: Path) -> None:
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
 
 
-def test_a_folder_that_cannot_be_written_is_told_and_nothing_is_left(tmp_path: Path) -> None:
+def test_failed_write_leaves_nothing(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot write"):
         write_cluster(plan(), tmp_path / "file" / "cluster")
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_the_permit_is_one_for_all_and_left_out_on_request(tmp_path: Path) -> None:
+def test_permit_is_shared_and_optional(tmp_path: Path) -> None:
     write_cluster(plan(), tmp_path / "with")
     permits = {(tmp_path / "with" / f"node-{n}" / "state" / "permit.json").read_text() for n in (1, 2, 3)}
     assert len(permits) == 1
@@ -93,13 +93,13 @@ def test_the_permit_is_one_for_all_and_left_out_on_request(tmp_path: Path) -> No
         assert list((tmp_path / folder).iterdir()) == []
 
 
-def test_two_clusters_share_no_secret() -> None:
+def test_clusters_share_no_secret() -> None:
     one, other = plan(), plan()
     for name in ("permit", "client_token", "peer_secret", "admin_token"):
         assert getattr(one, name) != getattr(other, name)
 
 
-def test_tls_is_the_default_beyond_loopback_and_its_absence_is_written_down(tmp_path: Path) -> None:
+def test_tls_is_the_default_off_loopback(tmp_path: Path) -> None:
     assert not plan().tls
     assert plan(hosts=HOSTS).tls
     write_cluster(plan(hosts=HOSTS, tls=False), tmp_path / "open")
@@ -108,7 +108,7 @@ def test_tls_is_the_default_beyond_loopback_and_its_absence_is_written_down(tmp_
     assert [warning.key for warning in loaded.warnings] == ["tls"]
 
 
-def test_hosts_get_the_same_ports_and_names_listen_everywhere(tmp_path: Path) -> None:
+def test_named_hosts_listen_on_all_addresses(tmp_path: Path) -> None:
     write_cluster(plan(hosts=HOSTS, client_port=7000), tmp_path / "names")
     settings = load_node(tmp_path / "names" / "node-2").settings
     assert settings.node.places[1] == ("node-2", "b.example:7000", "b.example:8000", "b.example:9000")
@@ -118,23 +118,23 @@ def test_hosts_get_the_same_ports_and_names_listen_everywhere(tmp_path: Path) ->
     assert settings.listen_client == settings.node.places[2].client == "[fd00::3]:5225"
 
 
-def test_without_hosts_ports_are_counted_up_on_loopback() -> None:
+def test_loopback_ports_are_consecutive() -> None:
     assert [place.client for place in plan(5).places] == [f"127.0.0.1:{port}" for port in range(5225, 5230)]
 
 
-def test_a_first_token_reaches_the_node(tmp_path: Path) -> None:
+def test_first_token_reaches_the_node(tmp_path: Path) -> None:
     write_cluster(plan(first_token=123_456), tmp_path / "c")
     assert load_node(tmp_path / "c" / "node-1").settings.node.first_token_floor == 123_456
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "message"),
     [
         ({"nodes": 2}, "2 nodes: "),
         ({"nodes": 4}, "use 3 or 5"),
         ({"hosts": HOSTS[:2]}, "given 2 times for 3 nodes"),
         ({"hosts": ("a", "a", "b")}, "a is given twice"),
-        ({"hosts": ("a", "0.0.0.0", "b")}, "every address of a machine"),
+        ({"hosts": ("a", "0.0.0.0", "b")}, "wildcard"),
         ({"hosts": ("a:1", "b", "c")}, "without a port"),
         ({"hosts": ("127.0.0.1", "b", "c")}, "some are on loopback"),
         ({"client_port": 63_534}, "must be from 1 to 63533"),
@@ -142,20 +142,20 @@ def test_a_first_token_reaches_the_node(tmp_path: Path) -> None:
         ({"first_token": (1 << 61) + 1}, "from 0 to 2^61"),
     ],
 )
-def test_what_cannot_become_a_cluster_is_refused(options: dict[str, object], told: str) -> None:
+def test_invalid_options_are_rejected(options: dict[str, object], message: str) -> None:
     with pytest.raises(ConfigError) as error:
         plan(**options)  # type: ignore[arg-type]
-    assert told in str(error.value)
+    assert message in str(error.value)
 
 
-def test_every_wrong_option_is_told_at_once() -> None:
+def test_all_invalid_options_are_reported() -> None:
     with pytest.raises(ConfigError) as error:
         plan(hosts=("a", "a", "::"), client_port=70_000)
     assert {problem.key for problem in error.value.problems} == {"--host", "--client-port"}
     assert len(error.value.problems) == 3
 
 
-def test_a_nodes_certificate_is_trusted_for_its_host_alone(tmp_path: Path) -> None:
+def test_certificate_is_valid_only_for_its_host(tmp_path: Path) -> None:
     write_cluster(plan(hosts=HOSTS), tmp_path / "c")
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     node = tmp_path / "c" / "node-1" / "tls"
@@ -166,7 +166,7 @@ def test_a_nodes_certificate_is_trusted_for_its_host_alone(tmp_path: Path) -> No
     assert "mismatch" in str(handshake(client, server, "b.example"))
 
 
-def test_loopback_certificates_name_every_spelling(tmp_path: Path) -> None:
+def test_loopback_certificate_lists_every_spelling(tmp_path: Path) -> None:
     write_cluster(plan(tls=True), tmp_path / "c")
     node = tmp_path / "c" / "node-1" / "tls"
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -177,7 +177,7 @@ def test_loopback_certificates_name_every_spelling(tmp_path: Path) -> None:
 
 
 def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> ssl.SSLError | None:
-    """Both ends in memory; what the client says against it, or None."""
+    """Run a handshake in memory and return its error, if any."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(to_client, to_server, server_hostname=name),

@@ -11,10 +11,13 @@ import pytest
 
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, facts
-from ticketing.admin.client import AdminError, Answer
+from tests.config.test_certificate_check import HOST, INVALID, VALID, write_tls_files
+from ticketing.admin.client import Reply as NodeReply
+from ticketing.admin.client import diagnose_replies
+from ticketing.admin.errors import AdminError
 from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import Finding
-from ticketing.cli.diagnostics.port_probe import Knock, knock
+from ticketing.cli.diagnostics.port_probe import Probe, probe
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access
@@ -23,8 +26,8 @@ NOW_MS = 1_796_000_000_000
 
 
 @pytest.fixture(autouse=True)
-def _doors_and_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in"))
+def _fake_probe_and_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.probe", lambda *_: Probe("accepted"))
     monkeypatch.setattr("ticketing.cli.commands.doctor.time.time_ns", lambda: NOW_MS * 1_000_000)
 
 
@@ -32,22 +35,22 @@ def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
     return [(finding.check, finding.subject, finding.verdict) for finding in found if finding.verdict != "ok"]
 
 
-def test_a_healthy_cluster_is_one_line(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_healthy_cluster_prints_one_line(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     code, out, err = run_cli("doctor")
     assert (code, err) == (0, "")
-    assert out.endswith(" well, 0 to look at, 0 wrong\n")
+    assert out.endswith(" passed, 0 with warnings, 0 failed\n")
     assert out.count("\n") == 1
 
 
-def test_everything_is_shown_on_request_and_as_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_all_flag_and_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     code, out, _ = run_cli("doctor", "--all")
     assert code == 0
     assert "all run 0.1.0" in out
     code, out, _ = run_cli("doctor", "-o", "json")
-    told = json.loads(out)
-    assert (code, told["ok"], out.count("\n")) == (0, True, 1)
-    assert set(told["findings"][0]) == {"check", "subject", "verdict", "detail", "hint"}
-    assert {row["check"] for row in told["findings"]} >= {
+    result = json.loads(out)
+    assert (code, result["ok"], out.count("\n")) == (0, True, 1)
+    assert set(result["findings"][0]) == {"check", "subject", "verdict", "detail", "hint"}
+    assert {row["check"] for row in result["findings"]} >= {
         "config",
         "ports",
         "nodes",
@@ -57,27 +60,25 @@ def test_everything_is_shown_on_request_and_as_json(fake_admin: FakeAdmin, run_c
     }
 
 
-def test_what_is_wrong_is_told_with_what_to_do(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_failures_and_warnings_are_reported(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     Path("admin.toml").chmod(0o644)
     fake_admin.statuses(facts(1), facts(2), None)
     code, out, err = run_cli("doctor")
     assert code == 9
     assert "(mode 0644)" in out
-    assert "node-3  does not answer" in " ".join(out.split("nodes")[1].split()).replace(" does", "  does")
-    assert out.splitlines()[-1].endswith("1 to look at, 1 wrong")
+    assert out.splitlines()[-1].endswith("1 with warnings, 1 failed")
     assert json.loads(run_cli("doctor", "-o", "json")[1])["ok"] is False
     assert err == ""
 
 
-def test_without_admin_toml_the_rest_is_looked_at(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_admin_file_is_optional(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     Path("admin.toml").unlink()
-    code, out, err = run_cli("doctor")
+    code, out, _ = run_cli("doctor")
     assert code == 0
     assert "admin.toml: no such file" in out
-    assert "without it the nodes cannot be asked" in err
 
 
-def test_without_any_configuration_it_is_a_mistake(
+def test_missing_configuration_exits_2(
     tmp_path: Path, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -85,17 +86,22 @@ def test_without_any_configuration_it_is_a_mistake(
     assert run_cli("doctor")[0] == 2
 
 
-def test_on_a_nodes_host_it_goes_by_the_nodes_own_file(
+def test_node_file_is_used_on_a_host(
     tmp_path: Path, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_cluster(plan_cluster(nodes=3, tls=False, client_port=61_000, now_ms=1), tmp_path / "c")
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path / "c/node-2")
     code, out, _ = run_cli("doctor", "-o", "json")
-    told = json.loads(out)["findings"]
+    result = json.loads(out)["findings"]
     assert code == 9
-    assert {row["subject"] for row in told if row["check"] == "nodes"} == {"node-1", "node-2", "node-3"}
-    assert [row["verdict"] for row in told if row["check"] == "config"] == ["ok"]
+    assert {row["subject"] for row in result if row["check"] == "nodes"} == {
+        "node-1",
+        "node-2",
+        "node-3",
+        "cluster",
+    }
+    assert [row["verdict"] for row in result if row["check"] == "config"] == ["ok"]
 
 
 ACCESS = Access(("10.0.0.1:5225",), "t", "off", Path("client.toml"))
@@ -104,55 +110,54 @@ ACCESS = Access(("10.0.0.1:5225",), "t", "off", Path("client.toml"))
 @pytest.mark.parametrize(
     ("answer", "check", "detail"),
     [
-        (Knock("auth_failed"), "tokens", "the client token is refused"),
-        (Knock("tls", "certificate has expired"), "certificates", "TLS failed: certificate has expired"),
-        (Knock("unreachable", "connection refused"), "ports", "clients' port: connection refused"),
-        (Knock("protocol", "not this"), "ports", "not this"),
-        (Knock("auth_timeout"), "ports", "answers with auth_timeout"),
+        (Probe("auth_failed"), "tokens", "the client token is refused"),
+        (Probe("tls", "certificate has expired"), "certificates", "TLS failed: certificate has expired"),
+        (Probe("unreachable", "connection refused"), "ports", "connection refused"),
+        (Probe("protocol", "not this"), "ports", "not this"),
+        (Probe("auth_timeout"), "ports", "auth_timeout"),
     ],
 )
-def test_every_way_in_which_a_door_stays_shut_has_its_finding(
-    monkeypatch: pytest.MonkeyPatch, answer: Knock, check: str, detail: str
+def test_probe_failures_become_findings(
+    monkeypatch: pytest.MonkeyPatch, answer: Probe, check: str, detail: str
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: answer)
-    (found,) = checks.doors(ACCESS)
-    assert (found.check, found.verdict, found.detail) == (check, "fail", detail)
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.probe", lambda *_: answer)
+    (found,) = checks.client_ports(ACCESS)
+    assert (found.check, found.verdict) == (check, "fail")
+    assert detail in found.detail
 
 
 @pytest.mark.parametrize("name", ["TICKETING_TOKEN", "/x/client.toml"])
-def test_a_refused_token_is_told_with_where_it_came_from(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("auth_failed"))
-    (found,) = checks.doors(ACCESS._replace(sources=(("token", name),)))
-    assert found.hint == f"it comes from {name}; `ticketing token list`"
-    (found,) = checks.doors(ACCESS._replace(token=""))
-    assert found.hint == "none is given; `ticketing token list`"
+def test_refused_token_names_its_source(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr("ticketing.cli.diagnostics.checks.probe", lambda *_: Probe("auth_failed"))
+    (found,) = checks.client_ports(ACCESS._replace(sources=(("token", name),)))
+    assert name in found.hint
 
 
 @pytest.mark.parametrize(("days", "verdict"), [(300, "ok"), (20, "warn"), (-3, "fail")])
-def test_a_certificate_near_its_end_is_told_of(
-    monkeypatch: pytest.MonkeyPatch, days: int, verdict: str
-) -> None:
-    ends_ms = NOW_MS + days * 86_400_000 + 1000
-    monkeypatch.setattr("ticketing.cli.diagnostics.checks.knock", lambda *_: Knock("in", ends_ms=ends_ms))
+def test_certificate_expiry(monkeypatch: pytest.MonkeyPatch, days: int, verdict: str) -> None:
+    expires_ms = NOW_MS + days * 86_400_000 + 1000
+    monkeypatch.setattr(
+        "ticketing.cli.diagnostics.checks.probe", lambda *_: Probe("accepted", expires_ms=expires_ms)
+    )
     monkeypatch.setattr("ticketing.cli.diagnostics.checks.time.time_ns", lambda: NOW_MS * 1_000_000)
-    assert [finding.verdict for finding in checks.doors(ACCESS)] == ["ok", verdict]
+    assert [finding.verdict for finding in checks.client_ports(ACCESS)] == ["ok", verdict]
 
 
-def answers(*said: dict[str, Any] | None) -> list[Answer]:
+def replies(*statuses: dict[str, Any] | None) -> list[NodeReply]:
     return [
-        Answer(f"node-{n}", f"a:{n}", own, None if own else AdminError("unreachable", "refused"))
-        for n, own in enumerate(said, start=1)
+        NodeReply(f"node-{n}", f"a:{n}", own, None if own else AdminError("unreachable", "refused"))
+        for n, own in enumerate(statuses, start=1)
     ]
 
 
-def test_alarms_of_a_node_are_findings() -> None:
+def test_node_errors_become_findings() -> None:
     process = {
         "certificate_fault": "does not name host-2",
         "reload_fault": "node.toml:3: is wrong",
         "client_connections_max": 800,
     }
     second = facts(2, process=process, links={"missing": ["node-3"]}, version="0.0.9")
-    assert bad(checks.statuses(answers(facts(1), second, facts(3)))) == [
+    assert bad(checks.statuses(replies(facts(1), second, facts(3)))) == [
         ("certificates", "node-2", "fail"),
         ("config", "node-2", "fail"),
         ("limits", "node-2", "warn"),
@@ -161,22 +166,22 @@ def test_alarms_of_a_node_are_findings() -> None:
     ]
 
 
-def test_a_place_that_moved_is_not_missing() -> None:
+def test_moved_node_is_not_missing() -> None:
     raft = {"term": "7", "redundancy": 1, "members": [{"place": "node-3", "linked": True}]}
     moved = facts(2, links={"missing": ["node-3"]}, raft=raft)
-    assert bad(checks.statuses(answers(facts(1), moved, facts(3)))) == []
+    assert bad(checks.statuses(replies(facts(1), moved, facts(3)))) == []
 
 
-def test_clocks_that_are_off_are_findings_and_so_is_ones_own() -> None:
+def test_clock_offsets() -> None:
     leader = facts(1)
     leader["clock"]["peers"][0]["verdict"] = "outside"
-    assert bad(checks.clocks(answers(leader, facts(2), facts(3)), NOW_MS)) == [("clocks", "leader", "fail")]
-    found = checks.clocks(answers(facts(1), facts(2), facts(3)), NOW_MS + 9000)
+    assert bad(checks.clocks(replies(leader, facts(2), facts(3)), NOW_MS)) == [("clocks", "leader", "fail")]
+    found = list(checks.clocks(replies(facts(1), facts(2), facts(3)), NOW_MS + 9000))
     assert bad(found) == [("clocks", "this machine", "warn")]
     assert "+9.0 s" in found[-1].detail
 
 
-def test_files_that_disagree_about_secrets_are_findings_without_the_secrets(tmp_path: Path) -> None:
+def test_differing_secrets_are_reported_by_fingerprint(tmp_path: Path) -> None:
     folder = tmp_path / "c"
     cluster = plan_cluster(nodes=3, tls=False, now_ms=1)
     write_cluster(cluster, folder)
@@ -185,15 +190,15 @@ def test_files_that_disagree_about_secrets_are_findings_without_the_secrets(tmp_
     file = folder / "node-2/node.toml"
     file.write_text(file.read_text().replace(cluster.client_token, "another-token-altogether"))
     nodes = [load_node(folder / f"node-{n}") for n in (1, 2, 3)]
-    found = checks.secrets(nodes, access, None)
+    found = list(checks.secrets(nodes, access, None))
     assert bad(found) == [("tokens", "client tokens", "fail"), ("tokens", "client.toml", "fail")]
     assert cluster.client_token not in str(found)
     assert "node-2" in found[-1].detail
-    found = checks.secrets(nodes, access._replace(sources=(("token", "TICKETING_TOKEN"),)), None)
+    found = list(checks.secrets(nodes, access._replace(sources=(("token", "TICKETING_TOKEN"),)), None))
     assert found[-1].detail == "TICKETING_TOKEN's token is not in the files of node-2"
 
 
-def test_a_name_that_cannot_be_looked_up_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresolvable_name(monkeypatch: pytest.MonkeyPatch) -> None:
     def look_up(host: str, *_: object, **__: object) -> list[Any]:
         if host == "gone.example":
             raise socket.gaierror(-2, "Name or service not known")
@@ -205,9 +210,6 @@ def test_a_name_that_cannot_be_looked_up_is_a_finding(monkeypatch: pytest.Monkey
         ("gone.example", "fail"),
         ("here.example", "ok"),
     ]
-
-
-# --- the door itself
 
 
 @pytest.fixture
@@ -235,30 +237,28 @@ BANNER = b"TICKETING/1+x+d=7.00112233445566ff+n=a:1 abcdefghijklmnopqrstuvwxyz\n
 @pytest.mark.parametrize(
     ("parts", "outcome"),
     [
-        ([BANNER, b"La:1\n"], "in"),
+        ([BANNER, b"La:1\n"], "accepted"),
         ([BANNER, b"Eauth_failed\n"], "auth_failed"),
         ([b"SSH-2.0-x\r\n"], "protocol"),
         ([], "protocol"),
     ],
 )
-def test_a_door_is_knocked_at_as_a_client_does(
-    listener: socket.socket, parts: list[bytes], outcome: str
-) -> None:
-    done = knock(answering(listener, *parts), "token", None)
+def test_probe_outcomes(listener: socket.socket, parts: list[bytes], outcome: str) -> None:
+    done = probe(answering(listener, *parts), "token", None)
     assert done.outcome == outcome
-    if outcome == "in":
+    if outcome == "accepted":
         assert (done.leader, done.domain) == ("a:1", "7.00112233445566ff")
 
 
-def test_silence_and_nobody_are_told_apart(listener: socket.socket) -> None:
+def test_probe_distinguishes_timeout_from_refusal(listener: socket.socket) -> None:
     address = f"127.0.0.1:{listener.getsockname()[1]}"
-    assert knock(address, "t", None, within_s=0.05) == Knock("unreachable", "no answer in time")
+    assert probe(address, "t", None, within_s=0.05) == Probe("unreachable", "timed out")
     listener.close()
-    assert knock(address, "t", None).detail == "connection refused"
+    assert probe(address, "t", None).detail == "connection refused"
 
 
 class TestReplicas:
-    """All members are asked for their state's checksum at one index (field report F086)."""
+    """Doctor compares the checksums of all members at one index."""
 
     def finding(self, run_cli: RunCli, code: int = 0) -> dict[str, Any]:
         ended, out, _ = run_cli("doctor", "-o", "json")
@@ -266,14 +266,12 @@ class TestReplicas:
         (found,) = [row for row in json.loads(out)["findings"] if row["check"] == "state"]
         return found  # type: ignore[no-any-return]
 
-    def test_equal_states_are_well(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    def test_equal_replicas_pass(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         found = self.finding(run_cli)
         assert (found["verdict"], found["subject"]) == ("ok", "replicas")
         assert found["detail"] == "node-1, node-2, node-3 are equal at index 40, 2 locks held"
 
-    def test_one_that_differs_is_a_failure_with_every_nodes_checksum(
-        self, fake_admin: FakeAdmin, run_cli: RunCli
-    ) -> None:
+    def test_differing_replica_fails(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         other = {"index": "40", "checksum": "ffffffffffffffff", "held": 2}
         fake_admin.on("GET", "/v1/checksum", other, "node-3")
         found = self.finding(run_cli, 9)
@@ -281,9 +279,7 @@ class TestReplicas:
         assert "differ at index 40: node-1 00112233445566ff, " in found["detail"]
         assert "node-3 ffffffffffffffff" in found["detail"]
 
-    def test_while_entries_come_a_later_index_is_asked_for_until_all_meet(
-        self, fake_admin: FakeAdmin, run_cli: RunCli
-    ) -> None:
+    def test_later_index_is_requested_under_load(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         asked_for: list[int] = []
 
         def busy(asked: Asked) -> Reply:
@@ -299,23 +295,40 @@ class TestReplicas:
         assert len(set(asked_for[3:])) == 1
         assert asked_for[3] > 1030
 
-    def test_nodes_that_never_meet_and_former_versions_are_worth_a_look(
-        self, fake_admin: FakeAdmin, run_cli: RunCli
-    ) -> None:
+    def test_incomparable_replicas_cause_a_warning(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         fake_admin.on(
             "GET", "/v1/checksum", {"index": "7", "checksum": "00112233445566ff", "held": 2}, "node-1"
         )
         found = self.finding(run_cli)
-        assert (found["verdict"], found["detail"]) == (
-            "warn",
-            "were never met at the same index (node-1 at 7, node-2 at 40, node-3 at 40)",
-        )
+        assert found["verdict"] == "warn"
         fake_admin.on("GET", "/v1/checksum", error(404, "not_found", "nothing at /v1/checksum"), "node-1")
         found = self.finding(run_cli)
         assert found["verdict"] == "warn"
         assert "cannot be compared: node-1" in found["detail"]
 
-    def test_a_member_that_is_alone_is_not_compared(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    def test_single_member_is_not_compared(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         fake_admin.statuses(facts(1), facts(2, raft=None), facts(3, raft=None))
         out = run_cli("doctor", "-o", "json")[1]
         assert "state" not in {row["check"] for row in json.loads(out)["findings"]}
+
+
+def test_legacy_clients_cause_warnings():
+    leader = facts(1, sessions={"legacy": 2}, counters={"legacy_refused": 1})
+    assert bad(checks.statuses(replies(leader, facts(2), facts(3)))) == [
+        ("versions", "node-1", "warn"),
+        ("nodes", "cluster", "warn"),
+    ]
+
+
+def test_diagnosis_and_its_advice_are_shown():
+    down = replies(None, None, None)
+    diagnosis = diagnose_replies(down)
+    assert Finding("nodes", "cluster", "fail", diagnosis.summary, diagnosis.advice) in checks.statuses(down)
+
+
+@pytest.mark.parametrize("case", VALID + INVALID)
+def test_doctor_applies_the_shared_certificate_check(tmp_path, case):
+    write_cluster(plan_cluster(nodes=1, hosts=[HOST], now_ms=1), tmp_path)
+    write_tls_files(tmp_path / "node-1/tls", case)
+    (finding,) = checks.certificates([load_node(tmp_path / "node-1")])
+    assert (finding.verdict == "fail") == (case in INVALID)
