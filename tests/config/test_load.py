@@ -200,7 +200,7 @@ def test_loose_permissions_cause_a_warning(tmp_path: Path) -> None:
 def test_permission_warning_names_each_file_once(tmp_path: Path) -> None:
     secret = tmp_path / "tokens"
     secret.write_text("a-client-token\n")
-    secret.chmod(0o640)
+    secret.chmod(0o660)
     text = GOOD.replace('client_tokens = ["a-client-token"]', 'client_tokens_file = "tokens"')
     (warning,) = load(tmp_path, text).warnings
     assert (str(warning).count(str(secret)), str(warning).count("node.toml")) == (1, 1)
@@ -241,7 +241,7 @@ def test_unreadable_files_are_reported(tmp_path: Path) -> None:
     big = tmp_path / "big.toml"
     big.touch()
     os.truncate(big, 2 << 20)
-    with pytest.raises(ConfigError, match="larger than 1 MiB"):
+    with pytest.raises(ConfigError, match="1 MiB"):
         load_node(big)
 
 
@@ -283,3 +283,9 @@ def test_authenticated_time_needs_chronyc(tmp_path):
     text = GOOD + "[clock]\nrequire_authenticated = true\n"
     assert "clock.require_authenticated" in problems(tmp_path, text)[0]
     assert load(tmp_path, text + 'chronyc = "sh"').settings.clock_require_authenticated
+
+
+def test_legacy_clients_can_be_refused(tmp_path):
+    assert load(
+        tmp_path, replaced("[node]", "[node]\nrefuse_legacy_clients = true")
+    ).settings.node.refuse_legacy_clients

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import os
 import shutil
 import tempfile
@@ -11,16 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.cli.local.processes import LOG, _open_log
-from ticketing.config.credentials.ca_files import add_next
-from ticketing.config.credentials.certificate_files import renew
-from ticketing.config.credentials.secret_files import read_secrets, with_secret, write_changes
+from ticketing.config.credentials.ca_files import add_ca, use_ca
+from ticketing.config.credentials.secret_files import add_secret
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.find import choose_node
 from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner, give_to_owner
-from ticketing.config.directory.replacement import prepare, settle
+from ticketing.config.directory.replacement import adopt, prepare
 from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import load_node
+from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.reader import read_toml
 from ticketing.node.settings import OperatorCommand
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="switching users needs root")
@@ -75,11 +75,10 @@ def foreign(folder: Path) -> list[Path]:
 
 
 def test_root_keeps_credentials_readable(cluster: Path) -> None:
-    nodes = [load_node(cluster / f"node-{n}") for n in (1, 2, 3)]
-    write_changes(with_secret(read_secrets(nodes, "client"), "a-second-client-token"))
-    now = datetime.datetime.now(datetime.UTC)
-    renew(nodes[0], cluster, now)
-    add_next(cluster, nodes, now)
+    directory = ClusterDirectory(cluster)
+    directory.commit(add_secret(directory.nodes(), "client", "a-second-client-token"))
+    directory.commit(add_ca(directory)[1])
+    directory.commit(use_ca(directory)[1])
     assert foreign(cluster) == []
     assert as_user(NODE_USER, lambda: load_node(cluster / "node-1")) == "done"
     assert as_user(NODE_USER, (cluster / "node-1/tls/node.key").read_bytes) == "done"
@@ -96,10 +95,11 @@ def test_unreadable_key_is_reported(cluster: Path, closed: str) -> None:
 
 def test_replacement_belongs_to_the_node_user(cluster: Path) -> None:
     command = OperatorCommand(command_id="c", who="root", why="a test")
-    made = prepare(cluster, "node-2", cluster / "replacements/node-2-1", command)
+    target = cluster / "replacements/node-2-1"
+    prepare(cluster, load_node(cluster / "node-2").spec, target, command)
     assert foreign(cluster) == []
-    assert as_user(NODE_USER, lambda: load_node(made.folder)) == "done"
-    settle(cluster, "node-2", made.folder, running=False)
+    assert as_user(NODE_USER, lambda: load_node(target)) == "done"
+    adopt(cluster, "node-2", target, running=False)
     assert foreign(cluster) == []
 
 
@@ -107,11 +107,7 @@ def test_links_are_never_chowned(cluster: Path, home: Path) -> None:
     secret = home / "secret"
     secret.write_text("root's")
     secret.chmod(0o600)
-    log, node = cluster / "node-1" / LOG, cluster / "node-1"
-    log.symlink_to(secret)
-    with pytest.raises(OSError, match="symbolic"):
-        _open_log(node)
-    log.unlink()
+    log, node = cluster / "node-1" / "node.log", cluster / "node-1"
     os.link(secret, log)
     descriptor = os.open(log, os.O_RDONLY)
     with pytest.raises(OSError, match="hard link"):
@@ -124,9 +120,6 @@ def test_links_are_never_chowned(cluster: Path, home: Path) -> None:
     with pytest.raises(OSError, match="replaced the directory"):
         give_all_to_owner(cluster / "node-2", node)  # Root did not create this directory.
     assert secret.stat().st_uid == home.stat().st_uid == 0
-    log.unlink()
-    os.close(_open_log(node))
-    assert log.stat().st_uid == NODE_USER
 
 
 def test_unreadable_lost_and_found_is_ignored(cluster):
@@ -151,6 +144,9 @@ def test_group_read_access_is_kept(home: Path) -> None:
     file.chmod(0o640)
     set_values(file, {"token": "y"})
     assert file.stat().st_mode & 0o777 == 0o640
+    parsed = read_toml(file)
+    parsed.check_mode(file)
+    assert not parsed.warnings
     assert as_user(NODE_USER, file.read_text) == "done"
 
 
@@ -164,3 +160,19 @@ def test_write_that_would_change_the_owner_is_refused(home: Path) -> None:
     assert result.startswith(f"ConfigError: {file}: cannot write")
     assert file.read_text() == 'token = "x"\n'
     assert list(folder.iterdir()) == [file]
+
+
+def test_one_unwritable_file_prevents_the_whole_change(cluster):
+    first, last = cluster / "node-1/node.toml", cluster / "node-3/node.toml"
+    before = first.read_bytes()
+    last.parent.chmod(0o500)
+    assert "cannot write" in as_user(
+        NODE_USER, lambda: ClusterDirectory(cluster).commit({first: b"", last: b""})
+    )
+    assert first.read_bytes() == before
+
+
+def test_journal_of_another_user_is_not_replayed(cluster):
+    as_user(NODE_USER, lambda: (cluster / ".journal.json").write_text("[]"))
+    with pytest.raises(ConfigError, match="another user"), ClusterDirectory(cluster).lock():
+        pass

@@ -24,7 +24,7 @@ from tests.operations.runbook import Line
 from tests.operations.unit import Unit, read_unit
 
 OPERATOR = "ops"
-UNIT = PROJECT / "deploy" / "ticketing@.service"
+UNIT = PROJECT / "ticketing" / "deploy" / "templates" / "ticketing@.service"
 LIBRARY = "/var/lib/ticketing"
 LOOKS = ("ticketing doctor", "ticketing status --check", "ticketing clock --check")
 LOOK_S = 60.0

@@ -51,7 +51,7 @@ def check_path(path: Path) -> list[Checked]:
         )
     found = [_check_file(file) for file in files]
     nodes = [loaded for _, loaded in found if loaded is not None]
-    return [_agreeing(checked, loaded, nodes[0] if nodes else None) for checked, loaded in found]
+    return [_check_agreement(checked, loaded, nodes[0]) if nodes else checked for checked, loaded in found]
 
 
 def file_kind(path: Path) -> str:
@@ -90,11 +90,16 @@ def _check_file(path: Path) -> tuple[Checked, LoadedNode | None]:
         return Checked(path, kind, error.problems), None
 
 
-def _agreeing(checked: Checked, loaded: LoadedNode | None, first: LoadedNode | None) -> Checked:
-    if loaded is None or first is None or loaded.settings.node.cluster == first.settings.node.cluster:
-        return checked
-    message = f"differs from that of {first.file}: these nodes would not form a domain together"
-    return checked._replace(problems=(Problem(checked.file, "cluster", message),))
+def _check_agreement(checked: Checked, node: LoadedNode | None, first: LoadedNode) -> Checked:
+    if node is not None and node.settings.node.cluster != first.settings.node.cluster:
+        message = f"differs from that of {first.file}: these nodes would not form a domain together"
+        return checked._replace(problems=(Problem(checked.file, "cluster", message),))
+    if checked.kind == "admin" and not checked.problems:
+        listed, size = len(read_admin_file(checked.file).nodes), len(first.settings.node.places)
+        if listed != size:
+            message = f"lists {listed} nodes, but {first.file} lists {size}; see docs/operations/resize.md"
+            return checked._replace(problems=(Problem(checked.file, "nodes", message),))
+    return checked
 
 
 def _values(value: Any, file: TomlFile, key: str) -> Iterator[Value]:

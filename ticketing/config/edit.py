@@ -11,11 +11,9 @@ from typing import Any
 
 from ticketing.config.directory.ownership import permissions_for
 from ticketing.inputs.files import read_bytes, reason
-from ticketing.inputs.problems import ConfigError, config_error, half_way
+from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.server.state_dir import write_atomically
-
-Scalar = str | int | bool
 
 
 def edited(path: Path, values: Mapping[str, object]) -> bytes:
@@ -62,15 +60,3 @@ def replace_file(path: Path, content: bytes) -> None:
 def set_values(path: Path, values: Mapping[str, object]) -> None:
     """Set values in a TOML file. On `ConfigError` the file is unchanged."""
     replace_file(path, edited(path, values))
-
-
-def replace_files(wanted: Mapping[Path, bytes]) -> list[Path]:
-    """One after another; those that were written. `ConfigError` at the first that cannot be, with those before it."""
-    written: list[Path] = []
-    for file, content in wanted.items():
-        try:
-            replace_file(file, content)
-        except ConfigError as error:
-            raise half_way(error, [str(done) for done in written]) from None
-        written.append(file)
-    return written

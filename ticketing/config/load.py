@@ -21,6 +21,7 @@ from ticketing.server.fingerprints import signatures
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
 from ticketing.units import MS, SECOND
 
+PEER_SECRETS_MAX = 2
 SECRET_CHARS_MIN = 16
 """A shorter peer secret or admin token could be guessed from a recorded handshake."""
 
@@ -72,7 +73,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     if model is None:
         _check_incomplete_file(file)
         raise file.error()
-    seen = signatures(_files(file, model)) | own
+    seen = signatures(file.beside(name).absolute() for name in referenced_files(model)) | own
     nodes = check_nodes(file, model.cluster)
     _check_choices(file, model)
     listen = listen_addresses(file, model, nodes)
@@ -93,6 +94,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         first_token_floor=model.cluster.first_token,
         rejoin=model.node.rejoin if rejoin is None else rejoin,
         legacy_resend=model.node.legacy_resend,
+        refuse_legacy_clients=model.node.refuse_legacy_clients,
         delta_ns=model.cluster.delta_ms * MS,
         stop_wait_ns=model.node.stop_wait_s * SECOND,
         raft=_raft(model),
@@ -170,7 +172,7 @@ def _secrets(
     for number, secret in enumerate(peers, start=1):
         if len(secret) < SECRET_CHARS_MIN:
             file.problem(f"secrets.peer_secrets[{number}]", f"is shorter than {SECRET_CHARS_MIN} characters")
-    if len(peers) > 2:
+    if len(peers) > PEER_SECRETS_MAX:
         file.problem(
             "secrets.peer_secrets", "has more than two entries; keep the current secret and at most one other"
         )
@@ -292,8 +294,8 @@ def _check_timing(file: TomlFile, model: NodeFile) -> None:
         )
 
 
-def _files(file: TomlFile, model: NodeFile) -> tuple[Path, ...]:
-    """Return every file that a running node watches for changes."""
+def referenced_files(model: NodeFile) -> list[str]:
+    """Return the secret and TLS files that `node.toml` names, as they are written there."""
     names = [
         model.secrets.client_tokens_file,
         model.secrets.peer_secrets_file,
@@ -301,7 +303,7 @@ def _files(file: TomlFile, model: NodeFile) -> tuple[Path, ...]:
     ]
     if model.tls is not None:
         names += [model.tls.ca, model.tls.certificate, model.tls.key]
-    return (file.path.absolute(), *(file.beside(name).absolute() for name in names if name))
+    return [name for name in names if name]
 
 
 def _raft(model: NodeFile) -> RaftSettings:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
-from ticketing.inputs.client_models import AdminFile, ClientFile
+from ticketing.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
 from ticketing.inputs.files import read_secret_file
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.inputs.problems import ConfigError, Problem
@@ -65,6 +65,8 @@ class AdminSettings(NamedTuple):
     tls: str
     file: Path
     warnings: tuple[Problem, ...] = ()
+    entries: tuple[AdminNodeEntry, ...] = ()
+    push: PushTable = PushTable()
 
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
@@ -143,6 +145,16 @@ def read_admin_file(path: Path) -> AdminSettings:
         raise file.error()
     if not model.nodes:
         file.problem("nodes", "is empty; list each node's name and admin address")
+    targets = [(entry.ssh, entry.directory.rstrip("/") or entry.name) for entry in model.nodes]
+    for n, entry in enumerate(model.nodes, start=1):
+        if entry.directory and not entry.directory.rstrip("/").startswith("/"):
+            file.problem(f"nodes[{n}].directory", "must be the absolute path of a node directory")
+        if entry.ssh.startswith("-") or len(entry.ssh.split()) > 1:
+            file.problem(
+                f"nodes[{n}].ssh", "must be a destination such as root@host; options go in push.ssh_options"
+            )
+        elif entry.ssh and targets[n - 1] in targets[: n - 1]:
+            file.problem(f"nodes[{n}].ssh", "has the same host and directory as another node")
     nodes = [
         (table.name, _address(file, f"nodes[{n}].admin", table.admin, CLIENT_PORT + ADMIN_OFFSET))
         for n, table in enumerate(model.nodes, start=1)
@@ -150,7 +162,9 @@ def read_admin_file(path: Path) -> AdminSettings:
     token = _file_token(file, model.token, model.token_file)
     tls = _file_tls(file, model.tls)
     file.raise_if_invalid()
-    return AdminSettings(tuple(nodes), parse_token(token), tls, path, tuple(file.warnings))
+    return AdminSettings(
+        tuple(nodes), parse_token(token), tls, path, tuple(file.warnings), model.nodes, model.push
+    )
 
 
 def user_folder(environment: Mapping[str, str]) -> Path | None:

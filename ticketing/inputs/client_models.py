@@ -25,6 +25,21 @@ class AdminNodeEntry(NamedTuple):
     """Node name."""
     admin: str
     """Admin API address. The default port is 7225."""
+    ssh: str = ""
+    """SSH destination for `config push`: `user@host`, `ssh://user@host:port` or an alias."""
+    directory: str = ""
+    """Absolute path of the node directory on the host; by default `/var/lib/ticketing/NAME`."""
+
+
+class PushTable(NamedTuple):
+    """How `config push`, the rotations and `node replace` write to the hosts."""
+
+    owner: str = "ticketing"
+    """The owner of a node directory that root creates. An existing directory keeps its owner."""
+    sudo: bool = False
+    """Run the remote commands with `sudo -n`."""
+    ssh_options: tuple[str, ...] = ()
+    """Extra arguments for `ssh`, such as `["-J", "bastion"]`."""
 
 
 class AdminFile(NamedTuple):
@@ -38,3 +53,4 @@ class AdminFile(NamedTuple):
     """File that holds the admin token, instead of `token`."""
     tls: str = "off"
     """As in `client.toml`."""
+    push: PushTable = PushTable()

@@ -36,22 +36,6 @@ class ConfigError(Exception):
         self.hint = hint
 
 
-def half_way(error: ConfigError, done: Sequence[str], what: str = "") -> ConfigError:
-    """The same error where it has stopped a change to several things: which are done.
-
-    `what`: stands before them, as in `the files of `.
-    """
-    if not done:
-        return error
-    so_far = Problem(None, "", f"until then only {what}{', '.join(done)} were changed")
-    return ConfigError(
-        [*error.problems, so_far], error.hint or "when that is mended, run the same again: it goes on"
-    )
-
-
 def config_error(message: str, *, key: str = "", file: Path | None = None, hint: str = "") -> ConfigError:
     """Build a `ConfigError` with a single problem."""
     return ConfigError([Problem(file, key, message)], hint)
-
-
-wrong = config_error

@@ -80,10 +80,12 @@ class TomlFile:
     def check_mode(self, path: Path, key: str = "") -> None:
         """Warn if other users can access a file that holds secrets."""
         try:
-            mode = path.stat().st_mode & 0o777
+            status = path.stat()
         except OSError:
             return
-        if mode & 0o077 and os.name == "posix":
+        mode = status.st_mode & 0o777
+        # Root may grant a service group read access, as Kubernetes does for a mounted Secret.
+        if mode & (0o037 if status.st_uid == 0 else 0o077) and os.name == "posix":
             which = "" if path == self.path else f"{path} "  # The warning already names this file.
             self.warning(
                 key, f"{which}holds secrets but other users can access it (mode {mode:04o}); run `chmod 600`"

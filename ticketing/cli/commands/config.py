@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Annotated
@@ -9,18 +10,26 @@ from typing import Annotated
 import typer
 
 from ticketing.cli.arguments import wants_json
-from ticketing.cli.errors import ExitCode, say, warn
-from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
+from ticketing.cli.credentials.options import Dir
+from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.credentials.rollout import size_problems
+from ticketing.cli.errors import ExitCode, say, usage_error, warn
+from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.remote.push import plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.config.check import Checked, check_path, display_value, effective_values
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.find import is_running
+from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.client_file import ConnectionFlags, find_access
+from ticketing.inputs.problems import ConfigError
 
 app = new_app(no_args_is_help=True)
 
 
 @app.callback(epilog=example("ticketing config check ticketing-cluster"))
 def config_group() -> None:
-    """Check and show configuration files."""
+    """Check, show and push configuration files."""
 
 
 @app.command(epilog=example("ticketing config check ticketing-cluster"))
@@ -35,7 +44,7 @@ def check(
     Reports every error with its file, line and key, and exits with 2 if there is one.
     """
     as_json = wants_json(output)
-    found = check_path(file)
+    found = [_check_running_node(checked) for checked in check_path(file)]
     bad = [problem for checked in found for problem in checked.problems]
     if as_json:
         write_json({"ok": not bad, "files": [_as_json(checked) for checked in found]})
@@ -81,6 +90,77 @@ def show(
     else:
         write_table(("KEY", "VALUE", "FROM"), rows)
     return ExitCode.DONE
+
+
+@app.command("push", epilog=example("ticketing config push --dry-run"))
+def push_files(
+    node: Node = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Check the hosts and list changes, but write nothing.")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Overwrite files that were not pushed from this directory.")
+    ] = False,
+    folder: Dir = None,
+    output: Output = "text",
+) -> int:
+    """Copy node files to their hosts over SSH.
+
+    Uses the targets in admin.toml, checks every host before it writes to any, and never overwrites state/.
+    Running nodes reload their credentials; other settings need a restart. Exits with 9 if a host's file was
+    changed by someone else, or if a running node does not load the files.
+    """
+    as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
+    with contextlib.nullcontext() if dry_run else cluster.lock():
+        nodes = _nodes_to_push(cluster, node)
+        plans = plan_push(cluster, nodes, force=force)
+        if dry_run:
+            require_valid_certificates(plans)
+        else:
+            push(cluster, plans)
+        results = [None if dry_run else reload_node(item, "configuration pushed") for item in nodes]
+    rows, code = [], ExitCode.DONE
+    for plan, result in zip(plans, results, strict=True):
+        rows.append(
+            {
+                "place": plan.node.name,
+                "target": str(plan.target),
+                "changed": list(plan.changed),
+                "reload": result and result.outcome,
+            }
+        )
+        if result is None:
+            text = f"would push {', '.join(plan.changed) or 'nothing'} to {plan.target}"
+        elif result.outcome == "reloaded":
+            text = "up to date, credentials verified"
+        elif result.outcome in ("unreachable", "unknown"):
+            text = f"up to date, not verified ({result.detail})"
+        else:
+            text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
+        (say if as_json else write_line)(f"{plan.node.name}: {text}")
+    if as_json:
+        write_json({"dry_run": dry_run, "nodes": rows})
+    return code
+
+
+def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
+    targets, selected = ssh_targets(cluster.root), cluster.nodes(only)
+    nodes = [node for node in selected if node.name in targets]
+    if skipped := [node.name for node in selected if node.name not in targets]:
+        message = f"admin.toml has no SSH target for {', '.join(skipped)}"
+        if not nodes:
+            raise usage_error(message, hint='add ssh = "root@HOST" to each [[nodes]] table')
+        warn(message)
+    if problems := size_problems(nodes):
+        raise ConfigError(problems)
+    return nodes
+
+
+def _check_running_node(checked: Checked) -> Checked:
+    """Compare a valid `node.toml` with the cluster of its node, if that runs on this machine."""
+    if checked.kind != "node" or checked.problems or not is_running(checked.file):
+        return checked
+    return checked._replace(problems=tuple(size_problems([load_node(checked.file)])))
 
 
 def _as_json(checked: Checked) -> dict[str, object]:

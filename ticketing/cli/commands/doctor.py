@@ -67,6 +67,7 @@ def examine(
     nodes: list[LoadedNode] = []
     if folder is not None:
         found += checks.files(folder)
+        found += checks.unfinished_operations(folder)
         nodes = _nodes(folder)
     addresses = [*access.addrs, *(address for _, address in (admin.nodes if admin else ()))]
     found += checks.names(addresses)

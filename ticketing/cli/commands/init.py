@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import time
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from ticketing.cli.arguments import wants_json, whole_number
-from ticketing.cli.errors import ExitCode, say, warn
+from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
@@ -50,6 +52,9 @@ def init(
             help="Let the nodes bootstrap by themselves once. Disable this on ephemeral disks.",
         ),
     ] = True,
+    ssh_user: Annotated[
+        str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")
+    ] = "",
     output: Output = "text",
 ) -> int:
     """Create the configuration for a new cluster.
@@ -66,6 +71,9 @@ def init(
         permit=permit,
         now_ms=time.time_ns() // 1_000_000,
     )
+    if ssh_user and not (host and re.fullmatch(r"\w[\w.-]*", ssh_user)):
+        raise usage_error("--ssh-user takes a login name, such as root, and needs --host")
+    cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user)
     write_cluster(cluster, folder)
     if as_json:
         write_json(_summary(cluster, folder))
@@ -109,7 +117,9 @@ def _explain(cluster: Cluster, folder: Path) -> None:
     for node in cluster.places:
         write_line(f"  {node.name + '/':13} clients at {node.client}")
     enter = "" if folder in (Path(CLUSTER_FOLDER), Path()) else f"cd {shlex.quote(str(folder))} && "
-    if _local(cluster):
+    if cluster.ssh_user:
+        write_line(f"Next: {enter}ticketing config push")
+    elif _local(cluster):
         write_line(f"Next: {enter}ticketing node start --all")
     else:
         write_line("Next: copy each node's directory to its host and run `ticketing node start` in it.")

@@ -1,359 +1,313 @@
-"""`ticketing token ...`: client tokens and peer secrets changed without a pause.
-
-Add the new one to every node, move the clients to it, take the old one away. Nothing here ever shows a secret: they
-are named by the beginning of their SHA-256.
-"""
+"""The `ticketing token` commands. They name secrets by fingerprint and never print one."""
 
 from __future__ import annotations
 
-import logging
 import os
 import secrets
-from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, AdminError, call
 from ticketing.cli.arguments import wants_json
+from ticketing.cli.completers import choices
 from ticketing.cli.confirm import confirm
-from ticketing.cli.diagnostics.port_probe import probe
-from ticketing.cli.diagnostics.reload import Reloaded, have_it, reload_node, told
+from ticketing.cli.credentials import tokens
+from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
+from ticketing.cli.credentials.reload import reload_node, report_reloads
+from ticketing.cli.credentials.rollout import distribute, require_no_replacement, run_rotation
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
-from ticketing.client.tls import context
+from ticketing.cli.remote.push import ssh_targets
 from ticketing.config.credentials.secret_files import (
     KINDS,
-    NodeSecrets,
-    fingerprint,
-    nodes_of,
-    read_secrets,
-    with_secret,
-    without_secrets,
-    write_changes,
+    add_secret,
+    by_fingerprint,
+    partly_added,
+    remove_secrets,
+    secrets_of,
+    user_file,
 )
-from ticketing.config.edit import replace_file, set_values
-from ticketing.config.load import LoadedNode
-from ticketing.inputs.client_file import Access, read_admin_file, read_client_file
-from ticketing.inputs.files import read_secret_file
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
+from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+from ticketing.config.load import SECRET_CHARS_MIN
+from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.reader import read_toml
+from ticketing.inputs.values import trim
+from ticketing.server.fingerprints import fingerprint
 
 app = new_app(no_args_is_help=True)
-
-_USER_FILES = {"client": CLIENT_FILE, "admin": ADMIN_FILE}
-"""By kind: the file of the cluster's folder that uses one of the tokens. Peer secrets are the nodes' own affair."""
-_USER_KEY = {"client": "client_config", "admin": "admin_config", "peer": "client_config"}
-_OPENS = {"client": "no session", "peer": "no link between nodes", "admin": "no admin plane"}
 
 Kind = Annotated[
     str,
     typer.Option(
         "--kind",
         metavar="KIND",
-        help="client; peer: what nodes prove themselves with; admin: what operators use.",
+        help="client (applications), peer (nodes) or admin (operators).",
+        autocompletion=choices(*KINDS),
     ),
 ]
-Dir = Annotated[
-    Path | None,
-    typer.Option("--dir", metavar="DIR", help="A node's or a cluster's folder. [default: here]"),
-]
+_FINGERPRINT_HELP = "A prefix of the fingerprint that `token list` shows."
 
 
-@app.callback(epilog=example("ticketing token add"))
+@app.callback(epilog=example("ticketing token rotate"))
 def token() -> None:
-    """Rotate client tokens, peer secrets and the admin token without a pause: add, use, remove."""
+    """Rotate client, peer and admin tokens."""
+
+
+@app.command(epilog=example("ticketing token rotate", "Afterwards: ticketing token rotate --finish"))
+def rotate(
+    kind: Kind = "client",
+    finish: Finish = False,
+    yes: NoPause = False,
+    folder: Dir = None,
+    output: Output = "text",
+) -> int:
+    """Replace a token on all nodes without downtime.
+
+    Adds a new token, pauses while you distribute client.toml or admin.toml, then removes the old token.
+    Exits with 9 if a node has not loaded a step. Run it again to resume.
+    """
+    as_json, cluster = wants_json(output), _open(kind, folder)
+    command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
+    advance = partial(tokens.advance_rotation, cluster, kind)
+    return run_rotation(
+        cluster, kind, advance, command_line(command, folder), finish=finish, yes=yes, as_json=as_json
+    )
 
 
 @app.command("list", epilog=example("ticketing token list --dir ticketing-cluster"))
 def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "text") -> int:
-    """Which tokens each node's file has, by fingerprint, and which one client.toml (admin.toml) uses."""
-    as_json = wants_json(output)
-    nodes = _nodes(kind, folder)
-    used = _used(nodes, kind)
+    """List each node's tokens by fingerprint."""
+    as_json, cluster = wants_json(output), _open(kind, folder)
+    current = tokens.current_secret(cluster, kind)
     rows = [
-        {"place": node.place, "fingerprint": fingerprint(value), "used": value == used}
-        for node in nodes
-        for value in node.values
+        (node.name, fingerprint(value), value == current)
+        for node in cluster.nodes()
+        for value in secrets_of(node, kind)
     ]
-    if as_json:
-        write_json({"kind": kind, "tokens": rows})
-    else:
-        write_table(
-            ("PLACE", "TOKEN", "USED HERE"),
-            [(str(row["place"]), str(row["fingerprint"]), "yes" if row["used"] else "") for row in rows],
-        )
-    return ExitCode.DONE
-
-
-@app.command(
-    epilog=example(
-        "ticketing token add --dir ticketing-cluster",
-        "Afterwards: ticketing token remove --old --dir ticketing-cluster",
-    )
-)
-def add(
-    kind: Kind = "client",
-    given: Annotated[
-        Path | None,
-        typer.Option("--from", metavar="FILE", help="Holds the token. [default: a new one is drawn]"),
-    ] = None,
-    out: Annotated[
-        Path | None, typer.Option("--out", metavar="FILE", help="Write the token to this file as well.")
-    ] = None,
-    folder: Dir = None,
-    output: Output = "text",
-) -> int:
-    """Let a further token in on every node of a folder, and have the running ones reload.
-
-    When every node accepts it, client.toml (admin.toml with --kind admin) is changed to it.
-    """
-    as_json = wants_json(output)
-    nodes = _nodes(kind, folder)
-    secret = _given(given) if given is not None else _half_added(nodes) or secrets.token_urlsafe(32)
-    _used(nodes, kind)  # a user's file that cannot be read is met before anything is changed
-    changes = with_secret(nodes, secret)
-    if out is not None:
-        replace_file(out, secret.encode() + b"\n")
-    changed = write_changes(changes)
-    reloaded = _reload(nodes, f"{kind} token {fingerprint(secret)} added")
-    switched = None
-    missing: list[str] = []
-    unwritten: ConfigError | None = None
-    user = _user_file(nodes, kind)
-    if user is not None:
-        missing = _closed_doors(user, kind, secret)
-        if not missing:
-            try:
-                _switch(user, secret)
-                switched = user
-            except ConfigError as error:
-                unwritten = error
     if as_json:
         write_json(
             {
                 "kind": kind,
-                "fingerprint": fingerprint(secret),
-                "changed": changed,
-                "nodes": [one._asdict() for one in reloaded],
-                _USER_KEY[kind]: None if switched is None else str(switched),
+                "tokens": [{"place": node, "fingerprint": name, "used": used} for node, name, used in rows],
             }
         )
     else:
-        files = f"the files of {', '.join(changed)}" if changed else "no further node's files"
-        write_line(f"{kind} token {fingerprint(secret)} added to {files}")
-        if loaded := have_it(reloaded):
-            write_line(f"loaded by {loaded}")
-        if switched is not None:
-            write_line(f"every node accepts it, and {switched} uses it now")
-    for line in missing:
-        assert user is not None
-        warn(f"{user.name} was not changed: {line}")
-    option = "" if kind == "client" else f" --kind {kind}"
-    use_it = f"ticketing token use {fingerprint(secret)}{option}"
-    if missing:
-        say(f"hint: when all accept it: {use_it}")
-    code = _end(reloaded)
-    if unwritten is not None:
-        raise ConfigError(unwritten.problems, hint=f"when that is mended: {use_it}")
-    return code
+        write_table(
+            ("NODE", "TOKEN", "IN USE"), [(node, name, "yes" if used else "") for node, name, used in rows]
+        )
+    return ExitCode.DONE
+
+
+@app.command(epilog=example("ticketing token add", "Afterwards: ticketing token remove --old"))
+def add(
+    kind: Kind = "client",
+    source: Annotated[
+        Path | None,
+        typer.Option("--from", metavar="FILE", help="Read the token from a file. Default: generate one."),
+    ] = None,
+    out: Annotated[
+        Path | None, typer.Option("--out", metavar="FILE", help="Also write the token to this file.")
+    ] = None,
+    folder: Dir = None,
+    output: Output = "text",
+) -> int:
+    """Add a token to the nodes' files and reload them.
+
+    If every node accepts the token, client.toml (or admin.toml) switches to it. Remote nodes need
+    `config push` and then `token use`.
+    """
+    as_json, cluster = wants_json(output), _open(kind, folder)
+    with cluster.lock():
+        require_no_replacement(cluster)
+        nodes, file = cluster.nodes(), user_file(cluster.root, kind)
+        tokens.current_secret(cluster, kind)  # Validates `file` before anything changes.
+        secret = (
+            _read_token(source)
+            if source
+            else partly_added(nodes, kind) or secrets.token_urlsafe(tokens.TOKEN_BYTES)
+        )
+        name = fingerprint(secret)
+        changed = [node.name for node in nodes if secret not in secrets_of(node, kind)]
+        changes = add_secret(nodes, kind, secret)
+        if out is not None:
+            changes[out] = f"{secret}\n".encode()
+        if kind == "peer" and changed:
+            cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
+        cluster.commit(changes)
+        results = [reload_node(node, f"{kind} token {name} added") for node in cluster.nodes()]
+        use_command = command_line(["token", "use", name, "--kind", kind], folder)
+        switched = None
+        try:
+            if file and (rejections := tokens.rejections(file, kind, secret)):
+                warn(
+                    f"{file.name} keeps its token, because not every node accepts the new one: {'; '.join(rejections)}"
+                )
+                say(f"hint: when they do, run: {use_command}")
+            elif file:
+                tokens.switch_token(cluster, file, kind, secret)
+                switched = str(file)
+        except ConfigError as error:
+            raise ConfigError(error.problems, f"fix this, then run: {use_command}") from None
+        finally:
+            if as_json:
+                reloads = [result._asdict() for result in results]
+                write_json(
+                    {
+                        "kind": kind,
+                        "fingerprint": name,
+                        "changed": changed,
+                        "nodes": reloads,
+                        _file_key(kind): switched,
+                    }
+                )
+            else:
+                write_line(
+                    f"{kind} token {name} added to the files of {', '.join(changed) or 'no further node'}"
+                )
+                if switched:
+                    write_line(f"every node accepts it, and {switched} now uses it")
+    return report_reloads(results)
 
 
 @app.command(epilog=example("ticketing token use 3fa1c2d4"))
 def use(
-    name: Annotated[str, typer.Argument(metavar="TOKEN", help="The beginning of its fingerprint.")],
+    name: Annotated[str, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP)],
     kind: Kind = "client",
     folder: Dir = None,
     output: Output = "text",
 ) -> int:
-    """Change client.toml (admin.toml with --kind admin) to a token that every node accepts.
+    """Switch client.toml or admin.toml to a token.
 
-    Exit code 9 where one does not yet.
+    Exits with 9 if a node does not accept the token.
     """
-    as_json = wants_json(output)
-    nodes = _nodes(kind, folder)
+    as_json, cluster = wants_json(output), _open(kind, folder)
     if kind == "peer":
-        raise usage_error("peer secrets are used by the nodes alone: there is nothing to change")
-    secret = _named(nodes, name)
-    user = _user_file(nodes, kind)
-    if user is None:
-        raise CommandFailed(f"there is no {_USER_FILES[kind]} beside the nodes' folders", ExitCode.USAGE)
-    missing = _closed_doors(user, kind, secret)
-    if missing:
-        raise CommandFailed("not every node accepts it: " + "; ".join(missing), ExitCode.UNHEALTHY)
-    _switch(user, secret)
+        raise usage_error("only nodes use peer secrets, so there is no file to switch")
+    with cluster.lock():
+        secret, file = _find(cluster, kind, name), user_file(cluster.root, kind)
+        if file is None:
+            raise usage_error(
+                f"{cluster.root} has no {kind}.toml", hint="pass the cluster directory with --dir"
+            )
+        if rejections := tokens.rejections(file, kind, secret):
+            hint = "start stopped nodes, and run `ticketing config push` for remote ones"
+            raise CommandFailed(
+                f"not every node accepts the token: {'; '.join(rejections)}", ExitCode.UNHEALTHY, hint=hint
+            )
+        tokens.switch_token(cluster, file, kind, secret)
     if as_json:
-        write_json({"fingerprint": fingerprint(secret), _USER_KEY[kind]: str(user)})
+        write_json({"fingerprint": fingerprint(secret), _file_key(kind): str(file)})
     else:
-        to = "the hosts of programs" if kind == "client" else "the other operators"
-        write_line(f"{user} uses {fingerprint(secret)} now; give it to {to}")
+        write_line(f"{file} now uses {fingerprint(secret)}; give it to everything that has a copy")
     return ExitCode.DONE
 
 
 @app.command(epilog=example("ticketing token remove --old"))
 def remove(
     name: Annotated[
-        str | None,
-        typer.Argument(metavar="TOKEN", help="The beginning of its fingerprint.", show_default=False),
+        str | None, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP, show_default=False)
     ] = None,
     old: Annotated[
-        bool, typer.Option("--old", help="All but the one in use (peer: but the newest).")
+        bool, typer.Option("--old", help="Remove all but the newest token, which must be in use.")
     ] = False,
     kind: Kind = "client",
     folder: Dir = None,
     yes: Yes = False,
     output: Output = "text",
 ) -> int:
-    """Let a token in no more. Sessions that stand are kept; whoever still has only this one gets no new session."""
-    as_json = wants_json(output)
-    nodes = _nodes(kind, folder)
-    if (name is None) == (not old):
-        raise usage_error("either TOKEN or --old is wanted")
-    used = _used(nodes, kind)
-    if name is not None:
-        gone = [_named(nodes, name)]
-        if gone[0] == used and kind in _USER_FILES:
-            raise CommandFailed(
-                f"{_USER_FILES[kind]} uses that token",
-                hint="change it first: `ticketing token use` or `token add`",
-            )
-    else:
-        if not used and kind in _USER_FILES:
-            file = _USER_FILES[kind]
-            fault = f"there is no {file} here" if used is None else f"{file} has none"
-            raise usage_error(f"which one is in use is not known: {fault}", hint="name the token")
-        gone = [value for node in nodes for value in node.values if value != used]
-        gone = list(dict.fromkeys(gone))
-    names = [fingerprint(value) for value in gone]
-    changes = without_secrets(nodes, gone, kept=used if old else None)
-    if gone:
-        confirm(f"{', '.join(names)} will open {_OPENS[kind]} any more.", yes=yes)
-    changed = write_changes(changes)
-    reloaded = _reload(nodes, f"{kind} tokens {', '.join(names)} removed") if changed else []
+    """Remove a token from the nodes' files and reload them.
+
+    Open sessions continue. Remote nodes need `config push`. Exits with 9 if the new token is not in use yet,
+    and with 10 if there is nothing to remove.
+    """
+    as_json, cluster = wants_json(output), _open(kind, folder)
+    if (name is not None) == old:
+        raise usage_error("pass either TOKEN or --old")
+    with cluster.lock():
+        require_no_replacement(cluster)
+        removed = tokens.old_secrets(cluster, kind) if name is None else [_find(cluster, kind, name)]
+        names = [fingerprint(secret) for secret in removed]
+        changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
+        if changed:
+            _remove(cluster, kind, removed, keep_current=old, yes=yes)
+        reason = f"{kind} token {', '.join(names)} removed"
+        results = [reload_node(node, reason) for node in cluster.nodes()] if changed else []
     if as_json:
         write_json(
             {
                 "kind": kind,
                 "fingerprints": names,
                 "changed": changed,
-                "nodes": [one._asdict() for one in reloaded],
+                "nodes": [result._asdict() for result in results],
             }
         )
     elif changed:
-        write_line(f"{kind} token {', '.join(names)} removed from the files of {', '.join(changed)}")
-        if loaded := have_it(reloaded):
-            write_line(f"loaded by {loaded}")
+        write_line(f"{reason} from the files of {', '.join(changed)}")
     if not changed:
-        raise CommandFailed("no node here has such a token: nothing to remove", ExitCode.NOTHING_HELD)
-    return _end(reloaded)
+        raise CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
+    return report_reloads(results)
 
 
-def _nodes(kind: str, folder: Path | None) -> list[NodeSecrets]:
+def _remove(
+    cluster: ClusterDirectory, kind: str, removed: list[str], *, keep_current: bool, yes: bool
+) -> None:
+    nodes, current = cluster.nodes(), tokens.current_secret(cluster, kind)
+    keep = current if keep_current else None
+    if kind == "peer":
+        keep = next(
+            (secret for secret in by_fingerprint(nodes, kind).values() if secret not in removed), None
+        )
+    elif current in removed:
+        raise CommandFailed(
+            f"{kind}.toml uses that token", hint="switch to another with `ticketing token use`"
+        )
+    remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
+    names = [fingerprint(secret) for secret in removed]
+    confirm(f"Nodes will reject new connections that use the {kind} token {', '.join(names)}.", yes=yes)
+    rotations = cluster.operations.rotations
+    if kind == "peer" and keep:
+        tokens.require_peer_secret_loaded(cluster.all_nodes(), keep)
+        if ssh_targets(cluster.root):
+            distribute(cluster, "Checking the nodes")
+            rotations[kind] = Rotation(names[0], fingerprint(keep))
+            tokens.switch_peer_secret(cluster, keep)
+    if (
+        kind in rotations
+        and cluster.path == cluster.root
+        and {rotations[kind].old, rotations[kind].new} & set(names)
+    ):
+        del rotations[kind]  # This removal completes or cancels it.
+    cluster.commit(remove_secrets(cluster.nodes(), kind, removed, keep))
+
+
+def _open(kind: str, folder: Path | None) -> ClusterDirectory:
     if kind not in KINDS:
         raise usage_error(f"--kind must be one of {', '.join(KINDS)}, not {kind!r}")
-    return read_secrets(nodes_of(Path.cwd(), folder, os.environ), kind)
+    return ClusterDirectory.find(folder, os.environ)
 
 
-def _given(path: Path) -> str:
-    secret, fault = read_secret_file(path)
-    if fault or not secret.strip():
-        raise usage_error(f"--from {path}: {fault or 'is empty'}")
-    if len(secret.strip().split()) != 1 or len(secret.strip()) < 16:
-        raise usage_error(f"--from {path}: one word of at least 16 characters is wanted")
-    return secret.strip()
+def _file_key(kind: str) -> str:
+    return "admin_config" if kind == "admin" else "client_config"
 
 
-def _half_added(nodes: Sequence[NodeSecrets]) -> str | None:
-    """A token that some nodes have and others have not: an earlier call was interrupted."""
-    everywhere = dict.fromkeys(value for node in nodes for value in node.values)
-    for value in everywhere:
-        if any(value not in node.values for node in nodes):
-            say(f"going on with {fingerprint(value)}, which not every node here has")
-            return value
-    return None
-
-
-def _named(nodes: Sequence[NodeSecrets], name: str) -> str:
-    known = list(dict.fromkeys(value for node in nodes for value in node.values))
-    fitting = [value for value in known if name and fingerprint(value).startswith(name.lower())]
-    if len(fitting) != 1:
-        what = "several tokens" if fitting else "no token"
+def _read_token(path: Path) -> str:
+    secret = trim(read_text(path))
+    if len(secret.split()) != 1 or len(secret) < SECRET_CHARS_MIN:
         raise usage_error(
-            f"{what} here begin{'' if fitting else 's'} with {name!r}; there are"
-            f" {', '.join(fingerprint(value) for value in known) or 'none'}"
+            f"--from {path}: the token must be one word of at least {SECRET_CHARS_MIN} characters"
         )
-    return fitting[0]
+    return secret
 
 
-def _user_file(nodes: Sequence[NodeSecrets], kind: str) -> Path | None:
-    """The file of the cluster's folder that uses such a token."""
-    if kind not in _USER_FILES:
-        return None
-    file = nodes[0].loaded.file.absolute().parent.parent / _USER_FILES[kind]
-    return file if file.is_file() else None
-
-
-def _used(nodes: Sequence[NodeSecrets], kind: str) -> str | None:
-    if kind == "peer":
-        return _newest(nodes)
-    user = _user_file(nodes, kind)
-    if user is None:
-        return None
-    return read_client_file(user).token if kind == "client" else read_admin_file(user).token
-
-
-def _newest(nodes: Sequence[NodeSecrets]) -> str | None:
-    """The peer secret that was added last; one that only some nodes have is newer than those that all have."""
-    last = [node.values[-1] for node in nodes if node.values]
-    partial = (value for value in last if any(value not in node.values for node in nodes if node.values))
-    return next(partial, last[0] if last else None)
-
-
-def _closed_doors(user: Path, kind: str, secret: str) -> list[str]:
-    """The nodes that do not let this token in, each with its reason."""
-    if kind == "client":
-        return _closed_to_clients(read_client_file(user), secret)
-    admin = read_admin_file(user)
-    found = []
-    for place, address in admin.nodes:
-        try:
-            call(AdminAccess(((place, address),), secret, admin.tls), address, "GET", "/v1/status")
-        except AdminError as error:
-            reason = "does not accept it yet" if error.code == "unauthorized" else str(error)
-            found.append(f"{place}: {reason}")
-    return found
-
-
-def _closed_to_clients(access: Access, secret: str) -> list[str]:
-    made = context(access.tls, logging.getLogger("ticketing.quiet"))
-    found = []
-    for address in access.addrs:
-        done = probe(address, secret, made)
-        if done.outcome != "accepted":
-            reason = (
-                "does not accept it yet" if done.outcome == "auth_failed" else done.detail or done.outcome
-            )
-            found.append(f"{address}: {reason}")
-    return found
-
-
-def _switch(user: Path, secret: str) -> None:
-    data = read_toml(user).data
-    if data.get("token_file"):
-        replace_file(user.parent / str(data["token_file"]), secret.encode() + b"\n")
-    else:
-        set_values(user, {"token": secret})
-
-
-def _reload(nodes: Sequence[NodeSecrets], reason: str) -> list[Reloaded]:
-    loaded: list[LoadedNode] = [node.loaded for node in nodes]
-    return [reload_node(one, reason) for one in loaded]
-
-
-def _end(reloaded: Sequence[Reloaded]) -> int:
-    for line in told(reloaded):
-        warn(line)
-    return ExitCode.FAILURE if any(one.outcome == "refused" for one in reloaded) else ExitCode.DONE
+def _find(cluster: ClusterDirectory, kind: str, prefix: str) -> str:
+    known = by_fingerprint(cluster.nodes(), kind)
+    matches = [secret for name, secret in known.items() if prefix and name.startswith(prefix.lower())]
+    if len(matches) != 1:
+        # The argument is not echoed, because people paste the token itself here.
+        raise usage_error(
+            f"TOKEN must be a prefix of exactly one fingerprint: {', '.join(known) or 'there are none'}"
+        )
+    return matches[0]

@@ -16,9 +16,12 @@ from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
 from ticketing.client.tls import context
 from ticketing.config.check import check_certificate, check_path
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.replacement import unfinished_replacements
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.addresses import is_name, parse_address
 from ticketing.inputs.client_file import Access, AdminSettings
+from ticketing.inputs.layout import JOURNAL_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token, token_spellings
 from ticketing.node.settings import Limits
@@ -58,6 +61,29 @@ def files(folder: Path) -> list[Finding]:
     if key.is_file() and key.stat().st_mode & 0o077:
         found.append(Finding("config", str(key), FAIL, "other users can read the CA key", f"chmod 600 {key}"))
     return found
+
+
+def unfinished_operations(folder: Path) -> Iterator[Finding]:
+    """Warn about rotations and replacements that were started but not finished."""
+    try:
+        cluster = ClusterDirectory(folder)
+    except ConfigError as error:
+        yield Finding("config", str(folder), FAIL, str(error), error.hint)
+        return
+    if (cluster.root / JOURNAL_FILE).exists():
+        yield Finding(
+            "config", str(folder), WARN, "a change was interrupted", "run the interrupted command again"
+        )
+    for kind in cluster.operations.rotations:
+        command = {"ca": "cert rotate --ca", "certificate": "cert rotate"}.get(
+            kind, f"token rotate --kind {kind}"
+        )
+        yield Finding(
+            "config", f"{kind} rotation", WARN, "is unfinished", f"resume with `ticketing {command}`"
+        )
+    for name in unfinished_replacements(cluster):
+        hint = f"resume with `ticketing node replace --node {name}`, or add --undo"
+        yield Finding("config", f"{name} replacement", WARN, "is unfinished", hint)
 
 
 def names(addresses: Iterable[str]) -> list[Finding]:

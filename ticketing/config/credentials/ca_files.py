@@ -1,115 +1,98 @@
-"""Changing a cluster's certificate authority where `init` has put it: both trusted, then the new one signs, then the
-old one goes.
+"""Plan the three steps of a CA rotation: trust the new CA, sign with it, and remove the old one.
 
-`ca/ca.pem` is what programs and operators trust, each node's `tls/ca.pem` what that node trusts; both hold several
-certificates while the authority is changed. `ca/ca.key` signs. The new one waits in `ca/next.pem` and `ca/next.key`.
+Applications trust `ca/ca.pem` and each node trusts its `tls/ca.pem`. Both list two CAs during a rotation.
+`ca/ca.key` signs. Between the first two steps, the new CA is in `ca/next.pem` and `ca/next.key`.
 """
 
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterable, Sequence
+import secrets
+from collections.abc import Sequence
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import Encoding
 
-from ticketing.config.credentials.certificate_files import load_certificates, signed_by, signing_authority
-from ticketing.config.credentials.issuing import make_authority
-from ticketing.config.edit import replace_file, replace_files
+from ticketing.config.credentials.certificate_files import (
+    is_issued_by,
+    load_certificates,
+    renew_certificates,
+    signing_ca,
+)
+from ticketing.config.credentials.issuing import Pem, make_authority
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.journal import Changes
 from ticketing.config.load import LoadedNode
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import AUTHORITY_FOLDER
 from ticketing.inputs.problems import config_error
 from ticketing.server.fingerprints import fingerprint
 
-NEXT_CERTIFICATE, NEXT_KEY = "next.pem", "next.key"
+CA_BUNDLE, _KEY, _NEXT, _NEXT_KEY = (
+    Path(AUTHORITY_FOLDER, name) for name in ("ca.pem", "ca.key", "next.pem", "next.key")
+)
 
 
-def name_of(certificate: x509.Certificate) -> str:
-    """An authority's fingerprint."""
-    return fingerprint(certificate.public_bytes(serialization.Encoding.DER))
+def next_ca(root: Path) -> Pem | None:
+    """Return the CA that has been added but does not sign yet."""
+    if (root / _NEXT).is_file() and (root / _NEXT_KEY).is_file():
+        return Pem(read_bytes(root / _NEXT), read_bytes(root / _NEXT_KEY))
+    return None
 
 
-def add_next(cluster: Path, nodes: Sequence[LoadedNode], now: datetime.datetime) -> tuple[str, list[Path]]:
-    """Makes a new authority, or goes on with the one that was begun, and has it trusted beside the present one.
-
-    Returns its fingerprint, and the files that were changed.
-    """
-    present = x509.load_pem_x509_certificate(signing_authority(cluster).certificate)
-    folder = cluster / AUTHORITY_FOLDER
-    certificate, key = folder / NEXT_CERTIFICATE, folder / NEXT_KEY
-    if not (certificate.is_file() and key.is_file()) and len(load_certificates(folder / "ca.pem")) == 1:
-        made = make_authority(f"ticketing cluster, from {now:%Y-%m-%d %H:%M:%S} on", now)
-        # The key first: a certificate without its key would be trusted and could never sign.
-        replace_file(key, made.key)
-        replace_file(certificate, made.certificate)
-    fresh = load_certificates(certificate)[0] if certificate.is_file() else present
-    if not set(load_certificates(folder / "ca.pem")) <= {present, fresh}:
-        raise config_error(
-            "holds a former authority: the last change is not over",
-            file=folder / "ca.pem",
-            hint="end it first: `ticketing cert remove-ca`",
-        )
-    return name_of(fresh), _write_all(_trusting(cluster, nodes), [present, fresh])
+def add_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
+    """Trust a new CA, or the one already added, next to the current one. Return its fingerprint."""
+    root, now = cluster.root, datetime.datetime.now(datetime.UTC)
+    # OpenSSL looks up issuers by name, so the name is unique.
+    new = next_ca(root) or make_authority(f"ticketing CA {now:%Y-%m-%d} {secrets.token_hex(4)}", now)
+    both = [signing_ca(root).parsed, new.parsed]
+    if not set(load_certificates(root / CA_BUNDLE)) <= set(both):
+        hint = "finish the previous rotation with `ticketing cert remove-ca`"
+        raise config_error("still contains an old CA", file=root / CA_BUNDLE, hint=hint)
+    changes: Changes = {root / _NEXT_KEY: new.key, root / _NEXT: new.certificate}
+    return _fingerprint(new.parsed), changes | _trust_only(cluster, both)
 
 
-def promote_next(cluster: Path, nodes: Sequence[LoadedNode]) -> tuple[str, list[Path]]:
-    """From now on the new authority signs. The certificates that the old one signed are still trusted.
-
-    Returns its fingerprint, and the files that were changed: none where it signs already (an interrupted call).
-    `ConfigError` where one of `nodes` does not trust it: it would know none of the others any more.
-    """
-    folder = cluster / AUTHORITY_FOLDER
-    certificate, key = folder / NEXT_CERTIFICATE, folder / NEXT_KEY
-    if not key.is_file():
-        known = load_certificates(folder / "ca.pem")
-        if len(known) < 2:
+def use_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
+    """Make the new CA the signing CA and reissue the node certificates. Return its fingerprint."""
+    root = cluster.root
+    if len(load_certificates(root / CA_BUNDLE)) < 2:
+        raise config_error("has no new CA", file=root / CA_BUNDLE, hint="run `ticketing cert add-ca` first")
+    new = next_ca(root) or signing_ca(root)
+    for file in trust_files(root, cluster.all_nodes()):
+        if new.parsed not in load_certificates(file):
             raise config_error(
-                "there is no new authority", file=certificate, hint="begin with `ticketing cert add-ca`"
+                "does not contain the new CA yet", file=file, hint="run `ticketing cert add-ca`"
             )
-        return name_of(x509.load_pem_x509_certificate(signing_authority(cluster).certificate)), []
-    (fresh,) = load_certificates(certificate)
-    for file in _trusting(cluster, nodes):
-        if fresh not in load_certificates(file):
-            raise config_error(
-                "does not hold the new authority yet", file=file, hint="go on with `ticketing cert add-ca`"
-            )
-    replace_file(folder / "ca.key", key.read_bytes())
-    key.unlink()
-    certificate.unlink(missing_ok=True)
-    return name_of(fresh), [folder / "ca.key"]
+    changes = {root / _KEY: new.key, root / _NEXT_KEY: None, root / _NEXT: None}
+    return _fingerprint(new.parsed), changes | renew_certificates(cluster.nodes(), new)
 
 
-def remove_former(
-    cluster: Path, nodes: Sequence[LoadedNode], everybody: Sequence[LoadedNode]
-) -> tuple[list[str], list[Path]]:
-    """Only the authority that signs is trusted any more by `nodes`; the fingerprints of the others, and the changed
-    files.
-
-    `ConfigError` where the certificate here of one of `everybody` is not signed by it: nobody would trust that node.
-    """
-    present = x509.load_pem_x509_certificate(signing_authority(cluster).certificate)
-    for loaded in everybody:
-        assert loaded.settings.tls is not None, "only with TLS"
-        own = load_certificates(loaded.settings.tls.certificate)[0]
-        if not signed_by(own, present):
-            raise config_error(
-                "is still signed by the former authority",
-                file=loaded.settings.tls.certificate,
-                hint="`ticketing cert renew` signs it anew",
-            )
-    files = _trusting(cluster, nodes)
-    gone = {name_of(other): None for file in files for other in load_certificates(file) if other != present}
-    return list(gone), _write_all(files, [present])
+def remove_old_cas(cluster: ClusterDirectory) -> tuple[list[str], Changes]:
+    """Trust only the signing CA. Return the fingerprints of the others."""
+    if next_ca(cluster.root):
+        raise config_error("the new CA does not sign yet", hint="run `ticketing cert use-ca` first")
+    current = signing_ca(cluster.root)
+    for node in cluster.all_nodes():
+        if not is_issued_by(node, current):
+            hint = "run `ticketing cert renew` first"
+            raise config_error("is still signed by the old CA", file=node.tls.certificate, hint=hint)
+    changes = _trust_only(cluster, [current.parsed])
+    old = {_fingerprint(ca) for file in changes for ca in load_certificates(file) if ca != current.parsed}
+    return sorted(old), changes
 
 
-def _trusting(cluster: Path, nodes: Sequence[LoadedNode]) -> list[Path]:
-    own = [loaded.settings.tls.ca for loaded in nodes if loaded.settings.tls is not None]
-    return list(dict.fromkeys((*own, cluster / AUTHORITY_FOLDER / "ca.pem")))
+def trust_files(root: Path, nodes: Sequence[LoadedNode]) -> list[Path]:
+    """Return the CA bundles of the nodes and of the applications."""
+    return list(dict.fromkeys((*(node.tls.ca for node in nodes), root / CA_BUNDLE)))
 
 
-def _write_all(files: Iterable[Path], wanted: Sequence[x509.Certificate]) -> list[Path]:
-    """Those that held others than these, in whatever order."""
-    different = [file for file in files if set(load_certificates(file)) != set(wanted)]
-    content = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in wanted)
-    return replace_files(dict.fromkeys(different, content))
+def _trust_only(cluster: ClusterDirectory, cas: Sequence[x509.Certificate]) -> Changes:
+    content = b"".join(ca.public_bytes(Encoding.PEM) for ca in cas)
+    files = trust_files(cluster.root, cluster.nodes())
+    return {file: content for file in files if set(load_certificates(file)) != set(cas)}
+
+
+def _fingerprint(certificate: x509.Certificate) -> str:
+    return fingerprint(certificate.public_bytes(Encoding.DER))

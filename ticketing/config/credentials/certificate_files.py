@@ -1,193 +1,113 @@
-"""Certificates as they lie in files: what is in them, what is wrong with them, and new ones for the nodes."""
+"""Read certificates and plan the renewal of node certificates. Nothing here writes a file."""
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import serialization
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from ticketing.config.check import check_certificate
 from ticketing.config.credentials.issuing import Pem, make_node_certificate
-from ticketing.config.edit import replace_file
+from ticketing.config.directory.journal import Changes
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import certificate_hosts
-from ticketing.inputs.addresses import parse_address
-from ticketing.inputs.files import reason
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import AUTHORITY_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
-from ticketing.server.net.tls import certifies
-
-SOON_DAYS = 30
-"""Before its end a certificate is told of for so long."""
-
-
-class Shown(NamedTuple):
-    """One certificate of one file."""
-
-    file: Path
-    subject: str
-    names: tuple[str, ...]
-    """Empty for an authority."""
-    begins: datetime.datetime
-    ends: datetime.datetime
-    faults: tuple[str, ...] = ()
-
-    def days_left(self, now: datetime.datetime) -> int:
-        """Whole days; negative where it has ended."""
-        return (self.ends - now).days
-
-
-def read_certificates(path: Path) -> list[Shown]:
-    """Every certificate of a PEM file; `ConfigError` where there is none that can be read."""
-    return [_shown(path, certificate) for certificate in load_certificates(path)]
-
-
-def node_certificate(loaded: LoadedNode, now: datetime.datetime) -> Shown:
-    """A node's own certificate with everything that its peers or clients would object to."""
-    files = loaded.settings.tls
-    assert files is not None, "only where there is TLS"
-    certificate = load_certificates(files.certificate)[0]
-    shown = _shown(files.certificate, certificate)
-    node = loaded.settings.node
-    place = next(place for place in node.places if place.name == node.place)
-    faults = [*_dates(shown, now)]
-    for name, address in (("clients", place.client), ("peers", place.peer), ("operators", place.admin)):
-        if address and not certifies(shown.names, parse_address(address).host):
-            faults.append(f"does not name {parse_address(address).host}, which {name} dial")
-    if not any(signed_by(certificate, authority) for authority in load_certificates(files.ca)):
-        faults.append(f"is not signed by an authority in {files.ca}")
-    if not _belongs(certificate, files.key):
-        faults.append(f"does not belong to the key {files.key}")
-    return shown._replace(faults=tuple(faults))
-
-
-def renew(loaded: LoadedNode, cluster: Path, now: datetime.datetime) -> Shown:
-    """Signs a new certificate, with a new key, for a node and puts both in place; names that it had are kept."""
-    return put(loaded, sign_anew(loaded, cluster, now))
-
-
-def sign_anew(loaded: LoadedNode, cluster: Path, now: datetime.datetime) -> Pem:
-    """The new certificate and key alone: nothing is written yet. `ConfigError` where the node would not trust it."""
-    files = loaded.settings.tls
-    assert files is not None, "only where there is TLS"
-    authority = signing_authority(cluster)
-    folder = cluster / AUTHORITY_FOLDER
-    node = loaded.settings.node
-    place = next(place for place in node.places if place.name == node.place)
-    hosts = list(certificate_hosts(place))
-    if files.certificate.is_file():
-        hosts += [name for name in read_certificates(files.certificate)[0].names if name not in hosts]
-    try:
-        pair = make_node_certificate(authority, place.name, hosts, now)
-    except (ValueError, TypeError) as error:
-        raise config_error(f"cannot sign with it: {error}", file=folder / "ca.key") from None
-    authorities = load_certificates(files.ca) if files.ca.is_file() else []
-    made = x509.load_pem_x509_certificate(pair.certificate)
-    if not any(signed_by(made, known) for known in authorities):
-        raise config_error(
-            f"does not hold the authority {folder / 'ca.pem'}: nobody would trust it", file=files.ca
-        )
-    return pair
-
-
-def put(loaded: LoadedNode, pair: Pem) -> Shown:
-    """Puts a certificate and its key in a node's files; where one cannot be written both are as before."""
-    files = loaded.settings.tls
-    assert files is not None, "only where there is TLS"
-    former = files.key.read_bytes() if files.key.is_file() else b""
-    # The key first: in between a running node sees a pair that does not match, and keeps the one that it has.
-    replace_file(files.key, pair.key)
-    try:
-        replace_file(files.certificate, pair.certificate)
-    except ConfigError:
-        if former:
-            replace_file(files.key, former)
-        raise
-    return read_certificates(files.certificate)[0]
-
-
-def signing_authority(cluster: Path) -> Pem:
-    """The authority that signs for a cluster: its key, and of the certificates beside that the one that belongs to it.
-
-    `ConfigError` where they are not here, or none belongs to the key.
-    """
-    folder = cluster / AUTHORITY_FOLDER
-    key, file = folder / "ca.key", folder / "ca.pem"
-    try:
-        found = Pem(file.read_bytes(), key.read_bytes())
-    except OSError as error:
-        raise config_error(
-            f"cannot be read ({reason(error)})",
-            file=Path(error.filename or key),
-            hint="run this where the cluster's certificate authority is kept",
-        ) from None
-    for certificate in load_certificates(file):
-        if _belongs(certificate, key):
-            return found._replace(certificate=certificate.public_bytes(serialization.Encoding.PEM))
-    raise config_error(f"belongs to no certificate in {file}", file=key)
-
-
-def _dates(shown: Shown, now: datetime.datetime) -> list[str]:
-    if shown.ends <= now:
-        return [f"ended on {shown.ends:%Y-%m-%d %H:%M} UTC"]
-    if shown.begins > now:
-        return [f"begins only on {shown.begins:%Y-%m-%d %H:%M} UTC: is this machine's clock right?"]
-    return []
-
-
-def authority_faults(shown: Shown, now: datetime.datetime) -> tuple[str, ...]:
-    """What is wrong with an authority's certificate."""
-    return tuple(_dates(shown, now))
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:
-    """Every certificate of a PEM file; `ConfigError` where there is none that can be read."""
+    """Return every certificate of a PEM file, or raise `ConfigError` if there is none."""
     try:
-        return x509.load_pem_x509_certificates(path.read_bytes())
-    except OSError as error:
-        raise config_error(reason(error), file=path) from None
+        return x509.load_pem_x509_certificates(read_bytes(path))
     except ValueError:
-        raise config_error("holds no certificate that can be read", file=path) from None
+        raise config_error("holds no valid PEM certificate", file=path) from None
 
 
-def _shown(path: Path, certificate: x509.Certificate) -> Shown:
-    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    names: list[str] = []
+def host_names(certificate: x509.Certificate) -> list[str]:
+    """Return the DNS names and IP addresses that a certificate lists."""
     try:
-        extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
-        pass
-    else:
-        names += extension.get_values_for_type(x509.DNSName)
-        names += [str(address) for address in extension.get_values_for_type(x509.IPAddress)]
-    return Shown(
-        path,
-        str(common[0].value) if common else certificate.subject.rfc4514_string(),
-        tuple(names),
-        certificate.not_valid_before_utc,
-        certificate.not_valid_after_utc,
-    )
+        return []
+    return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
 
 
-def signed_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Whether an authority has signed a certificate."""
+def describe_certificates(node: LoadedNode) -> list[dict[str, Any]]:
+    """Return the rows of `cert show` for a node: its own certificate, then the CAs that it trusts."""
+    own = _describe(node.tls.certificate, load_certificates(node.tls.certificate)[0])
+    error = check_certificate(node).error
+    own |= {"place": node.name, "faults": [error] if error else []}
+    return [own, *(_describe(node.tls.ca, ca) for ca in load_certificates(node.tls.ca))]
+
+
+def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
+    now = datetime.datetime.now(datetime.UTC)
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    common_name = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return {
+        "place": None,
+        "file": str(path),
+        "subject": str(common_name[0].value) if common_name else certificate.subject.rfc4514_string(),
+        "names": host_names(certificate),
+        "begins_ms": int(start.timestamp() * 1000),
+        "ends_ms": int(end.timestamp() * 1000),
+        "days_left": (end - now).days,
+        "faults": [] if start <= now < end else [f"is valid only from {start} to {end}"],
+    }
+
+
+def signing_ca(root: Path) -> Pem:
+    """Return `ca/ca.key` and the certificate in `ca/ca.pem` that matches it, or raise `ConfigError`."""
+    key_file, bundle = root / AUTHORITY_FOLDER / "ca.key", root / AUTHORITY_FOLDER / "ca.pem"
     try:
-        certificate.verify_directly_issued_by(authority)
+        key = read_bytes(key_file)
+    except ConfigError as error:
+        raise ConfigError(error.problems, "run this command on the machine that has the CA key") from None
+    with contextlib.suppress(ValueError, TypeError):
+        public_key = load_pem_private_key(key, password=None).public_key()
+        for certificate in load_certificates(bundle):
+            if certificate.public_key() == public_key:
+                return Pem(certificate.public_bytes(Encoding.PEM), key)
+    raise config_error(f"is not the unencrypted key of a certificate in {bundle}", file=key_file)
+
+
+def is_issued_by(node: LoadedNode, ca: Pem) -> bool:
+    """Whether `ca` signed the certificate in the node's files."""
+    try:
+        load_certificates(node.tls.certificate)[0].verify_directly_issued_by(ca.parsed)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
 
 
-def _belongs(certificate: x509.Certificate, key: Path) -> bool:
-    try:
-        private = serialization.load_pem_private_key(key.read_bytes(), password=None)
-    except (OSError, ValueError, TypeError):
-        return False
-    encoding, form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    return private.public_key().public_bytes(encoding, form) == certificate.public_key().public_bytes(
-        encoding, form
+def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
+    """Issue a new key and certificate for a node, keeping the host names of its current certificate."""
+    if ca.parsed not in load_certificates(node.tls.ca):
+        hint = "copy ca/ca.pem there; during a CA rotation, run `ticketing cert add-ca` for all nodes"
+        raise config_error("does not contain the signing CA", file=node.tls.ca, hint=hint)
+    hosts = (
+        *extra_hosts,
+        *certificate_hosts(node.spec),
+        *host_names(load_certificates(node.tls.certificate)[0]),
     )
+    try:
+        return make_node_certificate(
+            ca, node.name, list(dict.fromkeys(hosts)), datetime.datetime.now(datetime.UTC)
+        )
+    except (ValueError, TypeError, x509.ExtensionNotFound) as error:
+        raise config_error(f"cannot sign with the CA in {AUTHORITY_FOLDER}/: {error}") from None
+
+
+def renew_certificates(nodes: Sequence[LoadedNode], ca: Pem) -> Changes:
+    """Give each node a new key and certificate. A node that reloads between the two files keeps its old pair."""
+    changes: Changes = {}
+    for node in nodes:
+        changes[node.tls.certificate], changes[node.tls.key] = issue(node, ca)
+    return changes

@@ -29,6 +29,11 @@ class Pem(NamedTuple):
     certificate: bytes
     key: bytes
 
+    @property
+    def parsed(self) -> x509.Certificate:
+        """The parsed certificate."""
+        return x509.load_pem_x509_certificate(self.certificate)
+
 
 def make_authority(name: str, now: datetime.datetime) -> Pem:
     """Create a self-signed CA that can sign only leaf certificates."""
@@ -44,7 +49,7 @@ def make_authority(name: str, now: datetime.datetime) -> Pem:
 
 def make_node_certificate(ca: Pem, name: str, hosts: Sequence[str], now: datetime.datetime) -> Pem:
     """Issue a certificate and key for the node `name`, valid for each DNS name or IP address in `hosts`."""
-    issuer = x509.load_pem_x509_certificate(ca.certificate)
+    issuer = ca.parsed
     issuer_key = serialization.load_pem_private_key(ca.key, password=None)
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
         raise TypeError("only elliptic-curve CA keys are supported")

@@ -1,195 +1,113 @@
-"""Client tokens and peer secrets where `node.toml` has them: read, added to, and taken away, never shown.
+"""Plan changes to client tokens, peer secrets and admin tokens. Nothing here writes a file.
 
-What is to be written is worked out for every node before the first file is touched: a change that one node refuses
-must not part those before it from the rest.
+A `kind` is `client`, `peer` or `admin`. Each node lists its secrets oldest first, except during the last phase
+of a peer secret rotation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
 
-from ticketing.config.directory.find import node_files
-from ticketing.config.edit import edited, replace_file
-from ticketing.config.load import LoadedNode, load_node
-from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem, config_error, half_way
+from ticketing.config.directory.journal import Changes
+from ticketing.config.edit import edited
+from ticketing.config.load import PEER_SECRETS_MAX, LoadedNode
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
+from ticketing.inputs.problems import config_error
+from ticketing.inputs.reader import read_toml
+from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import fingerprint
 
-__all__ = [
-    "KINDS",
-    "Change",
-    "NodeSecrets",
-    "fingerprint",
-    "nodes_of",
-    "read_secrets",
-    "with_secret",
-    "without_secrets",
-    "write_changes",
-]
-
 KINDS = {"client": "client_tokens", "peer": "peer_secrets", "admin": "admin_token"}
-"""What may be rotated, and its key under `[secrets]`."""
-
-PEER_SECRETS_MAX = 2
-
-
-_WITHOUT = {
-    "client": "everybody is let in",
-    "peer": "nodes could not prove themselves to each other",
-    "admin": "nobody could operate the node",
-}
+"""The key of each kind under `[secrets]`."""
+USER_FILES = {"client": CLIENT_FILE, "admin": ADMIN_FILE}
+"""The file through which applications or operators use each kind. Only nodes use peer secrets."""
 
 
-class NodeSecrets(NamedTuple):
-    """The secrets of one kind in one node's files."""
-
-    loaded: LoadedNode
-    kind: str
-    values: tuple[str, ...]
-
-    @property
-    def place(self) -> str:
-        """The node's place."""
-        return self.loaded.settings.node.place
+def secrets_of(node: LoadedNode, kind: str) -> tuple[str, ...]:
+    """Return the secrets that a node's files accept."""
+    if kind == "peer":
+        return tuple(secret.decode() for secret in node.settings.node.peer_secrets)
+    return node.settings.node.client_tokens if kind == "client" else node.settings.admin_tokens
 
 
-def nodes_of(here: Path, folder: Path | None, environment: Mapping[str, str]) -> list[LoadedNode]:
-    """The nodes whose files are in a node's or a cluster's folder; `ConfigError` says where was looked.
-
-    Without `folder`: where `TICKETING_CONFIG` points to, else here, else `./ticketing-cluster`.
-    """
-    folders = [folder] if folder is not None else [here, here / CLUSTER_FOLDER]
-    if folder is None and (named := environment.get("TICKETING_CONFIG")):
-        folders = [here / named if (here / named).is_dir() else (here / named).parent]
-    for candidate in folders:
-        if (candidate / NODE_FILE).is_file():
-            return [load_node(candidate)]
-        if files := node_files(candidate):
-            return [load_node(file) for file in files.values()]
-    looked = ", ".join(str(candidate) for candidate in folders)
-    raise ConfigError(
-        [
-            Problem(
-                None, "", f"there is no node's file here (looked in {looked} and in node-1, node-2 ... there)"
-            )
-        ],
-        hint="--dir names a node's or a cluster's folder",
-    )
+def by_fingerprint(nodes: Sequence[LoadedNode], kind: str) -> dict[str, str]:
+    """Return every secret that any of the nodes accepts, keyed by fingerprint."""
+    return {fingerprint(secret): secret for node in nodes for secret in secrets_of(node, kind)}
 
 
-def read_secrets(nodes: Sequence[LoadedNode], kind: str) -> list[NodeSecrets]:
-    """What each node accepts."""
-    found = []
-    for loaded in nodes:
-        node = loaded.settings.node
-        values = {
-            "client": node.client_tokens,
-            "peer": tuple(value.decode() for value in node.peer_secrets),
-            "admin": loaded.settings.admin_tokens,
-        }
-        found.append(NodeSecrets(loaded, kind, values[kind]))
-    return found
+def partly_added(nodes: Sequence[LoadedNode], kind: str) -> str | None:
+    """Return a secret that was appended to the list of some nodes but not of all."""
+    lists = [secrets_of(node, kind) for node in nodes]
+    return next((values[-1] for values in lists if values and values[:-1] in lists), None)
 
 
-class Change(NamedTuple):
-    """What one node's file is to become. Nothing of it is written yet."""
-
-    place: str
-    values: tuple[str, ...]
-    file: Path
-    content: bytes
+def user_file(root: Path, kind: str) -> Path | None:
+    """Return the `client.toml` or `admin.toml` that uses this kind, if there is one."""
+    return root / USER_FILES[kind] if kind in USER_FILES and (root / USER_FILES[kind]).is_file() else None
 
 
-def with_secret(nodes: Sequence[NodeSecrets], secret: str) -> list[Change]:
-    """Adds one as the last, where it is missing. The first, with which peers prove themselves, stays."""
-    lacking = [node for node in nodes if secret not in node.values]
-    for node in lacking:
-        if node.kind == "peer" and len(node.values) >= PEER_SECRETS_MAX:
+def token_in_use(file: Path, nodes: Sequence[LoadedNode], kind: str) -> str:
+    """Return the token of `client.toml` or `admin.toml`, spelled as the nodes spell it."""
+    token = read_client_file(file).token if kind == "client" else read_admin_file(file).token
+    known = by_fingerprint(nodes, kind).values()
+    return next((secret for secret in known if parse_token(secret) == parse_token(token)), token)
+
+
+def use_token(file: Path, token: str) -> Changes:
+    """Switch `client.toml` or `admin.toml`, or its token file, to `token`."""
+    if name := read_toml(file).data.get("token_file"):
+        return {file.parent / name: f"{token}\n".encode()}
+    return {file: edited(file, {"token": token})}
+
+
+def add_secret(nodes: Sequence[LoadedNode], kind: str, secret: str) -> Changes:
+    """Append a secret wherever it is missing. Peers keep presenting their first secret."""
+    changes: Changes = {}
+    for node in nodes:
+        if secret not in (values := secrets_of(node, kind)):
+            if kind == "peer" and len(values) >= PEER_SECRETS_MAX:
+                hint = "finish that rotation first: `ticketing token remove --kind peer --old`"
+                raise config_error("already has two peer secrets", file=node.file, hint=hint)
+            changes |= set_secrets(node, kind, (*values, secret))
+    return changes
+
+
+def present_peer_secret(nodes: Sequence[LoadedNode], secret: str) -> Changes:
+    """Move a peer secret to the front, so that nodes present it while they still accept the other."""
+    changes: Changes = {}
+    for node in nodes:
+        changes |= set_secrets(node, "peer", sorted(secrets_of(node, "peer"), key=lambda own: own != secret))
+    return changes
+
+
+def remove_secrets(
+    nodes: Sequence[LoadedNode], kind: str, removed: Sequence[str], keep: str | None
+) -> Changes:
+    """Remove secrets. Raise `ConfigError` if a node would be left with none, or does not have `keep`."""
+    changes: Changes = {}
+    hint = f"add the new one to every node first: `ticketing token add --kind {kind}`"
+    for node in nodes:
+        values = secrets_of(node, kind)
+        remaining = [value for value in values if value not in removed]
+        if values and not remaining:
+            raise config_error(f"would be left without any {kind} token", file=node.file, hint=hint)
+        if values and keep and keep not in remaining:
             raise config_error(
-                "two peer secrets are accepted already: a rotation is under way",
-                file=node.loaded.file,
-                hint="end it first: `ticketing token remove --kind peer --old`",
+                f"lacks {fingerprint(keep)}, which would stay in use", file=node.file, hint=hint
             )
-    return [_change(node, (*node.values, secret)) for node in lacking]
+        changes |= set_secrets(node, kind, remaining)
+    return changes
 
 
-def without_secrets(
-    nodes: Sequence[NodeSecrets], old: Sequence[str], *, kept: str | None = None
-) -> list[Change]:
-    """Takes some away. `ConfigError` where a node would be left without any, or without `kept`, or where peers would
-    know each other no more.
-    """
-    left = [tuple(value for value in node.values if value not in old) for node in nodes]
-    lacking = [node for node in nodes if kept is not None and node.values and kept not in node.values]
-    if kept is not None and lacking:
-        kind = lacking[0].kind
-        raise config_error(
-            f"{fingerprint(kept)}, which would be kept, is missing on {_listed(lacking)}",
-            hint=f"add it there first: `ticketing token add --kind {kind}`",
-        )
-    for node, values in zip(nodes, left, strict=True):
-        if node.values and not values:
-            raise config_error(
-                "would be left without any: then " + _WITHOUT[node.kind],
-                file=node.loaded.file,
-                key=f"secrets.{KINDS[node.kind]}",
-                hint=f"add the new one first: `ticketing token add --kind {node.kind}`",
-            )
-    _refuse_parting(nodes, left)
-    pairs = zip(nodes, left, strict=True)
-    return [_change(node, values) for node, values in pairs if values != node.values]
-
-
-def write_changes(changes: Sequence[Change]) -> list[str]:
-    """Writes them, one node after the other; the places. Where one cannot be written the error names those that are."""
-    done: list[str] = []
-    for change in changes:
-        try:
-            replace_file(change.file, change.content)
-        except ConfigError as error:
-            raise half_way(error, done, "the files of ") from None
-        done.append(change.place)
-    return done
-
-
-def _refuse_parting(nodes: Sequence[NodeSecrets], left: Sequence[tuple[str, ...]]) -> None:
-    """Peers prove themselves with their first secret: whoever accepted it must not be left without it."""
-    if any(node.kind != "peer" for node in nodes):
-        return
-    for prover, proof in zip(nodes, left, strict=True):
-        deaf = [
-            other
-            for other, accepted in zip(nodes, left, strict=True)
-            if prover.values and prover.values[0] in other.values and proof[0] not in accepted
-        ]
-        if deaf:
-            raise config_error(
-                f"{prover.place} would prove itself with {fingerprint(proof[0])}, which is missing on"
-                f" {_listed(deaf)}",
-                hint="`ticketing token list --kind peer` tells what each node has: keep one that all have",
-            )
-
-
-def _listed(nodes: Sequence[NodeSecrets]) -> str:
-    return " and ".join(node.place for node in nodes)
-
-
-def _change(secrets: NodeSecrets, values: tuple[str, ...]) -> Change:
-    key = KINDS[secrets.kind]
-    file = secrets.loaded.file
-    own = getattr(secrets.loaded.model.secrets, f"{key}_file")
-    if own:
-        content = "".join(f"{value}\n" for value in values).encode()
-        return Change(secrets.place, values, file.parent / own, content)
-    if secrets.kind == "admin":
-        further = {"secrets.admin_tokens": list(values[1:])} if values[1:] or _has_further(secrets) else {}
-        content = edited(file, {"secrets.admin_token": values[0], **further})
-    else:
-        content = edited(file, {f"secrets.{key}": list(values)})
-    return Change(secrets.place, values, file, content)
-
-
-def _has_further(secrets: NodeSecrets) -> bool:
-    return bool(secrets.loaded.model.secrets.admin_tokens)
+def set_secrets(node: LoadedNode, kind: str, values: Sequence[str]) -> Changes:
+    """Set a node's secrets in `node.toml` or in the file that it names."""
+    if tuple(values) == secrets_of(node, kind):
+        return {}
+    if name := getattr(node.model.secrets, f"{KINDS[kind]}_file"):
+        return {node.file.parent / name: "".join(f"{value}\n" for value in values).encode()}
+    edits: dict[str, object] = {f"secrets.{KINDS[kind]}": list(values)}
+    if kind == "admin":
+        edits = {"secrets.admin_token": values[0] if values else "", "secrets.admin_tokens": list(values[1:])}
+    return {node.file: edited(node.file, edits)}

@@ -52,6 +52,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     client_token: str
     peer_secret: str
     admin_token: str
+    ssh_user: str = ""
+    """If set, `admin.toml` gets an SSH target for each node."""
 
 
 def plan_cluster(
@@ -155,7 +157,10 @@ def _write_all(cluster: Cluster, folder: Path) -> None:
         client_toml(cluster.places, token=cluster.client_token, tls=cluster.tls).encode(),
     )
     write_secret(
-        folder / ADMIN_FILE, admin_toml(cluster.places, token=cluster.admin_token, tls=cluster.tls).encode()
+        folder / ADMIN_FILE,
+        admin_toml(
+            cluster.places, token=cluster.admin_token, tls=cluster.tls, ssh_user=cluster.ssh_user
+        ).encode(),
     )
     for node in cluster.places:
         home = folder / node.name

@@ -20,9 +20,6 @@ class Chosen(NamedTuple):
     note: str = ""
 
 
-place_name = parse_node_name
-
-
 def choose_node(here: Path, config: Path | None = None, node: str | None = None) -> Chosen:
     """Select the node for `node start`, or raise `ConfigError` with the search path.
 

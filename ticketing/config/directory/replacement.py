@@ -1,34 +1,29 @@
-"""The folder of a process that is to take a place over at an operator's command (spec 9, Replacement)."""
+"""Prepare the directory of a replacement node, and adopt it once the node has joined.
+
+See docs/internals/specification.md#cluster. Callers hold the lock of the cluster directory.
+"""
 
 from __future__ import annotations
 
-import datetime
-import json
 import os
 import re
 import shutil
 import tempfile
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
+from ticketing.config.credentials.secret_files import KINDS, secrets_of, set_secrets
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import make_folder, write_secret
-from ticketing.config.directory.find import node_files
+from ticketing.config.directory.journal import Changes
 from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner
-from ticketing.config.edit import Scalar, edited, replace_files, set_values
+from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.topology import certificate_hosts
-from ticketing.inputs.addresses import (
-    Address,
-    canonical_host,
-    is_loopback,
-    is_name,
-    is_wildcard,
-    parse_address,
-)
+from ticketing.config.topology import certificate_hosts, node_addresses, parse_host, wildcard_listeners
+from ticketing.inputs.addresses import Address, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.files import reason
+from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.layout import (
     ADMIN_FILE,
     CLIENT_FILE,
@@ -38,77 +33,37 @@ from ticketing.inputs.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec, OperatorCommand
-from ticketing.node.state_files import RECORD
-
-REPLACE_FILE = "replace.json"
-"""In `state/`: the command by which the process may take the place of one that lives."""
+from ticketing.node.state_files import RECORD, REPLACE
 
 
-class Prepared(NamedTuple):
-    """A folder that is ready to be started, here or on another host."""
-
-    folder: Path
-    place: NodeSpec
-    """With the addresses that the new process will have."""
-    command: OperatorCommand | None
-    """None: a process has started in this folder and carried the command out."""
-    resumed: bool
-    """It was prepared by an earlier call, whose command goes on."""
-
-
-def default_folder(cluster: Path, place: str) -> Path:
-    """Where a place's replacement is prepared: the one that is under way, else a new one.
-
-    Apart from the nodes' own folders, so that nothing takes it for one of these before it is.
-    """
-    folder = cluster / REPLACEMENTS_FOLDER
-    numbers = [
-        int(number[1])
-        for child in (folder.iterdir() if folder.is_dir() else ())
-        if (number := re.fullmatch(rf"{re.escape(place)}-(\d+)", child.name))
-    ]
-    newest = folder / f"{place}-{max(numbers, default=0)}"
-    if not numbers or newest.resolve() == (cluster / place).resolve():
-        return folder / f"{place}-{max(numbers, default=0) + 1}"
-    return newest
+def default_folder(root: Path, name: str) -> Path:
+    """Return the directory of a node's unfinished replacement, or else an unused path for a new one."""
+    parent = root / REPLACEMENTS_FOLDER
+    suffixes = (path.name.removeprefix(f"{name}-") for path in parent.glob(f"{name}-*"))
+    number = max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
+    adopted = {path.resolve() for path in (root / name, *root.glob(f"{FORMER_FOLDER}/*"))}
+    if not number or (parent / f"{name}-{number}").resolve() in adopted:
+        number += 1
+    return parent / f"{name}-{number}"
 
 
-def prepare(
-    cluster: Path, place: str, target: Path, command: OperatorCommand, *, host: str | None = None
-) -> Prepared:
-    """Writes `target` from the cluster's folder, complete or not at all; `ConfigError` where it cannot.
-
-    What was prepared there already is taken as it is, with its command. `host`: where the place moves to; the ports
-    stay. With TLS a new certificate is signed, for the old host too, as which the other nodes know the place.
-    """
-    if target.exists():
-        return _resumed(target, place, host)
-    source = _source(cluster, place)
-    loaded = load_node(source)
-    own = next((p for p in loaded.settings.node.places if p.name == place), None)
-    if own is None:
-        raise config_error(f"has no place {place}", file=source)
-    moved = _moved(own, host)
-    try:
-        _make_beside(target.parent, cluster)
-        draft = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
-        try:
-            _write(draft, cluster, source, loaded, own, moved, command)
-            give_all_to_owner(draft, source.parent)
-            draft.rename(target)
-        finally:
-            shutil.rmtree(draft, ignore_errors=True)
-    except OSError as error:
-        raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or target)) from None
-    load_node(target)
-    return Prepared(target, moved, command, resumed=False)
+def unfinished_replacements(cluster: ClusterDirectory) -> dict[str, Path]:
+    """Map node names to the prepared directories that have been neither adopted nor undone."""
+    names = {path.name.rpartition("-")[0] for path in cluster.root.glob(f"{REPLACEMENTS_FOLDER}/[!.]*")}
+    found = {name: default_folder(cluster.root, name) for name in sorted(names)}
+    found |= {name: cluster.root / item.directory for name, item in cluster.operations.replacements.items()}
+    return {
+        name: path
+        for name, path in found.items()
+        if (path / NODE_FILE).is_file() and path.resolve() != (cluster.root / name).resolve()
+    }
 
 
-def read_command(folder: Path) -> OperatorCommand | None:
-    """The command in a prepared folder; None where there is none (any more)."""
-    path = folder / STATE_FOLDER / REPLACE_FILE
+def read_command(directory: Path) -> OperatorCommand | None:
+    """Return the command that authorizes a prepared node to join. The node deletes it after joining."""
+    path = directory / STATE_FOLDER / REPLACE
     try:
         return msgspec.json.decode(path.read_bytes(), type=OperatorCommand)
     except FileNotFoundError:
@@ -117,177 +72,156 @@ def read_command(folder: Path) -> OperatorCommand | None:
         raise config_error(f"cannot be read: {error}", file=path) from None
 
 
-def announce_move(cluster: Path, place: NodeSpec) -> list[Path]:
-    """Writes a place's new addresses into the files of the cluster's folder; those that were changed.
-
-    `ConfigError` where one cannot be: before any is, where that is seen by looking at it.
-    """
-    wanted: dict[Path, bytes] = {}
-    for file in node_files(cluster).values():
-        loaded = load_node(file)
-        if loaded.settings.node.place == place.name:
-            continue
-        for number, known in enumerate(loaded.settings.node.places, start=1):
-            if known.name == place.name and known != place:
-                names = ("client", "peer", "admin") if place.peer else ("client", "admin")
-                values: dict[str, Scalar | list[str]] = {
-                    f"cluster.nodes[{number}].{name}": getattr(place, name) for name in names
-                }
-                wanted[file] = edited(file, values)
-    return replace_files(wanted)
+def plan_addresses(root: Path, name: str, target: Path, host: str | None) -> NodeSpec:
+    """Return the addresses of the replacement, after checking that `target` is unused or prepared for it."""
+    if not target.exists():
+        try:
+            source = load_node(root / name / NODE_FILE)
+        except ConfigError as error:
+            raise ConfigError(error.problems, "run this in the cluster directory that `init` wrote") from None
+        return _move(source.spec, host)
+    if read_command(target) is None and not (target / STATE_FOLDER / RECORD).is_file():
+        hint = "move it, or choose another directory with --dir"
+        raise config_error("already exists and was not prepared for a replacement", file=target, hint=hint)
+    spec = load_node(target).spec
+    if spec.name != name or _move(spec, host) != spec:
+        hint = "cancel that replacement first with --undo"
+        raise config_error(f"was prepared for {spec.name} at {spec.client}", file=target, hint=hint)
+    return spec
 
 
-def announce_to_clients(cluster: Path, old: NodeSpec, new: NodeSpec) -> list[Path]:
-    """The same for `client.toml` and `admin.toml`."""
-    changed: list[Path] = []
-    client, admin = cluster / CLIENT_FILE, cluster / ADMIN_FILE
-    if client.is_file() and old.client != new.client:
-        addrs = [new.client if addr == old.client else addr for addr in read_client_file(client).addrs]
-        set_values(client, {"addrs": addrs})
-        changed.append(client)
-    if admin.is_file() and old.admin != new.admin:
-        for number, (name, address) in enumerate(read_admin_file(admin).nodes, start=1):
-            if name == new.name and address != new.admin:
-                set_values(admin, {f"nodes[{number}].admin": new.admin})
-                changed.append(admin)
-    return changed
-
-
-def _source(cluster: Path, place: str) -> Path:
-    files = node_files(cluster)
-    if place in files:
-        return files[place]
-    raise ConfigError(
-        [Problem(cluster / place / NODE_FILE, "", "no such file: the new node's is made from it")],
-        hint="run this where `ticketing init` wrote the cluster's folder, and name its admin.toml with --admin-config",
-    )
-
-
-def _resumed(target: Path, place: str, host: str | None) -> Prepared:
-    command = read_command(target)
-    if command is None and not (target / STATE_FOLDER / RECORD).is_file():
-        raise config_error(
-            "is there already and was not prepared for a replacement",
-            file=target,
-            hint="move it away, or choose another folder with --dir",
-        )
-    loaded = load_node(target)
-    settings = loaded.settings.node
-    if settings.place != place:
-        raise config_error(f"was prepared for {settings.place}, not for {place}", file=target)
-    own = next(p for p in settings.places if p.name == place)
-    if host is not None and _moved(own, host) != own:
-        raise config_error(
-            f"was prepared with the address {own.client}, not for {host}",
-            file=target,
-            hint="undo that replacement first (--undo)",
-        )
-    return Prepared(target, own, command, resumed=True)
-
-
-def _moved(place: NodeSpec, host: str | None) -> NodeSpec:
-    if host is None:
-        return place
+def prepare(root: Path, spec: NodeSpec, target: Path, command: OperatorCommand) -> None:
+    """Atomically create `target` from the node's current directory, with the addresses in `spec`."""
+    source = load_node(root / spec.name)
     try:
-        name = canonical_host(host)
-    except ValueError as error:
-        raise config_error(f"{error} (only the host; the ports stay)", key="--host") from None
-    if is_wildcard(name):
-        raise config_error(f"{host!r} is every address of a machine", key="--host")
-
-    def at(address: str) -> str:
-        return str(Address(name, parse_address(address).port)) if address else ""
-
-    return NodeSpec(place.name, at(place.client), at(place.peer), at(place.admin))
-
-
-def _write(
-    draft: Path,
-    cluster: Path,
-    source: Path,
-    loaded: LoadedNode,
-    old: NodeSpec,
-    new: NodeSpec,
-    command: OperatorCommand,
-) -> None:
-    make_folder(draft / STATE_FOLDER)
-    write_secret(
-        draft / STATE_FOLDER / REPLACE_FILE,
-        json.dumps({"command_id": command.command_id, "who": command.who, "why": command.why}).encode(),
-    )
-    write_secret(draft / NODE_FILE, source.read_bytes())
-    values: dict[str, Scalar | list[str]] = {}
-    if loaded.model.node.state != STATE_FOLDER:
-        values["node.state"] = STATE_FOLDER
-    if new != old:
-        number = [place.name for place in loaded.settings.node.places].index(old.name) + 1
-        for name in ("client", "peer", "admin"):
-            if getattr(new, name):
-                values[f"cluster.nodes[{number}].{name}"] = getattr(new, name)
-        values.update(_listen(new))
-    for key in ("client_tokens_file", "peer_secrets_file", "admin_token_file"):
-        if path := getattr(loaded.model.secrets, key):
-            name = Path(path).name
-            write_secret(draft / name, (source.parent / path).read_bytes())
-            values[f"secrets.{key}"] = name
-    if loaded.settings.tls is not None:
-        values |= {"tls.ca": f"{TLS_FOLDER}/ca.pem", "tls.certificate": f"{TLS_FOLDER}/node.pem"}
-        values["tls.key"] = f"{TLS_FOLDER}/node.key"
-        _sign(draft, cluster, loaded, old, new)
-    if values:
-        set_values(draft / NODE_FILE, values)
+        _make_parent(target, root)
+        draft = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
+        try:
+            make_folder(draft / STATE_FOLDER)
+            write_secret(draft / STATE_FOLDER / REPLACE, msgspec.json.encode(command))
+            _write_configuration(draft, root, source, spec)
+            load_node(draft)
+            give_all_to_owner(draft, source.file.parent)
+            draft.rename(target)
+        finally:
+            shutil.rmtree(draft, ignore_errors=True)
+    except OSError as error:
+        raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or target)) from None
 
 
-def _listen(place: NodeSpec) -> dict[str, Scalar | list[str]]:
-    """As `init` has it: a host given by name is listened for on every address."""
-    host = parse_address(place.client).host
-    by_name = is_name(host) and not is_loopback(host)
-    return {
-        f"listen.{name}": f"[::]:{parse_address(address).port}" if by_name else ""
-        for name, address in (("client", place.client), ("peer", place.peer), ("admin", place.admin))
-        if address
-    }
+def refresh_credentials(cluster: ClusterDirectory, source: LoadedNode, target: Path) -> None:
+    """Bring a prepared directory up to date, so that resuming cannot revive a revoked credential."""
+    for kind in KINDS:
+        cluster.commit(set_secrets(load_node(target), kind, secrets_of(source, kind)))
+    if source.settings.tls is not None:
+        from ticketing.config.credentials.certificate_files import (
+            is_issued_by,
+            renew_certificates,
+            signing_ca,
+        )
+
+        node, ca = load_node(target), signing_ca(cluster.root)
+        cluster.commit({node.tls.ca: read_bytes(source.tls.ca)})
+        if not is_issued_by(node, ca):
+            cluster.commit(renew_certificates([node], ca))
 
 
-def _sign(draft: Path, cluster: Path, loaded: LoadedNode, old: NodeSpec, new: NodeSpec) -> None:
-    from ticketing.config.credentials.certificate_files import signing_authority
-    from ticketing.config.credentials.issuing import make_node_certificate
-
-    assert loaded.settings.tls is not None, "only with TLS"
-    authority = signing_authority(cluster)
-    hosts = tuple(dict.fromkeys((*certificate_hosts(new), *certificate_hosts(old))))
-    pair = make_node_certificate(authority, new.name, hosts, datetime.datetime.now(datetime.UTC))
-    make_folder(draft / TLS_FOLDER)
-    write_secret(draft / TLS_FOLDER / "ca.pem", loaded.settings.tls.ca.read_bytes())
-    write_secret(draft / TLS_FOLDER / "node.pem", pair.certificate)
-    write_secret(draft / TLS_FOLDER / "node.key", pair.key)
+def moved_ssh_destination(destination: str, host: str) -> str:
+    """Replace the host in `[user@]host` or `ssh://[user@]host[:port]`."""
+    if url := re.fullmatch(r"(ssh://(?:.*@)?).*?(:\d+)?", destination):
+        return url[1] + (f"[{host}]" if ":" in host else host) + (url[2] or "")
+    return "".join(destination.rpartition("@")[:2]) + host
 
 
-def _make_beside(folder: Path, cluster: Path) -> None:
-    """A folder that goes with the nodes' own."""
-    if not folder.is_dir():
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        give_folder_to_owner(folder, cluster)
+def address_changes(cluster: ClusterDirectory, old: NodeSpec, replacement: LoadedNode) -> Changes:
+    """Plan writing a moved node's new addresses into all files of the cluster directory."""
+    new = replacement.spec
+    changes: Changes = {}
+    for node in (*cluster.all_nodes(), *map(load_node, unfinished_replacements(cluster).values())):
+        if new not in node.settings.node.places:
+            changes[node.file] = edited(node.file, _address_edits(node, new))
+            if node.name == new.name and node.settings.tls is not None:
+                # With `--dir`, this directory stays the source of later pushes to the new host.
+                changes[node.tls.certificate] = read_bytes(replacement.tls.certificate)
+                changes[node.tls.key] = read_bytes(replacement.tls.key)
+    client, admin = cluster.root / CLIENT_FILE, cluster.root / ADMIN_FILE
+    if client.is_file():
+        addrs = [new.client if addr == old.client else addr for addr in read_client_file(client).addrs]
+        changes[client] = edited(client, {"addrs": addrs})
+    for number, entry in enumerate(read_admin_file(admin).entries if admin.is_file() else (), start=1):
+        if entry.name == new.name:
+            edits = {f"nodes[{number}].admin": new.admin}
+            if entry.ssh:
+                edits[f"nodes[{number}].ssh"] = moved_ssh_destination(
+                    entry.ssh, parse_address(new.admin).host
+                )
+            changes[admin] = edited(admin, edits)
+    return changes
 
 
-def settle(cluster: Path, place: str, prepared: Path, *, running: bool) -> Path | None:
-    """After the swap: `prepared` becomes the place's own folder. Where the former one was put; None: there was none.
+def adopt(root: Path, name: str, prepared: Path, *, running: bool) -> Path | None:
+    """Make `prepared` the node's directory. Return where the old directory was moved, if there was one.
 
-    `running`: a process runs in it, which knows its files by their names: then a link leads there.
+    A running node reads its files by path, so its directory stays in place and is linked instead.
     """
-    home = cluster / place
-    former = None
+    home, former = root / name, None
     if home.is_symlink() or home.exists():
-        former = cluster / FORMER_FOLDER / f"{place}-{os.urandom(4).hex()}"
-        _make_beside(former.parent, cluster)
+        former = root / FORMER_FOLDER / f"{name}-{os.urandom(4).hex()}"
+        _make_parent(former, root)
         if home.is_symlink():
-            # An earlier replacement runs behind it. What the link says is meant from the folder that it lies in.
-            former.symlink_to(Path("..", home.readlink()))
+            former.symlink_to(Path("..", home.readlink()))  # The link is relative to its own directory.
             home.unlink()
         else:
             home.rename(former)
     if running:
-        home.symlink_to(prepared.absolute().relative_to(cluster.absolute()))
+        home.symlink_to(prepared.absolute().relative_to(root.absolute()))
     else:
         prepared.rename(home)
     return former
+
+
+def _move(spec: NodeSpec, host: str | None) -> NodeSpec:
+    if host is None:
+        return spec
+    try:
+        host = parse_host(host)
+    except ValueError as error:
+        raise config_error(str(error), key="--host") from None
+    ports = {role: parse_address(address).port for role, address in node_addresses(spec).items()}
+    return spec._replace(**{role: str(Address(host, port)) for role, port in ports.items()})
+
+
+def _address_edits(node: LoadedNode, new: NodeSpec) -> dict[str, str]:
+    number = [spec.name for spec in node.settings.node.places].index(new.name) + 1
+    edits = {f"cluster.nodes[{number}].{role}": address for role, address in node_addresses(new).items()}
+    if node.name == new.name:
+        edits |= {f"listen.{role}": wildcard_listeners(new).get(role, "") for role in node_addresses(new)}
+    return edits
+
+
+def _write_configuration(draft: Path, root: Path, source: LoadedNode, spec: NodeSpec) -> None:
+    edits = {"node.state": STATE_FOLDER} | (_address_edits(source, spec) if spec != source.spec else {})
+    for key in KINDS.values():
+        if path := getattr(source.model.secrets, f"{key}_file"):
+            edits[f"secrets.{key}_file"] = Path(path).name
+            write_secret(draft / Path(path).name, read_bytes(source.file.parent / path))
+    if source.settings.tls is not None:
+        from ticketing.config.credentials.certificate_files import issue, signing_ca
+
+        # The certificate also lists the old host, by which the other nodes know this node until it has joined.
+        pair = issue(source, signing_ca(root), certificate_hosts(spec))
+        make_folder(draft / TLS_FOLDER)
+        for key, name, content in (
+            ("ca", "ca.pem", read_bytes(source.tls.ca)),
+            ("certificate", "node.pem", pair.certificate),
+            ("key", "node.key", pair.key),
+        ):
+            edits[f"tls.{key}"] = f"{TLS_FOLDER}/{name}"
+            write_secret(draft / TLS_FOLDER / name, content)
+    write_secret(draft / NODE_FILE, edited(source.file, edits))
+
+
+def _make_parent(path: Path, root: Path) -> None:
+    if not path.parent.is_dir():
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        give_folder_to_owner(path.parent, root)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import tomli_w
 
 from ticketing.config.topology import node_addresses, wildcard_listeners
+from ticketing.inputs.addresses import parse_address
 from ticketing.node.settings import NodeSpec
 
 
@@ -128,9 +129,14 @@ def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
 {_keys(tls="ca/ca.pem" if tls else "off")}"""
 
 
-def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
+def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: str = "") -> str:
     """Render `admin.toml`."""
-    entries = "\n".join(f"[[nodes]]\n{_keys(name=node.name, admin=node.admin)}" for node in nodes)
+    prefix = "" if ssh_user else "# "
+    entries = "\n".join(
+        f"[[nodes]]\n{_keys(name=node.name, admin=node.admin)}{prefix}"
+        + _keys(ssh=f"{ssh_user or 'root'}@{parse_address(node.admin).host}")
+        for node in nodes
+    )
     return f"""\
 # Connection settings for operator commands such as `ticketing status`. The admin token grants full control:
 # keep this file at mode 0600 and off the application hosts.
@@ -139,7 +145,15 @@ def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
 {_keys(token=token)}
 # Takes the same values as in client.toml.
 {_keys(tls="ca/ca.pem" if tls else "off")}
-{entries}"""
+# `ticketing config push` copies the files of each node that has `ssh` set to /var/lib/ticketing/NAME on its
+# host. Set `directory` next to `ssh` for another path.
+{entries}
+{prefix}[push]
+# The user who owns a newly created node directory.
+# owner = "ticketing"
+
+# Use `sudo -n` on the hosts. This is needed unless you log in as root or as the owner.
+{prefix}{_keys(sudo=ssh_user not in ("", "root", "ticketing"))}"""
 
 
 def _keys(**values: object) -> str:

@@ -1,25 +1,29 @@
-"""`ticketing node replace`: another process, here or on another host, takes a place over.
+"""The `ticketing node replace` command.
 
-A folder is prepared for it, the leader is told, and once the process runs it joins, catches up, and is swapped in.
-Every step may be interrupted: the same command goes on where it stood, and `--undo` takes it back up to the swap.
+It prepares a node directory, announces the replacement to the leader, and waits until the new process is a voter.
+Every step can be interrupted and repeated. `--undo` cancels the replacement until the leader swaps the voters.
 """
 
 from __future__ import annotations
 
+import os
+import re
 import shutil
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated
 
 import typer
 
-from ticketing.admin.client import AdminAccess, AdminError, call, failed, operator
-from ticketing.admin.leader import Leader, new_id
+from ticketing.admin.client import AdminAccess, call, operator
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import LeaderClient, new_id
+from ticketing.admin.models import Change, Member, Members, objects, parse
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.node.list import describe_change
 from ticketing.cli.confirm import confirm
-from ticketing.cli.errors import CommandFailed, ExitCode, say
+from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.local.processes import LOG, last_lines, node_pid, start_detached
 from ticketing.cli.options import (
     AdminConfig,
@@ -33,240 +37,21 @@ from ticketing.cli.options import (
     new_app,
 )
 from ticketing.cli.output import write_json, write_line
-from ticketing.config.directory.replacement import (
-    Prepared,
-    announce_move,
-    announce_to_clients,
-    default_folder,
-    prepare,
-    read_command,
-    settle,
-)
-from ticketing.config.load import load_node
+from ticketing.cli.remote import ssh
+from ticketing.cli.remote.push import add_initial_state, plan_host, plan_push, push, ssh_targets
+from ticketing.config.directory import replacement
+from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
+from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.layout import NODE_FILE, REPLACEMENTS_FOLDER, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeSpec, OperatorCommand
+from ticketing.node.state_files import REPLACE
 
-ENDED_S = 10.0
-_POLL_S = 0.3
-
-
-class Wanted(NamedTuple):
-    """The options of the command."""
-
-    node: str
-    host: str | None = None
-    folder: Path | None = None
-    reason: str = ""
-    start: bool = False
-    undo: bool = False
-    wait: bool = True
-    yes: bool = False
-    as_json: bool = False
-
-
-class Seen(NamedTuple):
-    """What the leader says of the place."""
-
-    node_id: str | None
-    """Of its voter."""
-    came_by: str
-    """The operator's command by which that voter came, or empty."""
-    change: dict[str, Any] | None
-    """What is under way for it."""
-
-
-class Replace:
-    """One replacement, as far as it can be followed from here."""
-
-    def __init__(
-        self,
-        access: AdminAccess,
-        cluster: Path,
-        wanted: Wanted,
-        *,
-        clock_s: Callable[[], float] = time.monotonic,
-        sleep: Callable[[float], None] = time.sleep,
-    ) -> None:
-        self._access = access
-        self._cluster = cluster
-        self._wanted = wanted
-        self._clock_s = clock_s
-        self._sleep = sleep
-        self._leader = Leader(access)
-        self._place = find_node(access, wanted.node)[0]
-        self._target = wanted.folder or default_folder(cluster, self._place)
-
-    def run(self) -> int:
-        """The command: prepares, starts or says how, and follows until the new process votes."""
-        old_id = self._look().node_id
-        if not (self._target / "state").exists():
-            self._confirm()
-        command = OperatorCommand(
-            command_id=new_id(), who=operator(), why=self._wanted.reason or "ticketing node replace"
-        )
-        prepared = prepare(self._cluster, self._place, self._target, command, host=self._wanted.host)
-        done = self._announce(prepared)
-        if not done:
-            self._begin(prepared)
-            if not self._wanted.wait:
-                self._tell({"place": self._place, "state": "announced", "folder": str(prepared.folder)})
-                return ExitCode.DONE
-            self._follow(prepared, old_id)
-        self._finish(prepared)
-        return ExitCode.DONE
-
-    def undo(self) -> int:
-        """Takes it back, if it has not come to the swap, and removes the prepared folder."""
-        known = read_command(self._target) if self._target.exists() else None
-        body = {"command_id": known.command_id if known is not None else "", "reason": self._wanted.reason}
-        self._leader.post(f"/v1/members/{self._place}/replace", body, method="DELETE")
-        if self._target.exists() and node_pid(self._target) is None and known is not None:
-            shutil.rmtree(self._target)
-            say(f"removed {self._target}")
-        if self._wanted.as_json:
-            write_json({"place": self._place, "state": "undone"})
-        else:
-            write_line(f"the replacement of {self._place} is undone; a process started for it ends by itself")
-        return ExitCode.DONE
-
-    # --- steps
-
-    def _confirm(self) -> None:
-        try:
-            call(self._access, dict(self._access.nodes)[self._place], "GET", "/livez", timeout_s=1.0)
-        except AdminError:
-            return
-        confirm(
-            f"The process that fills {self._place} now lives: it is ended for good once the new one has caught up.",
-            yes=self._wanted.yes,
-        )
-
-    def _look(self) -> Seen:
-        """How it stands with the place now."""
-        told = self._leader.get("/v1/members")
-        rows = told.get("members") or []
-        voter = next((r for r in rows if r.get("place") == self._place and r.get("role") == "voter"), None)
-        changes = (row for row in told.get("changes") or [] if row.get("place") == self._place)
-        if voter is None:
-            return Seen(None, "", next(changes, None))
-        return Seen(str(voter.get("node_id")), str(voter.get("command_id") or ""), next(changes, None))
-
-    def _announce(self, prepared: Prepared) -> bool:
-        """Tells the leader. Whether it is all over already."""
-        command = prepared.command
-        if command is None:
-            return self._look().change is None
-        place = prepared.place
-        body = {
-            "client": place.client,
-            "peer": place.peer,
-            "admin": place.admin,
-            "reason": command.why,
-            "id": command.command_id,
-        }
-        try:
-            self._leader.try_ask("POST", f"/v1/members/{self._place}/replace", body, within_s=45.0)
-        except AdminError as error:
-            if error.code == "no_replace" and "already" in str(error):
-                return True
-            if not prepared.resumed:
-                shutil.rmtree(prepared.folder, ignore_errors=True)
-            raise failed(error) from None
-        return False
-
-    def _begin(self, prepared: Prepared) -> None:
-        what = "going on with" if prepared.resumed else "prepared"
-        say(f"{what} {prepared.folder}")
-        if node_pid(prepared.folder) is not None:
-            say("its process runs here")
-        elif self._wanted.start:
-            home = self._cluster / self._place
-            if _place_in(home, self._place) == prepared.place and node_pid(home) is not None:
-                raise CommandFailed(
-                    f"{self._place} runs on this machine and has the same addresses: two cannot",
-                    hint=f"`ticketing node restart --node {self._place}` starts it anew; --host moves it",
-                )
-            pid = start_detached(prepared.folder)
-            say(f"started it here, process {pid}; its log is {prepared.folder / LOG}")
-        elif prepared.command is not None:
-            host = parse_address(prepared.place.client).host
-            if is_loopback(host):
-                say("start it:")
-                say(f"  ticketing node start --config {prepared.folder / NODE_FILE}")
-            else:
-                say(f"copy {prepared.folder}/ to {host} and start it there:")
-                say(f"  ticketing node start --config {prepared.folder.name}/{NODE_FILE}")
-            say(
-                "or run this again with --start, to start it here. Ctrl-C leaves it to be gone on with later."
-            )
-
-    def _follow(self, prepared: Prepared, old_id: str | None) -> None:
-        """Until another process is the voter of the place and nothing is under way for it.
-
-        One that goes on with an earlier call may come when all is over: then the voter came by this very command.
-        """
-        command_id = prepared.command.command_id if prepared.command is not None else ""
-        told = ""
-        started = node_pid(prepared.folder) is not None
-        while True:
-            voter, came_by, change = self._look()
-            other = voter is not None and (voter != old_id or (came_by == command_id != ""))
-            if change is None and other:
-                return
-            if change is not None:
-                line = describe_change(change)
-                if line != told:
-                    told = line
-                    if self._wanted.as_json:
-                        write_json(change)
-                    else:
-                        say(line)
-            if started and node_pid(prepared.folder) is None:
-                raise CommandFailed(
-                    f"the new process has ended:\n{last_lines(prepared.folder / LOG)}",
-                    hint="when its reason is mended, run this again with --start; --undo takes it back",
-                )
-            self._sleep(_POLL_S)
-
-    def _finish(self, prepared: Prepared) -> None:
-        home = self._cluster / self._place
-        old = _place_in(home, self._place)
-        if old is not None and old != prepared.place:
-            changed = announce_move(self._cluster, prepared.place)
-            changed += announce_to_clients(self._cluster, old, prepared.place)
-            for file in changed:
-                say(f"wrote the new address into {file}")
-            say("copy the changed files to their hosts and programs: running nodes know already")
-        if self._wanted.folder is None:
-            self._until_ended(home)
-            running = node_pid(prepared.folder) is not None
-            former = settle(self._cluster, self._place, prepared.folder, running=running)
-            say(f"{home} is the new node's now" + (f"; the former one is {former}" if former else ""))
-        self._tell({"place": self._place, "state": "done", "node_id": self._look().node_id})
-
-    def _until_ended(self, home: Path) -> None:
-        """The process that was replaced ends by itself; its folder is left to it until then."""
-        deadline_s = self._clock_s() + ENDED_S
-        while node_pid(home) is not None and self._clock_s() < deadline_s:
-            self._sleep(_POLL_S)
-
-    def _tell(self, result: dict[str, Any]) -> None:
-        if self._wanted.as_json:
-            write_json(result)
-        elif result["state"] == "done":
-            write_line(f"{self._place} is filled by node {result['node_id']}")
-        else:
-            write_line(f"{self._place} waits for its new process, {result['folder']}")
-
-
-def _place_in(folder: Path, name: str) -> NodeSpec | None:
-    if not (folder / NODE_FILE).is_file():
-        return None
-    places = load_node(folder).settings.node.places
-    return next((place for place in places if place.name == name), None)
-
+EXIT_WAIT_S = 10.0
+POLL_S = 0.3
+ANNOUNCEMENTS_MAX = 10
 
 app = new_app()
 
@@ -275,33 +60,266 @@ app = new_app()
 def replace(
     node: Annotated[str, typer.Option("--node", metavar="N", help="The node: 2 or node-2.")],
     host: Annotated[
-        str | None, typer.Option("--host", metavar="HOST", help="Where the place moves to; none: it stays.")
+        str | None,
+        typer.Option("--host", metavar="HOST", help="Move the node to this host, with the same ports."),
     ] = None,
     folder: Annotated[
         Path | None,
-        typer.Option(
-            "--dir", metavar="DIR", help="The folder to prepare. [default: replacements/node-N here]"
-        ),
+        typer.Option("--dir", metavar="DIR", help="The directory to prepare. Default: under replacements/."),
     ] = None,
-    begin: Annotated[
+    start: Annotated[
         bool, typer.Option("--start", help="Start the new node on this machine, detached.")
     ] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Take a replacement back, up to its swap.")] = False,
-    wait: Annotated[
-        bool, typer.Option("--wait/--no-wait", help="Follow it until the new process votes.")
-    ] = True,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Cancel a replacement whose node does not vote yet.")
+    ] = False,
+    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the new node votes.")] = True,
     reason: Reason = "",
     yes: Yes = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Prepare a new node for a place, say how to start it (or start it), and show join, catch-up and swap.
+    """Replace a node or move it to another host.
 
-    Run again it goes on where it stood. For a node whose folder and disk are whole, starting it is enough.
+    Prepares a node directory, pushes it if admin.toml has an SSH target, and shows the new node's progress.
+    Run it again to resume. A node whose directory is intact needs no replacement: start it.
     """
     as_json = wants_json(output)
-    access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
-    wanted = Wanted(node, host, folder, reason, start=begin, undo=undo, wait=wait, yes=yes, as_json=as_json)
-    command = Replace(access, cluster, wanted)
-    return command.undo() if undo else command.run()
+    access, root = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
+    cluster, name = ClusterDirectory(root), find_node(access, node)[0]
+    with cluster.lock():
+        job = Replacement(access, cluster, name, folder)
+        joined = False
+        if undo:
+            job.undo(reason)
+        else:
+            joined = job.begin(host, reason, start=start, yes=yes)
+    result: dict[str, object]
+    if undo:
+        result, text = {"state": "undone"}, f"the replacement of {name} is cancelled"
+    elif joined or wait:
+        if not joined:
+            job.wait(as_json=as_json)  # Without the lock, so that another terminal can run --undo.
+        with cluster.lock():
+            node_id = job.finish()
+        result, text = {"state": "done", "node_id": node_id}, f"{name} is replaced; its node id is {node_id}"
+    else:
+        result = {"state": "announced", "folder": str(job.directory)}
+        text = f"{name} is ready to start; afterwards, run this command again without --no-wait"
+    if as_json:
+        write_json({"place": name, **result})
+    else:
+        write_line(text)
+    return ExitCode.DONE
+
+
+class Replacement:
+    """The replacement of one node. All methods except `wait` need the lock of the cluster directory."""
+
+    def __init__(
+        self, access: AdminAccess, cluster: ClusterDirectory, name: str, directory: Path | None
+    ) -> None:
+        self._access, self._cluster, self._name = access, cluster, name
+        self._leader = LeaderClient(access)
+        self._route = f"/v1/members/{name}/replace"
+        self._home = cluster.root / name
+        unfinished = replacement.unfinished_replacements(cluster).get(name)
+        if directory and unfinished and directory.resolve() != unfinished.resolve():
+            raise usage_error(
+                f"a replacement is already prepared in {unfinished}", hint="resume it, or use --undo"
+            )
+        self.directory = unfinished or directory or replacement.default_folder(cluster.root, name)
+
+    def begin(self, host: str | None, reason: str, *, start: bool, yes: bool) -> bool:
+        """Check, prepare, announce and deliver the new node. Return whether it has already joined."""
+        cluster, resuming = self._cluster, self.directory.exists()
+        voter, change = self._membership()
+        spec, old = (
+            replacement.plan_addresses(cluster.root, self._name, self.directory, host),
+            self._old_node(),
+        )
+        target = None if start else ssh_targets(cluster.root).get(self._name)
+        if target and old and old.spec != spec:
+            destination = replacement.moved_ssh_destination(
+                target.destination, parse_address(spec.admin).host
+            )
+            target = target._replace(destination=destination)
+        if (
+            start
+            and old
+            and old.spec == spec
+            and node_pid(self._home) is not None
+            and node_pid(self.directory) is None
+        ):
+            hint = f"stop it first with `ticketing node stop --node {self._name}`, or move it with --host"
+            raise CommandFailed(f"{self._name} is running on this machine with the same addresses", hint=hint)
+        if not resuming:
+            self._check_new(target, yes=yes)
+        if not resuming or self._name not in cluster.operations.replacements:
+            relative = os.path.relpath(self.directory.resolve(), cluster.root.resolve())
+            cluster.operations.replacements[self._name] = PendingReplacement(relative, voter.node_id)
+        if not resuming:
+            command = OperatorCommand(
+                command_id=new_id(), who=operator(), why=reason or "ticketing node replace"
+            )
+            replacement.prepare(cluster.root, spec, self.directory, command)
+        elif old:
+            replacement.refresh_credentials(cluster, old, self.directory)
+        cluster.commit()
+        try:
+            joined = not self._is_ours(change) and self._announce() and change is None
+        except AdminError:
+            if not resuming:
+                self._discard()
+            raise
+        say(f"{'resuming' if resuming else 'prepared'} {self.directory}")
+        if target:
+            node = load_node(self.directory)
+            plan = plan_host(cluster, node, target)
+            if not joined:
+                add_initial_state(plan, REPLACE)
+            push(cluster, [plan])
+        if not joined and node_pid(self.directory) is None:
+            self._start(spec, target, here=start)
+        return joined
+
+    def wait(self, *, as_json: bool) -> None:
+        """Print progress until the new process is the voter."""
+        old_id = self._cluster.operations.replacements[self._name].old_node_id
+        command = replacement.read_command(self.directory)
+        runs_here = node_pid(self.directory) is not None
+        last_line, reannounced = "", 0
+        while self.directory.exists():
+            voter, change = self._membership()
+            if change is None:
+                # A new leader forgets the announcement, and a mere restart of the old node also changes the voter.
+                # So a new voter counts only if it names our command, or if the leader takes no new announcement.
+                ours = command is not None and voter.command_id == command.command_id
+                if ours or (reannounced and voter.node_id not in (None, old_id)) or self._announce():
+                    return
+            elif (line := describe_change(change)) != last_line:
+                last_line = line
+                if as_json:
+                    write_json(change)
+                else:
+                    say(line)
+            reannounced = reannounced + 1 if change is None else 0
+            if reannounced > ANNOUNCEMENTS_MAX:
+                hint = "clean up with --undo, then start again"
+                raise CommandFailed("the leader no longer expects this replacement", hint=hint)
+            if runs_here and node_pid(self.directory) is None:
+                hint = "fix the cause and run this again with --start, or cancel with --undo"
+                raise CommandFailed(f"the new process exited:\n{last_lines(self.directory / LOG)}", hint=hint)
+            time.sleep(POLL_S)
+
+    def finish(self) -> str | None:
+        """Record the new node in the cluster directory and on the other hosts. Return its node id."""
+        cluster, old = self._cluster, self._old_node()
+        if self._name not in cluster.operations.replacements:
+            raise CommandFailed(
+                "another command finished or cancelled this replacement", hint="run `ticketing status`"
+            )
+        new, node_id = load_node(self.directory), self._membership()[0].node_id
+        if (result := reload_node(new, "node replaced")).outcome in ("elsewhere", "refused"):
+            hint = f"copy the files of {self.directory}, except state/, to its host and run this again"
+            raise CommandFailed(f"the new {self._name} has outdated credentials: {result.detail}", hint=hint)
+        if old and old.spec != new.spec:
+            self._push_to_others()  # Records the hosts' files as ours before the local ones change.
+            cluster.commit(replacement.address_changes(cluster, old.spec, new))
+            say("updated the address in all local files; give client.toml to applications when convenient")
+        self._push_to_others()
+        if self.directory.absolute().parent == cluster.root / REPLACEMENTS_FOLDER:
+            _wait_for_exit(self._home)
+            running = node_pid(self.directory) is not None
+            if former := replacement.adopt(cluster.root, self._name, self.directory, running=running):
+                say(f"{self._home} now holds the new node; the old directory is {former}")
+        del cluster.operations.replacements[self._name]
+        cluster.commit()
+        return node_id
+
+    def undo(self, reason: str) -> None:
+        """Cancel the replacement and delete its directory. A process that was started for it exits by itself."""
+        command = replacement.read_command(self.directory)
+        body = {"command_id": command.command_id if command else "", "reason": reason}
+        try:
+            self._leader.post(self._route, body, method="DELETE")
+        except AdminError as error:
+            # An interrupted --undo has reached the leader but has not deleted the directory.
+            if not re.search(r"undone already|already (been )?(undone|cancelled)", str(error)):
+                raise
+        if command and _wait_for_exit(self.directory):
+            self._discard()
+
+    def _check_new(self, target: ssh.Target | None, *, yes: bool) -> None:
+        if target and ssh.inspect(target, (), STATE_FOLDER).state:
+            hint = "if that node is intact, start it and it rejoins; otherwise move the directory away on the host"
+            raise CommandFailed(f"{target} already holds a node's state", hint=hint)
+        try:
+            call(self._access, dict(self._access.nodes)[self._name], "GET", "/livez", timeout_s=1.0)
+        except AdminError:
+            return
+        confirm(f"{self._name} is running. It will be removed when its replacement has caught up.", yes=yes)
+
+    def _old_node(self) -> LoadedNode | None:
+        """Return None if an interrupted `finish` has already moved the directory."""
+        return load_node(self._home) if (self._home / NODE_FILE).is_file() else None
+
+    def _membership(self) -> tuple[Member, dict[str, object] | None]:
+        """Return the node's current voter, and the membership change in progress as the leader reports it."""
+        body = self._leader.get("/v1/members")
+        voters = (m for m in parse(Members, body).members if m.place == self._name and m.role == "voter")
+        changes = (change for change in objects(body.get("changes")) if change.get("place") == self._name)
+        return next(voters, Member()), next(changes, None)
+
+    def _is_ours(self, change: dict[str, object] | None) -> bool:
+        command = replacement.read_command(self.directory)
+        return command is not None and parse(Change, change).command_id == command.command_id
+
+    def _announce(self) -> bool:
+        """Tell the leader to expect the new process. Return whether the command has already been used."""
+        spec, command = load_node(self.directory).spec, replacement.read_command(self.directory)
+        if command is None:
+            return True
+        body = {"client": spec.client, "peer": spec.peer, "admin": spec.admin, "reason": command.why}
+        try:
+            self._leader.post(self._route, body | {"id": command.command_id})
+        except AdminError as error:
+            # The API has one error code for all refusals.
+            if error.code == "no_replace" and "command" in str(error) and "already" in str(error):
+                return True
+            raise
+        return self._membership()[0].command_id == command.command_id
+
+    def _start(self, spec: NodeSpec, target: ssh.Target | None, *, here: bool) -> None:
+        host = parse_address(spec.client).host
+        if here:
+            say(f"started process {start_detached(self.directory)}; its log is {self.directory / LOG}")
+        elif target:
+            say(f"start it on {host}: systemctl enable --now ticketing@{self._name}")
+        elif is_loopback(host):
+            say(f"start it with --start, or run: ticketing node start --config {self.directory}")
+        else:
+            say(f"copy it to {host} and run there: ticketing node start --config {self.directory.name}")
+
+    def _push_to_others(self) -> None:
+        # Running nodes learn a new address from the leader and need the file only at their next start.
+        for node in self._cluster.all_nodes():
+            try:
+                if node.name != self._name:
+                    push(self._cluster, plan_push(self._cluster, [node]))
+            except (CommandFailed, ConfigError) as error:
+                warn(f"{error}; update {node.name} later with `ticketing config push`")
+
+    def _discard(self) -> None:
+        # Renamed first, so that an interruption cannot leave half a directory under the old name.
+        shutil.rmtree(self.directory.rename(self.directory.with_name(f".{self.directory.name}.{new_id()}")))
+        self._cluster.operations.replacements.pop(self._name, None)
+        self._cluster.commit()
+
+
+def _wait_for_exit(directory: Path) -> bool:
+    deadline_s = time.monotonic() + EXIT_WAIT_S
+    while node_pid(directory) is not None and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+    return node_pid(directory) is None

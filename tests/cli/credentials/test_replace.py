@@ -1,0 +1,190 @@
+"""`node replace`."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.cli.credentials.hosts import INTERRUPTED, NODES, trusts
+from ticketing.admin.errors import AdminError
+from ticketing.config.credentials.certificate_files import host_names
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.replacement import (
+    adopt,
+    default_folder,
+    moved_ssh_destination,
+    prepare,
+    read_command,
+    unfinished_replacements,
+)
+from ticketing.config.edit import set_values
+from ticketing.config.load import load_node
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.node.settings import OperatorCommand
+from ticketing.server.state_dir import StateLock
+
+REPLACE = "node replace --node 2 --yes"
+MODULE = "ticketing.cli.commands.node.replace"
+
+
+def test_prepare_then_resume(hosts):
+    prepared = Path(hosts.run(f"{REPLACE} --no-wait --reason disk")["folder"])
+    command = read_command(prepared)
+    assert command.why == hosts.leader.announced["node-2"]["reason"] == "disk"
+    assert [path.name for path in (prepared / "state").iterdir()] == ["replace.json"]
+    assert {path.stat().st_mode & 0o777 for path in prepared.rglob("*.*")} == {0o600}
+    assert hosts.run("node replace --node 2") == {"place": "node-2", "state": "done", "node_id": "4"}
+    assert '"state": "announced"' in hosts.output
+    assert hosts.leader.used == {command.command_id}
+    assert (hosts.root / "node-2/state/record.json").exists()
+    assert len(list(hosts.root.glob("former/node-2-*/state/permit.json"))) == 1
+
+
+@pytest.mark.parametrize("options", ["", "--dir elsewhere"])
+def test_move_updates_every_file_and_host(make_hosts, options):
+    hosts = make_hosts("ssh")
+    hosts.ssh_down.add("b.example")
+    hosts.run(f"{REPLACE} --host d.example --no-wait {options}")
+    hosts.leader.join()
+    hosts.leader.voters["node-2"] |= {"node_id": "5", "command_id": ""}  # It has also restarted since.
+    hosts.run(REPLACE)
+    assert "d.example:5225" in read_client_file(hosts.root / "client.toml").addrs
+    assert read_admin_file(hosts.root / "admin.toml").entries[1][1:3] == ("d.example:7225", "root@d.example")
+    assert {load_node(hosts.directories[name]).settings.node.places[1].peer for name in NODES} == {
+        "d.example:6225"
+    }
+    assert set(host_names(hosts.running["node-2"].certificate)) == {"b.example", "d.example"}
+    assert [row["changed"] for row in hosts.run("config push")["nodes"]] == [[]] * 3
+
+
+def test_new_host_is_checked_first(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.ssh_down.add("d.example")
+    hosts.refuses(f"{REPLACE} --host d.example", 1)
+    hosts.refuses(REPLACE, 1)  # The old host still has the node's state.
+    assert not hosts.leader.announced
+
+
+def test_start_next_to_the_running_node_changes_nothing(hosts):
+    running = StateLock(hosts.root / "node-2/state")
+    hosts.refuses(f"{REPLACE} --start", 1)
+    running.release()
+    assert not hosts.leader.announced
+
+
+@pytest.mark.parametrize("options", ["", "--dir elsewhere"])
+def test_unfinished_replacement_blocks_credential_changes(hosts, options):
+    hosts.run(f"{REPLACE} --no-wait {options}")
+    for command in (
+        "token add",
+        "token remove --old --yes",
+        "token rotate",
+        "cert add-ca",
+        "cert rotate --ca",
+    ):
+        hosts.refuses(command, 9)
+    hosts.run(f"{REPLACE} --undo", INTERRUPTED, kill_after=0)
+    assert hosts.run(f"{REPLACE} --undo")["state"] == "undone"
+    hosts.run("token add")
+
+
+def test_resuming_a_stale_directory_does_not_revive_credentials(hosts):
+    """Earlier versions allowed rotations while a prepared directory existed."""
+    prepared = Path(hosts.run(f"{REPLACE} --no-wait")["folder"])
+    prepared.rename("hidden")
+    (hosts.root / "operations.json").unlink()
+    for command in (
+        "token rotate",
+        "token rotate --kind peer",
+        "token rotate --kind admin",
+        "cert rotate --ca",
+    ):
+        hosts.run(f"{command} --yes")
+    Path("hidden").rename(prepared)
+    hosts.run(REPLACE)
+    old, new = hosts.running["node-1"], hosts.running["node-2"]
+    assert hosts.directories["node-2"] == prepared
+    assert (new.secrets, new.cas) == (old.secrets, old.cas)
+    assert trusts(old.cas, new.certificate)
+
+
+def test_restart_of_the_old_node_is_not_mistaken_for_the_replacement(hosts):
+    get = hosts.leader.get
+
+    def new_leader_after_a_restart(path):
+        if hosts.leader.polls == 2:
+            hosts.leader.get, hosts.leader.announced = get, {}
+            hosts.leader.voters["node-2"]["node_id"] = "9"
+        return get(path)
+
+    hosts.leader.get = new_leader_after_a_restart
+    assert hosts.run(REPLACE)["node_id"] == "4"
+
+
+def test_wait_ends_if_the_leader_does_not_keep_the_announcement(hosts):
+    hosts.leader.post = lambda *_: None  # A cached response, after someone else has undone the command.
+    hosts.run(REPLACE, 1)
+
+
+def test_completed_replacement_cannot_be_undone(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run(f"{REPLACE} --host d.example --no-wait")
+    hosts.leader.join()
+    hosts.refuses(f"{REPLACE} --undo", 1)
+
+
+def test_refusals_leave_nothing_behind(hosts):
+    hosts.refuses("node replace --node 2", 2)  # Not confirmed.
+    for options in ("--host 0.0.0.0", "--host a:1", "--host d.example", "--dir ticketing-cluster/ca"):
+        hosts.refuses(f"{REPLACE} {options}", 2)
+    hosts.leader.error = AdminError("no_replace", "node-3 is not responding")
+    hosts.refuses(REPLACE, 1)
+    (hosts.root / "ca/ca.key").unlink()
+    hosts.refuses(REPLACE, 2)
+    shutil.rmtree(hosts.root / "node-2")
+    hosts.refuses(REPLACE, 2)
+
+
+def test_exit_of_the_new_process_is_reported_with_its_log(hosts, monkeypatch):
+    pids = []
+
+    def start(directory):
+        (directory / "node.log").write_text("disk on fire\n")
+        pids.append(7)
+
+    monkeypatch.setattr(f"{MODULE}.start_detached", start)
+    monkeypatch.setattr(f"{MODULE}.node_pid", lambda _: pids.pop() if pids else None)
+    hosts.run(f"{REPLACE} --start", 1)
+    assert "disk on fire" in hosts.output
+
+
+def test_secret_files_are_copied(hosts):
+    (hosts.root / "tokens").write_text(hosts.token())
+    set_values(
+        hosts.root / "node-2/node.toml",
+        {"secrets.client_tokens": [], "secrets.client_tokens_file": "../tokens"},
+    )
+    hosts.run(REPLACE)
+    assert hosts.accepted() == ((hosts.root / "node-2/tokens").read_text(),)
+
+
+def test_repeated_replacements_keep_each_old_directory(hosts):
+    home = hosts.root / "node-2"
+    (home / "mark").write_text("0")
+    for number, running in enumerate((True, True, False, True), start=1):
+        target = default_folder(hosts.root, "node-2")
+        prepare(
+            hosts.root, load_node(home).spec, target, OperatorCommand(command_id="c", who="me", why="test")
+        )
+        assert default_folder(hosts.root, "node-2") == target
+        (target / "mark").write_text(str(number))
+        former = adopt(hosts.root, "node-2", target, running=running)
+        assert [int((path / "mark").read_text()) for path in (former, home)] == [number - 1, number]
+        assert not unfinished_replacements(ClusterDirectory(hosts.root))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [("b", "d"), ("me@b", "me@d"), ("ssh://me@[::1]:2222", "ssh://me@d:2222")]
+)
+def test_moved_node_keeps_its_ssh_user_and_port(old, new):
+    assert moved_ssh_destination(old, "d") == new

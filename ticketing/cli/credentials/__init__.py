@@ -1,0 +1,1 @@
+"""Rotate credentials on running nodes and verify each step by fingerprint."""

@@ -1,0 +1,67 @@
+"""The steps of certificate and CA rotation. Importing this module loads `cryptography`."""
+
+from __future__ import annotations
+
+from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.reload import local_fingerprints, node_status
+from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
+from ticketing.cli.errors import CommandFailed, ExitCode
+from ticketing.cli.remote.push import plan_push, push
+from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
+from ticketing.config.credentials.certificate_files import is_issued_by, renew_certificates, signing_ca
+from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+
+
+def require_loaded(cluster: ClusterDirectory, kind: str) -> None:
+    """Check that every node has loaded the local `certificate` or `authorities`."""
+    errors = []
+    for node in cluster.all_nodes():
+        try:
+            if node_status(node).process.loaded.get(kind) != local_fingerprints(node)[kind]:
+                errors.append(f"{node.name} has not loaded the files of the previous step")
+        except AdminError as error:
+            errors.append(f"{node.name}: {error}")
+    if errors:
+        hint = "run `ticketing config push`, or copy each node's tls/ directory to its host"
+        raise CommandFailed("; ".join(errors), ExitCode.UNHEALTHY, hint=hint)
+
+
+def advance_renewal(cluster: ClusterDirectory, _confirmed: bool) -> Progress:
+    """Give every node a new key and certificate. This also works after the old ones have expired."""
+    if "certificate" not in cluster.operations.rotations:
+        changes = renew_certificates(cluster.nodes(), signing_ca(cluster.root))
+        # Checks the hosts, and records their files as ours before the local ones change.
+        push(cluster, [plan for plan in plan_push(cluster, cluster.nodes()) if not plan.changed])
+        cluster.operations.rotations["certificate"] = Rotation()
+        cluster.commit(changes)
+    distribute(cluster, "Installing new certificates")
+    del cluster.operations.rotations["certificate"]
+    cluster.commit()
+    return Progress()
+
+
+def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
+    """Run a CA rotation until it is complete or must wait for applications."""
+    require_no_replacement(cluster)
+    rotation = cluster.operations.rotations.get("ca")
+    if rotation is None or next_ca(cluster.root):
+        name, changes = add_ca(cluster)
+        if rotation is None or rotation.new != name:
+            distribute(cluster, "Checking the nodes")
+            rotation = cluster.operations.rotations["ca"] = Rotation(new=name)
+        cluster.commit(changes)
+        distribute(cluster, f"Trusting CA {name}")
+        if not (confirmed and rotation.announced):
+            rotation.announced = True
+            cluster.commit()
+            return Progress(name, cluster.root / CA_BUNDLE)
+        cluster.commit(use_ca(cluster)[1])
+    ca = signing_ca(cluster.root)
+    # `cert use-ca --dir NODE` may have reissued only one certificate.
+    cluster.commit(renew_certificates([node for node in cluster.nodes() if not is_issued_by(node, ca)], ca))
+    distribute(cluster, "Installing certificates from the new CA")
+    cluster.commit(remove_old_cas(cluster)[1])
+    distribute(cluster, "Removing the old CA")
+    del cluster.operations.rotations["ca"]
+    cluster.commit()
+    return Progress(rotation.new)

@@ -1,0 +1,83 @@
+"""Reload running nodes and compare what they have loaded with the local files.
+
+A node reloads the files on its own host, so only the fingerprints that it reports show whether a change arrived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, NamedTuple
+
+from ticketing.admin.client import AdminAccess, call
+from ticketing.admin.errors import AdminError
+from ticketing.admin.leader import new_id
+from ticketing.admin.models import NodeStatus, ProcessStatus, parse
+from ticketing.cli.errors import ExitCode, warn
+from ticketing.config.load import LoadedNode
+from ticketing.inputs.values import parse_token
+from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
+
+
+class ReloadResult(NamedTuple):
+    """How one node responded. The fields are JSON keys of the commands' output."""
+
+    place: str
+    outcome: Literal["reloaded", "elsewhere", "unknown", "unreachable", "refused"]
+    """`elsewhere`: the node's files differ from the local ones. `unknown`: it does not report fingerprints."""
+    detail: str = ""
+
+
+def local_fingerprints(node: LoadedNode) -> dict[str, list[str]]:
+    """Return the fingerprints that a node reports after it loads the local files."""
+    return loaded_secrets(node.settings) | loaded_certificates(node.settings.tls)
+
+
+def node_status(node: LoadedNode) -> NodeStatus:
+    """Fetch the status of the node that a file configures, or raise `AdminError`."""
+    return parse(NodeStatus, _call(node, "GET", "/v1/status"))
+
+
+def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
+    """Ask a node to reload its credentials. `reason` goes to its audit log."""
+    try:
+        loaded = parse(
+            ProcessStatus, _call(node, "POST", "/v1/reload", {"id": new_id(), "reason": reason})
+        ).loaded
+    except AdminError as error:
+        return ReloadResult(
+            node.name, "unreachable" if error.code in ("unreachable", "tls") else "refused", str(error)
+        )
+    if not loaded:
+        return ReloadResult(node.name, "unknown", "this version does not report its credentials")
+    if differing := [kind for kind, local in local_fingerprints(node).items() if loaded.get(kind) != local]:
+        return ReloadResult(
+            node.name, "elsewhere", f"its files differ from the local ones in {', '.join(differing)}"
+        )
+    return ReloadResult(node.name, "reloaded")
+
+
+def report_reloads(results: Sequence[ReloadResult]) -> int:
+    """Warn about each node that has not loaded the local files, and return the exit code."""
+    for name, outcome, detail in results:
+        if outcome == "refused":
+            warn(f"{name} did not reload: {detail}")
+        elif outcome != "reloaded":
+            warn(
+                f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
+            )
+    return ExitCode.FAILURE if any(result.outcome == "refused" for result in results) else ExitCode.DONE
+
+
+def _call(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:
+    """Try each admin token of the node's file, because the running node may not have all of them."""
+    tls = "off" if node.settings.tls is None else str(node.tls.ca)
+    failure = AdminError("unauthorized", f"{node.file} has no admin token")
+    for token in node.settings.admin_tokens:
+        access = AdminAccess(((node.name, node.spec.admin),), parse_token(token), tls)
+        try:
+            return call(access, node.spec.admin, method, path, body)
+        except AdminError as error:
+            if error.code != "unauthorized":
+                raise
+            failure = error
+    raise failure

@@ -1,0 +1,1 @@
+"""Copy node directories to their hosts over SSH."""

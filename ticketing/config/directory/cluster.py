@@ -1,0 +1,127 @@
+"""A cluster directory as operator commands see it: its nodes and the operations in progress."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import msgspec
+
+from ticketing.config.directory.find import node_files
+from ticketing.config.directory.journal import Changes, commit, lock_directory
+from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import (
+    ADMIN_FILE,
+    AUTHORITY_FOLDER,
+    CLIENT_FILE,
+    CLUSTER_FOLDER,
+    NODE_FILE,
+    OPERATIONS_FILE,
+)
+from ticketing.inputs.problems import config_error
+from ticketing.inputs.values import parse_node_name
+
+
+class Rotation(msgspec.Struct):
+    """An unfinished rotation. Credentials are named by fingerprint."""
+
+    old: str = ""
+    new: str = ""
+    announced: bool = False
+    """Whether the operator has been told to give applications the new file."""
+
+
+class PendingReplacement(msgspec.Struct):
+    """An unfinished `node replace`."""
+
+    directory: str
+    """The prepared node directory, relative to the cluster directory."""
+    old_node_id: str | None
+
+
+class PushHistory(msgspec.Struct):
+    """What this directory has pushed to one node."""
+
+    digests: list[str] = msgspec.field(default_factory=list)
+    """Recent file contents, newest first. A push overwrites only these."""
+    installed: bool = False
+    """Whether a push has completed. After that, the bootstrap permit is never sent again."""
+
+
+class Operations(msgspec.Struct):
+    """The content of `operations.json`. It holds no secrets."""
+
+    rotations: dict[str, Rotation] = msgspec.field(default_factory=dict)
+    """Keyed by `client`, `peer`, `admin`, `certificate` or `ca`."""
+    replacements: dict[str, PendingReplacement] = msgspec.field(default_factory=dict)
+    pushes: dict[str, PushHistory] = msgspec.field(default_factory=dict)
+
+
+class ClusterDirectory:
+    """A cluster directory, or one node directory in it. Nodes are read from disk on every call."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path.absolute()
+        parent = self.path.parent
+        in_cluster = any((parent / name).exists() for name in (CLIENT_FILE, ADMIN_FILE, AUTHORITY_FOLDER))
+        self.root = parent if in_cluster and (path / NODE_FILE).is_file() else self.path
+        self.operations = self._read_operations()
+        """Callers modify this under the lock, and `commit` saves it."""
+
+    @classmethod
+    def find(cls, path: Path | None, environment: Mapping[str, str]) -> ClusterDirectory:
+        """Open `path`, or else search `TICKETING_CONFIG`, the working directory and `./ticketing-cluster`."""
+        if path is None and (named := environment.get("TICKETING_CONFIG")):
+            path = Path(named) if Path(named).is_dir() else Path(named).parent
+        candidates = [path] if path is not None else [Path.cwd(), Path.cwd() / CLUSTER_FOLDER]
+        # A stray node directory in the working directory must not hide ./ticketing-cluster.
+        candidates.sort(
+            key=lambda item: not any((item / name).exists() for name in (NODE_FILE, CLIENT_FILE, ADMIN_FILE))
+        )
+        for candidate in candidates:
+            if _node_paths(candidate):
+                return cls(candidate)
+        raise config_error(
+            f"found no {NODE_FILE} in {' or '.join(map(str, candidates))}, nor in a subdirectory",
+            hint="pass a node or cluster directory with --dir",
+        )
+
+    def nodes(self, only: str | None = None) -> list[LoadedNode]:
+        """Load the nodes under `path`, or only the one that `--node` names."""
+        nodes = [load_node(file) for file in _node_paths(self.path)]
+        if only is None:
+            return nodes
+        if selected := [node for node in nodes if node.name == parse_node_name(only)]:
+            return selected
+        raise config_error(f"there is no {parse_node_name(only)} in {self.path}", key="--node")
+
+    def all_nodes(self) -> list[LoadedNode]:
+        """Load every node of the cluster directory, even if `path` selects one."""
+        return [load_node(file) for file in _node_paths(self.root)]
+
+    @contextlib.contextmanager
+    def lock(self) -> Iterator[None]:
+        """Exclude other commands. Anything that was read before taking the lock may be stale."""
+        with lock_directory(self.root):
+            self.operations = self._read_operations()
+            yield
+
+    def commit(self, changes: Changes | None = None) -> None:
+        """Write `changes` and `operations` as one unit."""
+        content = None if self.operations == Operations() else msgspec.json.encode(self.operations)
+        commit(self.root, {**(changes or {}), self.root / OPERATIONS_FILE: content})
+
+    def _read_operations(self) -> Operations:
+        path = self.root / OPERATIONS_FILE
+        try:
+            return msgspec.json.decode(read_bytes(path), type=Operations) if path.exists() else Operations()
+        except (msgspec.DecodeError, RecursionError) as error:
+            hint = "restore it, or delete it to forget unfinished rotations and earlier pushes"
+            raise config_error(f"is damaged: {error}", file=path, hint=hint) from None
+
+
+def _node_paths(directory: Path) -> list[Path]:
+    own = directory / NODE_FILE
+    return [own] if own.is_file() else list(node_files(directory).values())

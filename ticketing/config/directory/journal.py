@@ -1,0 +1,103 @@
+"""Change several files of a cluster directory as one unit.
+
+A change is written to a journal before any file is touched. If the command dies, the next command that locks the
+directory completes the change. It is never rolled back, because running nodes may already have loaded part of it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from ticketing.config.directory.ownership import permissions_for, user_name
+from ticketing.config.edit import replace_file
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import JOURNAL_FILE
+from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.server.state_dir import write_atomically
+
+Changes = dict[Path, bytes | None]
+"""The new content of each file. None deletes the file."""
+
+
+class _Entry(msgspec.Struct):
+    path: str
+    """Relative to the journal, so that a copy of the directory never changes the original."""
+    digest_before: str
+    content: bytes | None
+
+
+def digest(content: bytes | None) -> str:
+    """Return the SHA-256 of a file's content in hex, or `absent` for a missing file."""
+    return "absent" if content is None else hashlib.sha256(content).hexdigest()
+
+
+@contextlib.contextmanager
+def lock_directory(root: Path) -> Iterator[None]:
+    """Exclude other commands from the directory, and complete an interrupted change."""
+    descriptor = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise config_error(
+                "is being changed by another command", file=root, hint="retry when it has finished"
+            ) from None
+        if (root / JOURNAL_FILE).exists():
+            _apply(root, _read_journal(root / JOURNAL_FILE))
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def commit(root: Path, changes: Changes) -> None:
+    """Apply `changes`. The caller holds the lock. If any file is not writable, nothing is changed."""
+    entries = []
+    for path, content in {path.resolve(): content for path, content in changes.items()}.items():
+        if (before := _current_digest(path)) != digest(content):
+            permissions_for(path)
+            entries.append(_Entry(os.path.relpath(path, root.resolve()), before, content))
+    if len(entries) > 1:
+        write_atomically(root / JOURNAL_FILE, msgspec.json.encode(entries))
+    _apply(root, entries)
+
+
+def _read_journal(path: Path) -> list[_Entry]:
+    # A journal can name any path, so replaying another user's would lend that user our privileges.
+    if (owner := path.lstat().st_uid) != os.geteuid():
+        hint = f"run the command again as {user_name(owner)}"
+        raise config_error("records an interrupted change by another user", file=path, hint=hint)
+    hint = f"restore that file, or delete {path} and check the result with `ticketing doctor`"
+    try:
+        entries = msgspec.json.decode(path.read_bytes(), type=list[_Entry])
+    except msgspec.DecodeError as error:
+        raise config_error(f"is damaged: {error}", file=path, hint=hint) from None
+    for entry in entries:
+        file = path.parent / entry.path
+        if _current_digest(file) not in (entry.digest_before, digest(entry.content)):
+            raise config_error("was edited after a change to it was interrupted", file=file, hint=hint)
+    return entries
+
+
+def _apply(root: Path, entries: list[_Entry]) -> None:
+    try:
+        for entry in entries:
+            if entry.content is None:
+                (root / entry.path).unlink(missing_ok=True)
+            else:
+                replace_file(root / entry.path, entry.content)
+    except ConfigError as error:
+        raise ConfigError(
+            error.problems, "fix this and run the command again to complete the change"
+        ) from None
+    (root / JOURNAL_FILE).unlink(missing_ok=True)
+
+
+def _current_digest(path: Path) -> str:
+    return digest(read_bytes(path) if path.exists() else None)
