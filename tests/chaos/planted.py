@@ -21,7 +21,7 @@ from tests.mutants.catalog import MUTANTS
 from tests.mutants.mutant import Mutant
 from tests.mutants.search import ROOT
 
-NEEDED = ("ticketing", "tests", "deploy", "pyproject.toml")
+NEEDED = ("ticketing", "tests", "pyproject.toml")
 SHARED = (
     "expires-early",
     "extension-not-counted",

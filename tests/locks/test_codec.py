@@ -13,7 +13,7 @@ TOKENS = st.integers(0, (1 << 62) - 1)
 LEASES = st.integers(0, 250)
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=64)
 KEYS = st.binary(max_size=128)
-TURNS = st.builds(
+CHANGES = st.builds(
     ChangeOwner,
     key=KEYS,
     expect=TOKENS,
@@ -24,18 +24,18 @@ TURNS = st.builds(
     renewal=st.integers(-1, 1 << 40),
 )
 COMMANDS = st.one_of(
-    TURNS,
+    CHANGES,
     st.builds(Extend, key=KEYS, expect=TOKENS, lease=LEASES),
     st.builds(Cancel, owners=st.lists(NUMBERS, max_size=20).map(tuple)),
-    st.builds(Revoke, command_id=TEXTS, turn=TURNS, who=TEXTS, why=TEXTS),
+    st.builds(Revoke, command_id=TEXTS, turn=CHANGES, who=TEXTS, why=TEXTS),
 )
 
-TURN = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
+CHANGE = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
 
 
 @given(st.lists(COMMANDS, max_size=8))
 @settings(max_examples=100)
-def test_an_entry_is_read_back_as_it_was_written(commands: list[LockCommand]) -> None:
+def test_entry_round_trip(commands: list[LockCommand]) -> None:
     data = encode_commands(commands)
     assert decode_commands(data) == commands
     assert decode_commands(memoryview(data)) == commands
@@ -43,7 +43,7 @@ def test_an_entry_is_read_back_as_it_was_written(commands: list[LockCommand]) ->
 
 @given(st.lists(COMMANDS, min_size=1, max_size=8), st.sampled_from([1, 20]))
 @settings(max_examples=100)
-def test_size_of_never_tells_less_than_an_entry_takes(commands: list[LockCommand], times: int) -> None:
+def test_size_of_is_an_upper_bound(commands: list[LockCommand], times: int) -> None:
     commands = commands * times
     assert len(encode_commands(commands)) <= ENTRY_OVERHEAD_MAX + sum(map(size_of, commands))
 
@@ -69,26 +69,26 @@ def test_size_of_holds_for_the_largest_values(command: LockCommand) -> None:
     assert len(encode_commands([command] * 100)) <= ENTRY_OVERHEAD_MAX + 100 * size_of(command)
 
 
-def test_size_of_is_near_for_what_is_usual() -> None:
-    assert size_of(TURN) <= len(msgspec.msgpack.encode(TURN)) + 32
+def test_size_of_is_tight_for_typical_commands() -> None:
+    assert size_of(CHANGE) <= len(msgspec.msgpack.encode(CHANGE)) + 32
 
 
 def test_an_entry_begins_with_its_format() -> None:
-    assert encode_commands([TURN])[0] == FORMAT
+    assert encode_commands([CHANGE])[0] == FORMAT
 
 
 @pytest.mark.parametrize(
     "data",
     [
         b"",
-        bytes((FORMAT + 1,)) + encode_commands([TURN])[1:],
-        bytes((0,)) + encode_commands([TURN])[1:],
+        bytes((FORMAT + 1,)) + encode_commands([CHANGE])[1:],
+        bytes((0,)) + encode_commands([CHANGE])[1:],
         bytes((FORMAT,)),
         bytes((FORMAT,)) + msgspec.msgpack.encode([[9, b"k", 0]]),
         bytes((FORMAT,)) + msgspec.msgpack.encode([[1, b"k", "zero"]]),
         bytes((FORMAT,)) + msgspec.msgpack.encode({"turn": 1}),
-        encode_commands([TURN])[:-1],
-        encode_commands([TURN]) + b"\x00",
+        encode_commands([CHANGE])[:-1],
+        encode_commands([CHANGE]) + b"\x00",
     ],
     ids=[
         "empty",
@@ -108,7 +108,7 @@ def test_an_entry_of_unknown_kind_or_format_is_refused(data: bytes) -> None:
 
 
 def test_format_1_is_pinned() -> None:
-    # Nodes of two versions share a log: other bytes need another format number.
+    # Nodes of different versions share a log, so changing these bytes needs a new format number.
     commands: list[LockCommand] = [
         ChangeOwner(b"k", 7, 1 << 63, 60, 1_000, "me", 2),
         Extend(b"k", 7, 9),

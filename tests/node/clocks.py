@@ -1,4 +1,4 @@
-"""Simulated clocks: true time, and machines whose wall and elapsed clocks leave it by known amounts."""
+"""Simulated machines whose wall and elapsed clocks deviate from true time by known amounts."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def exchange(
     back: int = 1 * MS,
     inside: bool | None = None,
 ) -> str | None:
-    """One probe of `b` by `a` that begins at `true`; returns what `a` says to the reply."""
+    """Let `a` probe `b`, starting at true time `true`. Return why the sample was discarded, or None."""
     a.health.watch(b.life, a.elapsed(true))
     b.health.watch(a.life, b.elapsed(true))
     probe = a.health.probe(b.life, *a.clocks(true), inside)

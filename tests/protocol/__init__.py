@@ -1,1 +1,1 @@
-"""The client wire."""
+"""Tests of the client wire protocol."""

@@ -1,4 +1,4 @@
-"""Reads the golden frames; the same file is read by the test-suites of other languages."""
+"""Loads the golden frames, which the Rust tests also use."""
 
 import json
 from pathlib import Path
@@ -10,6 +10,6 @@ GOLDEN: dict[str, list[dict[str, Any]]] = json.loads(
 
 
 def named(section: str) -> tuple[list[dict[str, Any]], list[str]]:
-    """A section's cases and their names, as pytest's parametrize wants them."""
+    """Return a section's cases and ids for `parametrize`."""
     cases = GOLDEN[section]
     return cases, [case.get("name", "") for case in cases]

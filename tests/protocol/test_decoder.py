@@ -1,4 +1,4 @@
-"""The decoders: any bytes, cut anywhere, give the same frames and at most one problem, and little is kept."""
+"""The decoders give the same frames and at most one error however the input is chunked, with bounded memory."""
 
 import struct
 from collections.abc import Callable
@@ -15,7 +15,7 @@ Encode = Callable[[int, int, int, bytes], bytes]
 
 OWNER = OWNER_TOP_BIT | 0x0A0A
 UNFINISHED_MAX = 21 + KEY_LINE_MAX
-"""The longest header and the longest text that can still be waited for."""
+"""The size of the longest incomplete frame."""
 
 keys = st.one_of(
     st.text(min_size=1, max_size=20).map(lambda text: text.encode("utf-8", "replace")),
@@ -72,7 +72,7 @@ Decoder = type[RequestDecoder] | type[ReplyDecoder]
 def decode(
     decoder_type: Decoder, pieces: list[bytes]
 ) -> tuple[list[tuple[int, int, int, int, bytes]], str | None, str]:
-    """Feeds the pieces; checks on the way that the decoder keeps little and stays silent after a problem."""
+    """Feed the chunks, checking that the buffer stays bounded and that decoding stops after an error."""
     decoder = decoder_type()
     decoded = []
     for piece in pieces:
@@ -99,7 +99,7 @@ def cut(data: bytes, lengths: list[int]) -> list[bytes]:
 
 @given(client_bytes, cuts)
 @settings(max_examples=400, deadline=None)
-def test_requests_do_not_depend_on_how_the_bytes_were_cut(data: bytes, lengths: list[int]) -> None:
+def test_requests_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> None:
     whole = decode(RequestDecoder, [data])
     assert decode(RequestDecoder, cut(data, lengths)) == whole
     assert decode(RequestDecoder, [data[i : i + 1] for i in range(len(data))]) == whole
@@ -108,7 +108,7 @@ def test_requests_do_not_depend_on_how_the_bytes_were_cut(data: bytes, lengths: 
 
 @given(server_bytes, cuts)
 @settings(max_examples=400, deadline=None)
-def test_replies_do_not_depend_on_how_the_bytes_were_cut(data: bytes, lengths: list[int]) -> None:
+def test_replies_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> None:
     whole = decode(ReplyDecoder, [data])
     assert decode(ReplyDecoder, cut(data, lengths)) == whole
     assert decode(ReplyDecoder, [data[i : i + 1] for i in range(len(data))]) == whole
@@ -186,9 +186,7 @@ REPLY_HEADERS = [
     ("length", "problem"),
     [(1, None), (128, None), (129, "bad_key"), (192, "bad_key"), (193, "bad_frame"), (999, "bad_frame")],
 )
-def test_a_long_key_is_bad_and_a_longer_one_ends_the_frame(
-    header: bytes, length: int, problem: str | None
-) -> None:
+def test_overlong_key_is_bad_key_and_then_bad_frame(header: bytes, length: int, problem: str | None) -> None:
     decoder = RequestDecoder()
     decoder.feed(header + b"k" * length + b"\n")
     assert decoder.problem == problem
@@ -231,7 +229,7 @@ def test_keep_alives_are_swallowed_anywhere_between_frames() -> None:
 @pytest.mark.parametrize(
     "wrong", [b"Z", frames.encode_release(5, b"a b"), frames.encode_extend(5, 251, b"k")]
 )
-def test_requests_before_a_fault_are_returned_and_none_after_it(wrong: bytes) -> None:
+def test_decoding_stops_at_the_first_error(wrong: bytes) -> None:
     good = frames.encode_release(5, b"k")
     decoder = RequestDecoder()
     assert decoder.feed(good + good + wrong + good) == [(frames.RELEASE, 0, 0, 5, b"k")] * 2
@@ -241,7 +239,7 @@ def test_requests_before_a_fault_are_returned_and_none_after_it(wrong: bytes) ->
     assert (decoder.problem, decoder.pending) == (problem, 0)
 
 
-def test_a_header_at_fault_outweighs_its_key() -> None:
+def test_header_error_takes_precedence_over_key_error() -> None:
     decoder = RequestDecoder()
     decoder.feed(struct.pack(">BQ", frames.CANCEL, OWNER_TOP_BIT - 1) + b"a b\n")
     assert decoder.problem == "bad_frame"
@@ -257,7 +255,7 @@ def test_an_extension_out_of_range_is_a_bad_frame(lease: int) -> None:
 
 @pytest.mark.parametrize(("wait", "lease"), [(0, 0), (256, 30), (5, 251), (0xFFFF, 0xFFFF)])
 @pytest.mark.parametrize("encode", [frames.encode_acquire, frames.encode_q])
-def test_an_acquire_out_of_range_is_no_matter_of_the_decoder(encode: Encode, wait: int, lease: int) -> None:
+def test_decoder_passes_an_out_of_range_acquire(encode: Encode, wait: int, lease: int) -> None:
     decoder = RequestDecoder()
     [request] = decoder.feed(encode(wait, lease, OWNER, b"k"))
     assert request[1:4] == (wait, lease, OWNER)
@@ -293,7 +291,7 @@ def test_texts_of_replies(text: bytes, good: bool) -> None:
     assert decoder.problem == (None if good else "malformed")
 
 
-def test_a_fault_tells_what_was_seen() -> None:
+def test_error_detail_describes_the_input() -> None:
     decoder = RequestDecoder()
     decoder.feed(b"\x16\x03\x01")
     assert r"'\x16'" in decoder.detail
@@ -337,6 +335,6 @@ def test_numbers_that_do_not_fit_are_not_clipped() -> None:
         frames.encode_granted_waited(5, OWNER, -1, b"k")
 
 
-def test_a_server_gives_no_reason_of_its_own_making() -> None:
+def test_unknown_error_reason_cannot_be_encoded() -> None:
     with pytest.raises(AssertionError):
         frames.encode_error("ready")

@@ -1,4 +1,4 @@
-"""Ranges and rules of spec 2, and how bytes from outside are shown."""
+"""Field validation and escaping."""
 
 import pytest
 from hypothesis import given, settings
@@ -40,7 +40,7 @@ def test_a_key_is_1_to_128_bytes_of_utf8(key: bytes) -> None:
         (b"\xed\xa0\x80", "UTF-8"),
     ],
 )
-def test_what_is_wrong_with_a_key_is_said(key: bytes, words: str) -> None:
+def test_invalid_key_is_explained(key: bytes, words: str) -> None:
     problem = key_problem(key)
     assert problem is not None
     assert words in problem
@@ -48,13 +48,13 @@ def test_what_is_wrong_with_a_key_is_said(key: bytes, words: str) -> None:
 
 @given(st.binary(min_size=8, max_size=8))
 @settings(max_examples=50)
-def test_an_owner_has_its_top_bit_set_and_63_bits_of_chance(random_bytes: bytes) -> None:
+def test_owner_has_its_top_bit_set_and_63_random_bits(random_bytes: bytes) -> None:
     owner = new_owner(random_bytes)
     assert OWNER_TOP_BIT <= owner <= 2**64 - 1
     assert owner % OWNER_TOP_BIT == int.from_bytes(random_bytes, "big") % OWNER_TOP_BIT
 
 
-def test_an_owner_takes_neither_more_nor_less_chance() -> None:
+def test_owner_needs_exactly_eight_random_bytes() -> None:
     with pytest.raises(AssertionError):
         new_owner(b"short")
 
@@ -78,20 +78,20 @@ def test_an_owner_takes_neither_more_nor_less_chance() -> None:
         (b"\xed\xa0\x80", r"\xed\xa0\x80"),
     ],
 )
-def test_bytes_are_shown_as(data: bytes, shown: str) -> None:
+def test_escaping(data: bytes, shown: str) -> None:
     assert escaped(data) == shown
 
 
 @given(st.binary(max_size=40) | st.text(max_size=20).map(lambda text: text.encode("utf-8", "replace")))
 @settings(max_examples=200)
-def test_whatever_is_shown_is_printable_and_tells_the_bytes(data: bytes) -> None:
+def test_escaped_text_is_printable_and_reversible(data: bytes) -> None:
     shown = escaped(data)
     assert shown.isprintable()
     assert read_back(shown) == data
 
 
 def read_back(shown: str) -> bytes:
-    """Undoes `escaped`, written another way round: if this works, no two keys are shown alike."""
+    """An independent inverse of `escaped`, which proves that different keys look different."""
     data = b""
     while shown:
         if shown[0] != "\\":
@@ -164,7 +164,7 @@ def test_an_address_is_a_host_and_a_port(address: str, parts: tuple[str, int]) -
         ("fd00]:5225", "[host]:port"),
     ],
 )
-def test_what_is_wrong_with_an_address_is_said(address: str, words: str) -> None:
+def test_invalid_address_is_explained(address: str, words: str) -> None:
     problem = address_problem(address)
     assert problem is not None
     assert words in problem

@@ -1,4 +1,4 @@
-"""Every frame of both tables of spec 3, byte by byte, in both directions."""
+"""Every frame type against its golden bytes, in both directions."""
 
 from typing import Any
 
@@ -67,24 +67,24 @@ BAD_REPLIES, BAD_REPLY_NAMES = named("bad_replies")
 
 
 @pytest.mark.parametrize("case", REQUESTS, ids=REQUEST_NAMES)
-def test_a_request_is_these_bytes(case: dict[str, Any]) -> None:
+def test_request_encoding(case: dict[str, Any]) -> None:
     assert encode_request(case["fields"]).hex() == case["hex"].replace(" ", "")
 
 
 @pytest.mark.parametrize("case", REPLIES, ids=REPLY_NAMES)
-def test_a_reply_is_these_bytes(case: dict[str, Any]) -> None:
+def test_reply_encoding(case: dict[str, Any]) -> None:
     assert encode_reply(case["fields"]).hex() == case["hex"].replace(" ", "")
 
 
 @pytest.mark.parametrize("case", REQUESTS, ids=REQUEST_NAMES)
-def test_these_bytes_are_the_request(case: dict[str, Any]) -> None:
+def test_request_decoding(case: dict[str, Any]) -> None:
     decoder = RequestDecoder()
     assert decoder.feed(bytes.fromhex(case["hex"])) == [as_request(case["fields"])]
     assert (decoder.problem, decoder.pending) == (None, 0)
 
 
 @pytest.mark.parametrize("case", REPLIES, ids=REPLY_NAMES)
-def test_these_bytes_are_the_reply(case: dict[str, Any]) -> None:
+def test_reply_decoding(case: dict[str, Any]) -> None:
     decoder = ReplyDecoder()
     assert decoder.feed(bytes.fromhex(case["hex"])) == [as_reply(case["fields"])]
     assert (decoder.problem, decoder.pending) == (None, 0)

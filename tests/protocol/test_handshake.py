@@ -1,4 +1,4 @@
-"""Banner, response and first line (spec 3), each side alone and both sides joined."""
+"""The client handshake, on each side alone and with both connected."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ def banner_of(fields: dict[str, Any]) -> Banner:
 
 
 @pytest.mark.parametrize("case", BANNERS, ids=BANNER_NAMES)
-def test_a_banner_is_this_line(case: dict[str, Any]) -> None:
+def test_golden_banner(case: dict[str, Any]) -> None:
     assert build_banner(banner_of(case["fields"])) == case["line"].encode()
     assert parse_banner(case["line"].rstrip("\n").encode()) == banner_of(case["fields"])
 
@@ -58,12 +58,12 @@ def test_a_client_refuses_this_banner(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("case", GOLDEN["responses"])
-def test_a_response_is_this_line(case: dict[str, Any]) -> None:
+def test_golden_response(case: dict[str, Any]) -> None:
     assert digest(case["token"], case["nonce"]) == case["response"].encode() + b"\n"
 
 
 @pytest.mark.parametrize("case", HANDSHAKES, ids=HANDSHAKE_NAMES)
-def test_both_sides_speak_these_lines(case: dict[str, Any]) -> None:
+def test_golden_exchange(case: dict[str, Any]) -> None:
     server = ServerHandshake(case["banner"].encode(), case["nonce"], case["server_tokens"])
     client = ClientHandshake(case["client_token"])
     response = client.feed(server.banner)
@@ -78,7 +78,7 @@ def test_both_sides_speak_these_lines(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("case", HANDSHAKES, ids=HANDSHAKE_NAMES)
-def test_neither_side_depends_on_how_the_bytes_were_cut(case: dict[str, Any]) -> None:
+def test_neither_side_depends_on_chunking(case: dict[str, Any]) -> None:
     server = ServerHandshake(case["banner"].encode(), case["nonce"], case["server_tokens"])
     client = ClientHandshake(case["client_token"])
     response = b"".join(client.feed(bytes([byte])) for byte in server.banner)
@@ -93,10 +93,10 @@ def test_neither_side_depends_on_how_the_bytes_were_cut(case: dict[str, Any]) ->
     assert (client.outcome, client.leader) == (case["client_outcome"], case["leader"])
 
 
-# --- the table
+# --- state transitions
 
 
-def test_the_table_leads_every_handshake_to_an_end() -> None:
+def test_every_state_can_reach_a_final_state() -> None:
     reached = {State.BANNER}
     for _ in State:
         reached |= {after for state in reached for after in TRANSITIONS[state].values()}
@@ -105,7 +105,7 @@ def test_the_table_leads_every_handshake_to_an_end() -> None:
     assert TRANSITIONS[State.READY] == TRANSITIONS[State.CLOSING] == {}
 
 
-def test_nobody_is_ready_without_a_verdict_and_everybody_can_fail() -> None:
+def test_ready_needs_a_verdict_and_every_open_state_can_fail() -> None:
     ways_in = [
         (state, event)
         for state, row in TRANSITIONS.items()
@@ -136,7 +136,7 @@ def test_a_published_client_finds_the_nonce_behind_the_first_space() -> None:
     assert line[line.index(b" ") + 1 : -1] == NONCE.encode()
 
 
-def test_fields_of_later_servers_are_passed_over() -> None:
+def test_unknown_banner_fields_are_ignored() -> None:
     banner = parse_banner(b"TICKETING/2+x+zone=eu=1+q+n=a:1 " + NONCE.encode())
     assert banner == Banner(NONCE, extended=True, node_address="a:1", version="2")
 
@@ -162,7 +162,7 @@ def test_a_nonce_may_contain_anything_visible() -> None:
         b"TICKETING/1+n= 0123456789abcdef",
     ],
 )
-def test_a_banner_at_fault_is_refused_with_a_reason_fit_for_a_log(line: bytes) -> None:
+def test_invalid_banner_is_refused_with_a_printable_reason(line: bytes) -> None:
     with pytest.raises(BannerError) as caught:
         parse_banner(line)
     assert str(caught.value).isprintable()
@@ -181,18 +181,18 @@ def test_any_line_is_a_banner_or_refused(line: bytes) -> None:
 
 @given(st.integers(1, 2**62 - 1), st.integers(0, 2**64 - 1))
 @settings(max_examples=50)
-def test_a_domain_is_shown_and_read_back(first_token: int, domain_id: int) -> None:
+def test_domain_round_trip(first_token: int, domain_id: int) -> None:
     assert parse_domain(format_domain(first_token, domain_id)) == (first_token, domain_id)
 
 
 @pytest.mark.parametrize(
     "wrong", ["", ".", "1", "1.5", "0.0000000000000005", "1.000000000000000G", "-1.0000000000000005"]
 )
-def test_what_is_no_domain(wrong: str) -> None:
+def test_invalid_domains(wrong: str) -> None:
     assert parse_domain(wrong) is None
 
 
-def test_a_nonce_is_all_of_its_bytes() -> None:
+def test_nonce_uses_all_random_bytes() -> None:
     assert new_nonce(bytes(32)) != new_nonce(bytes(31) + b"\x01")
     with pytest.raises(AssertionError):
         new_nonce(b"short")
@@ -201,14 +201,14 @@ def test_a_nonce_is_all_of_its_bytes() -> None:
 # --- server
 
 
-def test_each_of_several_tokens_opens_a_session_and_it_is_known_which() -> None:
+def test_each_configured_token_is_accepted_and_identified() -> None:
     for number, token in enumerate(["new", "old"]):
         server = ServerHandshake(BANNER, NONCE, ["new", "old"])
         server.feed(digest(token, NONCE))
         assert (server.outcome, server.token_number, server.state) == ("ok", number, State.READY)
 
 
-def test_all_tokens_are_compared_whichever_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_tokens_are_compared_whichever_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[bytes] = []
 
     def compare(left: bytes, right: bytes) -> bool:
@@ -274,7 +274,7 @@ def test_bytes_after_the_response_are_frames() -> None:
     assert decoder.pending == 1
 
 
-def test_feeding_an_open_session_to_its_handshake_is_our_mistake() -> None:
+def test_feeding_a_finished_handshake_is_a_bug() -> None:
     server = ServerHandshake(BANNER, NONCE, [])
     server.feed(digest("", NONCE))
     with pytest.raises(AssertionError):
@@ -291,7 +291,7 @@ def test_feeding_an_open_session_to_its_handshake_is_our_mistake() -> None:
         (BANNER, "Ticketing"),
     ],
 )
-def test_the_log_says_what_else_was_spoken(seen: bytes, name: str) -> None:
+def test_foreign_protocol_is_named(seen: bytes, name: str) -> None:
     server = ServerHandshake(BANNER, NONCE, ["s3cret"])
     server.feed(seen)
     assert server.outcome == "auth_failed"
@@ -299,7 +299,7 @@ def test_the_log_says_what_else_was_spoken(seen: bytes, name: str) -> None:
     assert server.detail.isprintable()
 
 
-def test_a_response_is_taken_for_nothing_else() -> None:
+def test_valid_response_is_not_mistaken_for_another_protocol() -> None:
     assert foreign_protocol(digest("s3cret", NONCE)) == ""
     assert foreign_protocol(b"") == ""
 
@@ -314,7 +314,7 @@ def verdict(line: bytes) -> ClientHandshake:
     return client
 
 
-def test_a_client_answers_once_and_knows_whom_it_speaks_to() -> None:
+def test_client_responds_once_and_records_the_banner() -> None:
     client = ClientHandshake("s3cret")
     assert client.feed(BANNER + b"L[::1]:5225\nT") == digest("s3cret", NONCE)
     assert (client.outcome, client.leader, client.rest) == ("ready", "[::1]:5225", b"T")
@@ -365,7 +365,7 @@ def test_a_banner_is_bounded() -> None:
     assert client.outcome == "protocol"
 
 
-def test_a_published_server_is_taken_at_its_banner() -> None:
+def test_legacy_server_needs_no_first_line() -> None:
     client = ClientHandshake("s3cret")
     assert client.feed(b"TICKETING/1 " + NONCE.encode() + b"\nL10.0.0.2:5225\n") == digest("s3cret", NONCE)
     assert (client.outcome, client.leader, client.rest) == ("ready", None, b"L10.0.0.2:5225\n")

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.locks.table_twin import AIMED_MOVES, FIRST_TOKEN, Move, TwinTable, filled
+from tests.locks.table.model import AIMED_MOVES, FIRST_TOKEN, Move, TableModel, filled
 from ticketing.locks.commands import ChangeOwner, Extend
 from ticketing.locks.table.listing import KeyPage
 from ticketing.locks.table.table import LockTable
@@ -33,7 +33,7 @@ def test_least_left_lists_by_the_end_of_the_lease() -> None:
     assert [held.key for held in table.least_left(2)] == [b"1", b"4"]
 
 
-def test_a_page_takes_up_after_the_last_key_of_the_one_before() -> None:
+def test_page_continues_after_the_previous_one() -> None:
     table = filled(25)
     seen: list[bytes] = []
     pages = 0
@@ -62,7 +62,7 @@ def test_a_page_of_keys_that_came_in_falling_order_is_still_the_smallest() -> No
     assert page.last_key == b"002"
 
 
-def test_a_prefix_chooses() -> None:
+def test_prefix_filters_keys() -> None:
     table = LockTable(FIRST_TOKEN)
     table.apply([ChangeOwner(key, 0, 9, 9) for key in (b"a", b"b/2", b"b", b"b/1", b"c")], 0)
     assert keys_of(table.page(b"", b"b/", 10)) == [b"b/1", b"b/2"]
@@ -83,7 +83,7 @@ def test_a_key_handed_over_while_it_was_the_last_to_visit_is_not_missed() -> Non
     assert keys_of(page) == [b"key-000000", b"key-000001"]
 
 
-def test_a_page_given_up_is_closed() -> None:
+def test_abandoned_page_closes_its_cursor() -> None:
     table = filled(10)
     page = table.page(b"", b"", 10)
     page.step(2)
@@ -102,14 +102,14 @@ def test_a_page_given_up_is_closed() -> None:
     st.integers(1, 4),
 )
 @settings(max_examples=150, deadline=None)
-def test_a_page_has_every_key_that_was_held_all_the_while(
+def test_page_has_every_key_that_was_held_throughout(
     before: list[Move], meanwhile: list[Move | str], after_key: bytes, prefix: bytes, count: int
 ) -> None:
-    table, twin = LockTable(FIRST_TOKEN), TwinTable()
+    table, model = LockTable(FIRST_TOKEN), TableModel()
 
     def move_on(move: Move) -> None:
-        command = twin.command(move)
-        twin.apply(command)
+        command = model.command(move)
+        model.apply(command)
         table.apply([command], 0)
 
     for move in before:
@@ -137,3 +137,9 @@ def test_a_page_has_every_key_that_was_held_all_the_while(
         key for key in keys if key in held_throughout
     ]
     assert not table.held.cursors
+
+
+def test_filter_applies_before_the_page_limit() -> None:
+    page = filled(40).page(b"", b"key-", 2, lambda key: key.endswith(b"7"))
+    assert keys_of(page) == [b"key-000007", b"key-000017"]
+    assert page.last_key == b"key-000017"

@@ -1,4 +1,4 @@
-"""A desk over a real table, with the node's part played by hand: commits are the test's to time."""
+"""A test harness that stands in for the node around a real lock manager and table."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ticketing.protocol.decoder import Reply, ReplyDecoder
 S = 1_000_000_000
 MS = 1_000_000
 FIRST_TOKEN = 1_000
-ROOM = 1 << 20
+BUDGET = 1 << 20
 
 NAMES = {
     frames.GRANTED: "A",
@@ -34,7 +34,7 @@ OWNER = 1 << 63
 
 
 class Client(ManagerSession):
-    """A session that remembers what it was told."""
+    """A session that records its replies."""
 
     __slots__ = ("replies", "title")
 
@@ -48,8 +48,8 @@ class Client(ManagerSession):
         return self.title
 
 
-class Bench:
-    """The desk, its table and its clock. Nothing commits, and nothing is written to clients, by itself."""
+class Harness:
+    """A lock manager with a manual clock. The test decides when entries commit and replies are written."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class Bench:
         *,
         legacy: bool = False,
         table: LockTable | None = None,
-        room: int = ROOM,
+        budget: int = BUDGET,
         gate: bool = True,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
@@ -71,30 +71,30 @@ class Bench:
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
         self.lock_manager.open()
-        self.room = room
-        self.reserved_room = room
+        self.budget = budget
+        self.reserve = budget
         self.lock_manager.gate_open = gate
         self.lock_manager.proposals.wall_ms = 1_700_000_000_000
 
     @property
-    def room(self) -> int:
+    def budget(self) -> int:
         return budget_left(self.lock_manager)[0]
 
-    @room.setter
-    def room(self, value: int) -> None:
+    @budget.setter
+    def budget(self, value: int) -> None:
         self.lock_manager.proposals.allow(value, self.lock_manager.proposals._reserve)
 
     @property
-    def reserved_room(self) -> int:
+    def reserve(self) -> int:
         return budget_left(self.lock_manager)[1]
 
-    @reserved_room.setter
-    def reserved_room(self, value: int) -> None:
+    @reserve.setter
+    def reserve(self, value: int) -> None:
         self.lock_manager.proposals.allow(self.lock_manager.proposals._budget, value)
 
-    # --- requests, numbered for short
+    # --- requests, with small owner numbers
 
-    def ask(
+    def acquire(
         self,
         client: Client,
         owner: int,
@@ -116,38 +116,38 @@ class Bench:
         self.lock_manager.cancel(client, OWNER + owner, key, self.now)
 
     def end(self, client: Client) -> None:
-        """The session is over, before what stands in its `out` was written."""
+        """End a session without writing its buffered replies."""
         self.lock_manager.session_ended(client, self.now)
         client.out.clear()
 
-    def leave(self, client: Client) -> None:
-        """The session is over, after what stood in its `out` was written."""
+    def write_and_end(self, client: Client) -> None:
+        """Write a session's buffered replies, then end it."""
         self.write()
         self.end(client)
 
     # --- the node's part
 
     def propose(self) -> None:
-        """Takes what is pending as one entry."""
+        """Propose the buffered commands as one entry."""
         commands = self.lock_manager.proposals.take_pending(self.now)
         if commands:
             self.log.append(commands)
 
     def commit(self, entries: int = 1) -> None:
-        """Applies the oldest entries in flight."""
+        """Apply the oldest entries in flight."""
         for _ in range(entries):
             commands = self.log.pop(0)
             outcomes = self.table.apply(commands, self.now)
             self.lock_manager.applied(commands, outcomes, self.now, mine=True)
 
     def barrier(self) -> None:
-        """One barrier, from its beginning to its end."""
+        """Begin a barrier and let it pass."""
         self._barriers += 1
         self.lock_manager.barriers.begin(self._barriers)
         self.lock_manager.barrier_passed(self._barriers, self.now)
 
     def write(self) -> None:
-        """Hands every answer to its client."""
+        """Deliver all buffered replies."""
         for session in self.dirty:
             assert isinstance(session, Client)
             session.queued = False
@@ -163,16 +163,16 @@ class Bench:
         self.now += round(seconds * S)
 
     def run(self) -> None:
-        """All that time and earlier slices have left to do."""
+        """Run slices until no due work is left."""
         self.lock_manager.run_due(self.now)
         for _ in range(1_000):
             if not self.lock_manager.more:
                 return
             self.lock_manager.run_due(self.now)
-        raise AssertionError("work without an end")
+        raise AssertionError("the manager never finishes its due work")
 
-    def turn(self) -> None:
-        """A whole turn with everything committed at once; what follows from it too."""
+    def drain(self) -> None:
+        """Propose, commit and deliver until nothing more happens."""
         self.run()
         self.propose()
         while self.log or self.lock_manager.barriers.wanted:
@@ -184,13 +184,13 @@ class Bench:
         self.write()
 
     def hold(self, client: Client, owner: int, key: bytes = b"k", *, lease: int = 20) -> int:
-        """Lets `client` hold a free key and forgets the answer. Returns the token."""
-        self.ask(client, owner, key, lease=lease)
-        self.turn()
+        """Acquire a free key, discard the reply, and return the fencing token."""
+        self.acquire(client, owner, key, lease=lease)
+        self.drain()
         client.replies.clear()
         return self.table.held[key].token
 
-    # --- what came of it
+    # --- results
 
     def more(self) -> bool:
         return self.lock_manager.more
@@ -198,16 +198,16 @@ class Bench:
     def barrier_wanted(self) -> bool:
         return self.lock_manager.barriers.wanted
 
-    def said(self, client: Client) -> list[str]:
-        """What the client was told since the last look: letter and the owner's or token's number."""
+    def take_replies(self, client: Client) -> list[str]:
+        """Return the client's new replies, each as an opcode and an owner or token number."""
         self.write()
-        told = [say(reply) for reply in client.replies]
+        described = [describe(reply) for reply in client.replies]
         client.replies.clear()
-        return told
+        return described
 
     @property
     def holder(self) -> int:
-        """The number of the owner that holds `k`; 0 where nobody does."""
+        """The owner number of the holder of `k`, or 0."""
         held = self.table.held.get(b"k")
         return held.owner - OWNER if held is not None else 0
 
@@ -216,7 +216,7 @@ class Bench:
         return [command for entry in self.log for command in entry]
 
 
-def say(reply: Reply) -> str:
+def describe(reply: Reply) -> str:
     opcode, token, owner, _waited, _key = reply
     ident = owner or token
     return f"{NAMES[opcode]}{ident - OWNER if ident >= OWNER else ident}"

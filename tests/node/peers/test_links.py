@@ -1,4 +1,4 @@
-"""Links between whole nodes: bad frames, silence, who is gone, whose messages count (spec 9)."""
+"""Links between complete nodes: invalid frames, silence, exited processes and connection limits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ticketing.units import MS, SECOND
 
 
 def inbound_of(machine: Machine, place: str) -> FakeLink:
-    """The link on which that place's process speaks to this one."""
+    """Return this machine's inbound link from the named node."""
     return next(
         link
         for link in machine.links
@@ -34,7 +34,7 @@ def test_several_frames_that_cannot_be_read_close_the_link_once() -> None:
     assert all(machine.up.peers.missing() == [] for machine in cluster.machines)
 
 
-def test_a_frame_of_a_kind_that_is_not_known_is_passed_over() -> None:
+def test_unknown_frame_kind_is_ignored() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     link = inbound_of(leader, follower.place.name)
@@ -53,8 +53,8 @@ def test_a_machine_that_lost_its_power_has_no_link_after_a_few_seconds() -> None
     assert not leader.up.peers.linked(incarnation)
 
 
-def test_two_links_of_one_process_leave_the_newer_one() -> None:
-    """What still lies in the older one was said before anything on the newer one."""
+def test_newer_link_replaces_the_older_one() -> None:
+    """Unread messages on the older link must not arrive after those on the newer one."""
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     old = inbound_of(leader, follower.place.name)
@@ -68,7 +68,7 @@ def test_two_links_of_one_process_leave_the_newer_one() -> None:
     assert inbound_of(leader, follower.place.name).open
 
 
-def test_a_raft_message_of_another_domain_does_not_count_whoever_sends_it() -> None:
+def test_raft_message_from_another_domain_is_ignored() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     raft = leader.up.raft
@@ -113,7 +113,7 @@ def test_nodes_that_start_one_after_the_other_do_not_wait_for_a_back_off_or_the_
         assert cluster.world.now_ns - last_ns < 400 * MS, gap_ms
 
 
-def test_a_member_that_lies_loses_its_link_and_stops_nobody() -> None:
+def test_impossible_message_closes_only_its_link() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     raft, tag = leader.up.raft, bytes.fromhex(leader.up.traffic.facts().domain)
@@ -135,13 +135,13 @@ def test_a_member_that_lies_loses_its_link_and_stops_nobody() -> None:
     assert all(machine.up.peers.missing() == [] for machine in cluster.machines)
 
 
-def test_strangers_that_stand_at_the_door_keep_no_peer_out() -> None:
+def test_unauthenticated_connections_keep_no_peer_out() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    strangers = [
+    unauthenticated = [
         FakeLink(leader, f"10.9.9.9:{port}", inbound=True, purpose="") for port in range(INBOUND_MAX + 8)
     ]
-    for stranger in strangers:
+    for stranger in unauthenticated:
         leader.links[stranger] = None
         leader.call(lambda stranger=stranger: leader.up.link_up(stranger))  # type: ignore[misc]
     own = next(link for link in follower.links if link is inbound_of(leader, follower.place.name).other)
@@ -153,7 +153,7 @@ def test_strangers_that_stand_at_the_door_keep_no_peer_out() -> None:
     assert inbound_of(leader, follower.place.name).open
 
 
-def test_strangers_at_the_door_are_bounded() -> None:
+def test_unauthenticated_connections_are_bounded() -> None:
     cluster = formed()
     leader = cluster.leader
     for port in range(UNAUTHENTICATED_MAX + 3):
@@ -164,8 +164,8 @@ def test_strangers_at_the_door_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "host:99999", "a b:1", "h:1\n", "h" * 121 + ":1", "+:1"])
-def test_no_process_is_taken_in_at_an_address_that_is_none(address: str) -> None:
-    """It would stand in the replicated state, and from there in banners and `L`."""
+def test_join_with_an_invalid_address_is_refused(address: str) -> None:
+    """The address would enter the replicated state, and from there banners and `L` frames."""
     for client, peer in ((address, "h:2"), ("h:1", address)):
         with pytest.raises((ValueError, msgspec.ValidationError)):
             JoinAsk("a", 7, client, peer, "")

@@ -24,7 +24,7 @@ def test_the_ring_contains_exactly_the_owners_of_the_last_cancels(owners: list[i
     st.lists(st.integers(0, BIG), max_size=40), st.lists(st.integers(0, 3), max_size=20), st.integers(1, 7)
 )
 @settings(max_examples=100)
-def test_a_ring_read_back_goes_on_as_the_original(owners: list[int], later: list[int], size: int) -> None:
+def test_deserialized_ring_behaves_like_the_original(owners: list[int], later: list[int], size: int) -> None:
     ring = CancelledOwners(size)
     for each in owners:
         ring.add(each)
@@ -44,7 +44,7 @@ def test_the_bytes_are_big_endian_and_oldest_first() -> None:
 
 
 @pytest.mark.parametrize("length", [7, 8 * RING_SIZE + 8])
-def test_bytes_that_are_no_ring_are_refused(length: int) -> None:
+def test_invalid_length_is_refused(length: int) -> None:
     with pytest.raises(ValueError):
         CancelledOwners.from_bytes(bytes(length))
 

@@ -1,4 +1,4 @@
-"""The oracle of the lock table (plain lists, no orders kept), and the moves of the property tests."""
+"""A naive reference model of the lock table, and strategies for property tests."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ KEYS = [b"a", b"b", b"b/1", b"b/2", b"c", "좌석".encode(), b"z" * 128]
 
 
 class Move(NamedTuple):
-    """One command yet to be aimed at the table's present state."""
+    """A command template that is resolved against the table's current state."""
 
     kind: str
     key: bytes
     aim: int
-    """0: at the present holder (or free), 1: at free, else: at a token that never holds."""
+    """The expected fencing token: 0 for the current one, 1 for a free key, anything else for an invalid one."""
     owner: int
     lease: int
     passing_ns: int
-    """How much later than its predecessor the entry is stamped."""
+    """The time since the previous entry."""
 
 
 OWNERS = st.integers(1, 6).map(lambda number: (1 << 63) | number)
@@ -49,11 +49,11 @@ AIMED_MOVES = st.builds(
     lease=st.sampled_from([1, 2, 2, 3]),
     passing_ns=st.integers(0, 3 * SECOND),
 )
-"""Each of these changes something, if only the key is held."""
+"""Moves that always take effect on a held key."""
 
 
-class TwinTable:
-    """What a lock table should hold, each ownership as a dict of plain values, oldest first."""
+class TableModel:
+    """The expected table contents, as one dict per grant, oldest first."""
 
     def __init__(self) -> None:
         self.next_token = FIRST_TOKEN
@@ -65,7 +65,7 @@ class TwinTable:
         return next((hold for hold in self.holds if hold["key"] == key), None)
 
     def command(self, move: Move) -> LockCommand:
-        """The command that `move` is in the present state."""
+        """Resolve a move into a command."""
         holder = self.holder(move.key)
         present = holder["token"] if holder else 0
         expect = present if move.aim == 0 else (0 if move.aim == 1 else move.aim)
@@ -125,7 +125,7 @@ class TwinTable:
 
 
 def in_token_order(table: LockTable) -> list[LockRecord]:
-    """All ownerships, found by walking the links forward; checks that walking backward finds the same."""
+    """Return all records by following the forward links, and check that the backward links agree."""
     forward, held = [], table.held.tokens.newer
     while held is not table.held.tokens:
         assert held.newer.older is held
@@ -140,13 +140,13 @@ def in_token_order(table: LockTable) -> list[LockRecord]:
 
 
 def plain(held: LockRecord) -> dict[str, Any]:
-    """The replicated fields of one ownership."""
+    """Return a record's replicated fields."""
     fields = ("key", "token", "renewal", "owner", "name", "lease", "granted_wall_ms")
     return {field: getattr(held, field) for field in fields}
 
 
 def check_orders(table: LockTable) -> None:
-    """Every held key stands exactly once in each order, and each order is sorted."""
+    """Check that both orders are sorted and contain every held key exactly once."""
     by_token = in_token_order(table)
     assert sorted(table.held) == sorted(held.key for held in by_token)
     assert all(table.held[held.key] is held for held in by_token)
@@ -172,7 +172,7 @@ def check_orders(table: LockTable) -> None:
 
 
 def filled(count: int, *, lease: int = 60, stamp_ns: int = 0) -> LockTable:
-    """A table with `count` keys held, `key-000000` and on."""
+    """Return a table with `count` held keys, starting at `key-000000`."""
     table = LockTable(FIRST_TOKEN)
     turns = [ChangeOwner(b"key-%06d" % number, 0, (1 << 63) | number, lease) for number in range(count)]
     table.apply(turns, stamp_ns)

@@ -1,4 +1,4 @@
-"""With TLS: whose certificate is good for which place (spec 9, Peer link; docs/operations/runbook.md, Certificates)."""
+"""Which TLS certificates are valid for which node name, including when a node moves to another host."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Certify = Callable[[Machine, tuple[str, ...]], None]
 
 @pytest.fixture
 def certify(monkeypatch: pytest.MonkeyPatch) -> Certify:
-    """Gives a machine a certificate for these hosts; one without is not asked for any."""
+    """Give a machine a certificate for these hosts. A machine without one is not checked."""
     hosts: dict[Machine, tuple[str, ...]] = {}
 
     def certifies(link: FakeLink, address: str) -> bool:
@@ -31,15 +31,15 @@ def certify(monkeypatch: pytest.MonkeyPatch) -> Certify:
     return hosts.__setitem__
 
 
-def speaks(at: Machine, place: str) -> bool:
-    """Whether a process of that place has a proved link to this one."""
+def has_inbound_link(at: Machine, place: str) -> bool:
+    """Return whether the named node has an authenticated inbound link to this machine."""
     return any(
         link.inbound and link.logic.peer is not None and link.logic.peer.place == place for link in at.links
     )
 
 
 def moved(cluster: Cluster, place: str, host: str, number: int = 77) -> Machine:
-    """A machine that is to take a place over from another host, as `node replace --host` prepares it."""
+    """Create a replacement for a node on another host, as `node replace --host` does."""
     home = next(machine for machine in cluster.machines if machine.place.name == place)
     addresses = {
         name: getattr(home.place, name).replace(place, host, 1) for name in ("client", "peer", "admin")
@@ -53,7 +53,7 @@ def moved(cluster: Cluster, place: str, host: str, number: int = 77) -> Machine:
     return Machine(cluster.world, settings, number)
 
 
-def test_a_process_with_another_places_certificate_is_turned_away_and_both_say_why(certify: Certify) -> None:
+def test_certificate_of_another_node_is_refused_and_both_ends_log_it(certify: Certify) -> None:
     cluster = Cluster()
     a, b, c = cluster.machines
     for machine in (a, b, c):
@@ -61,18 +61,18 @@ def test_a_process_with_another_places_certificate_is_turned_away_and_both_say_w
     certify(c, ("b",))  # stolen from b, or copied there by mistake
     cluster.start()
     cluster.world.run(5 * SECOND)
-    assert not speaks(a, "c")
+    assert not has_inbound_link(a, "c")
     assert not cluster.serving()
     assert a.logged("peer link refused")
-    said = [facts for _, event, facts in a.lines if event == "peer link refused"]
-    assert any(f["reason"] == "other_certificate" and "c:6225" in str(f["detail"]) for f in said)
+    logged = [facts for _, event, facts in a.lines if event == "peer link refused"]
+    assert any(f["reason"] == "other_certificate" and "c:6225" in str(f["detail"]) for f in logged)
     theirs = [facts for _, event, facts in c.lines if event == "peer link refused"]
     assert any(facts["reason"] == "other_certificate" for facts in theirs)
     certify(c, ("c",))
     cluster.world.until(cluster.serving)
 
 
-def test_a_place_moves_with_a_certificate_for_its_former_host_too(certify: Certify) -> None:
+def test_node_moves_with_a_certificate_that_also_names_its_old_host(certify: Certify) -> None:
     cluster = formed()
     follower = cluster.followers[0]
     place = follower.place.name
@@ -86,17 +86,17 @@ def test_a_place_moves_with_a_certificate_for_its_former_host_too(certify: Certi
     assert new.up.raft is not None
     assert new.up.raft.configuration.is_voter(new.up.raft.me)
 
-    # From now on it is known by its new host as well: the former name may go with the next certificate.
+    # The new host is now known, so the next certificate can drop the old one.
     certify(new, ("new",))
     for link in [link for link in new.links if not link.inbound]:
         new.up.peers.close(link, cluster.world.now_ns)
     new.end_turn()
     cluster.world.run(2 * SECOND)
-    assert speaks(cluster.leader, place)
+    assert has_inbound_link(cluster.leader, place)
 
 
-def test_a_place_moves_to_a_host_that_another_place_has_left() -> None:
-    """Nodes that have run all along know both by addresses of their files, which are those of the first day."""
+def test_node_moves_to_a_host_that_another_node_has_left() -> None:
+    """The other nodes' configuration files still have the original addresses of both."""
     cluster = formed()
     leader, (first, second) = cluster.leader, cluster.followers
     host = first.place.name
@@ -117,10 +117,10 @@ def test_a_place_moves_to_a_host_that_another_place_has_left() -> None:
     assert new.place.peer == first.place.peer
 
 
-def test_a_voter_that_slept_while_a_place_moved_votes_for_it_though_nobody_is_left_to_tell_it_where(
+def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     certify: Certify, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A leader waits for whoever is not heard from; however little it waits, no majority may be unable to elect."""
+    """A living majority must be able to elect even if the leader did not wait for this voter."""
     monkeypatch.setattr(Replacement, "_another_is_missing", lambda *_: None)
     cluster = formed()
     teller, (moving, asleep) = cluster.leader, cluster.followers
@@ -140,7 +140,7 @@ def test_a_voter_that_slept_while_a_place_moved_votes_for_it_though_nobody_is_le
     assert asleep.up.traffic.addresses_of(place) == [moving.place.peer, new.place.peer]
 
 
-def test_who_is_to_be_dialled_says_so_at_an_address_that_it_has_a_certificate_for(certify: Certify) -> None:
+def test_dial_back_address_must_match_the_certificate(certify: Certify) -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     place, incarnation = follower.place.name, follower.up.incarnation
@@ -148,8 +148,8 @@ def test_who_is_to_be_dialled_says_so_at_an_address_that_it_has_a_certificate_fo
     link = next(link for link in leader.links if link.inbound and link.logic.peer.place == place)
 
     def dials_after(address: str, incarnation: int = incarnation) -> bool:
-        said = encode(DialMe(place, incarnation, address))
-        leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.MEMBERSHIP, said)))
+        logged = encode(DialMe(place, incarnation, address))
+        leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.MEMBERSHIP, logged)))
         cluster.world.run(100 * MS)
         return address in leader.up.membership.whereabouts.targets()
 
@@ -160,8 +160,8 @@ def test_who_is_to_be_dialled_says_so_at_an_address_that_it_has_a_certificate_fo
     assert dials_after("elsewhere:6225")
 
 
-def test_a_place_does_not_move_to_a_host_by_that_hosts_word_alone(certify: Certify) -> None:
-    """The address that a process brings is no proof of the place: every node's certificate names some host."""
+def test_node_cannot_move_by_its_own_claim(certify: Certify) -> None:
+    """A self-reported address proves nothing, because every node's certificate names some host."""
     cluster = formed()
     follower = cluster.followers[0]
     new = moved(cluster, follower.place.name, "new")
@@ -173,7 +173,7 @@ def test_a_place_does_not_move_to_a_host_by_that_hosts_word_alone(certify: Certi
     assert cluster.leader.logged("peer link refused")
 
 
-def test_a_process_that_asks_at_an_address_that_is_not_its_own_is_not_taken(certify: Certify) -> None:
+def test_join_address_must_match_the_certificate(certify: Certify) -> None:
     cluster = formed()
     follower = cluster.followers[0]
     place = follower.place.name
@@ -185,10 +185,10 @@ def test_a_process_that_asks_at_an_address_that_is_not_its_own_is_not_taken(cert
     assert cluster.leader.logged("asks for its place at an address that it has no certificate for")
 
 
-def test_a_leader_that_has_moved_is_found_by_a_process_that_knows_its_former_address(
+def test_moved_leader_is_found_by_a_process_with_its_old_address(
     certify: Certify,
 ) -> None:
-    """A host whose files were not brought up to date starts its node again while the moved place leads."""
+    """A node with outdated configuration restarts while the moved node is the leader."""
     cluster = formed()
     moving, other = cluster.followers
     place = moving.place.name
@@ -199,39 +199,45 @@ def test_a_leader_that_has_moved_is_found_by_a_process_that_knows_its_former_add
     new.start()
     cluster.world.until(lambda: moving.stopped is not None)
     cluster.world.run(2 * SECOND)
-    certify(new, ("new",))  # its certificate was signed anew since
+    certify(new, ("new",))  # the certificate has been reissued
     former = cluster.leader
     former.call(lambda: former.up.transfer(place))
     cluster.world.until(lambda: new.node is not None and new.node.lead is not None and new.node.lead.serving)
     other.kill()
     assert [known.peer for known in other.settings.places if known.name == place] == [f"{place}:6225"]
-    life = other.start()
-    cluster.world.until(lambda: life.raft is not None and life.raft.configuration.is_voter(life.raft.me))
+    process = other.start()
+    cluster.world.until(
+        lambda: process.raft is not None and process.raft.configuration.is_voter(process.raft.me)
+    )
     assert other.logged("dialling the leader where it is said to be") == 1
-    assert life.peers.missing() == [], "a place is missed only where it is reached at none of its addresses"
+    assert process.peers.missing() == [], "a node is missing only if all its addresses are unreachable"
 
 
-def test_where_a_leader_was_said_to_be_counts_only_until_the_members_are_known(certify: Certify) -> None:
-    """Or the host that a place has left since could still pass for it."""
+def test_leader_hint_expires_once_the_members_are_known(certify: Certify) -> None:
+    """Otherwise a host that the node has since left could impersonate it."""
     cluster = formed()
     leader, (teller, other) = cluster.leader, cluster.followers
     place = leader.place.name
     other.kill()
-    life = other.start()
-    cluster.world.until(lambda: len(life.peers.reachable()) == 2)
-    peer = next(peer for peer in life.peers.reachable() if peer.place == teller.place.name)
-    told = JoinAnswer(life.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
+    process = other.start()
+    cluster.world.until(lambda: len(process.peers.reachable()) == 2)
+    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
+    told = JoinAnswer(process.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
-        lambda: life.traffic.peer_message(peer, link, PeerKind.MEMBERSHIP, encode(told), cluster.world.now_ns)
+        lambda: process.traffic.peer_message(
+            peer, link, PeerKind.MEMBERSHIP, encode(told), cluster.world.now_ns
+        )
     )
     cluster.world.run(MS)
-    assert "passing:6225" in life.traffic.addresses_of(place)
-    cluster.world.until(lambda: life.raft is not None and life.raft.configuration.is_voter(life.raft.me))
-    assert "passing:6225" not in life.traffic.addresses_of(place)
+    assert "passing:6225" in process.traffic.addresses_of(place)
+    cluster.world.until(
+        lambda: process.raft is not None and process.raft.configuration.is_voter(process.raft.me)
+    )
+    assert "passing:6225" not in process.traffic.addresses_of(place)
 
 
-def test_whoever_sits_where_the_leader_is_said_to_be_has_to_prove_itself_like_any_peer(
+def test_hinted_leader_must_authenticate_like_any_peer(
     certify: Certify,
 ) -> None:
     cluster = formed()
@@ -240,14 +246,18 @@ def test_whoever_sits_where_the_leader_is_said_to_be_has_to_prove_itself_like_an
     stray.settings = msgspec.structs.replace(stray.settings, peer_secrets=(b"another secret",))
     stray.start()
     other.kill()
-    life = other.start()
-    cluster.world.until(lambda: len(life.peers.reachable()) == 2)
-    peer = next(peer for peer in life.peers.reachable() if peer.place == teller.place.name)
-    lie = JoinAnswer(life.incarnation, Verdict.NOT_LEADING, "", leader.place.name, "stray:6225")
+    process = other.start()
+    cluster.world.until(lambda: len(process.peers.reachable()) == 2)
+    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
+    lie = JoinAnswer(process.incarnation, Verdict.NOT_LEADING, "", leader.place.name, "stray:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
-        lambda: life.traffic.peer_message(peer, link, PeerKind.MEMBERSHIP, encode(lie), cluster.world.now_ns)
+        lambda: process.traffic.peer_message(
+            peer, link, PeerKind.MEMBERSHIP, encode(lie), cluster.world.now_ns
+        )
     )
-    cluster.world.until(lambda: life.raft is not None and life.raft.configuration.is_voter(life.raft.me))
+    cluster.world.until(
+        lambda: process.raft is not None and process.raft.configuration.is_voter(process.raft.me)
+    )
     refused = [facts for _, event, facts in other.lines if event == "peer link refused"]
     assert {(facts["remote"], facts["reason"]) for facts in refused} == {("stray:6225", "wrong_secret")}

@@ -1,4 +1,4 @@
-"""What the table remembers of revocations for the audit of every node."""
+"""The revocations that the table records for the audit log."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def table() -> LockTable:
     return made
 
 
-def test_an_effective_revocation_is_kept_with_whom_it_concerned_and_who_is_next() -> None:
+def test_revocation_records_the_old_holder_and_the_next_token() -> None:
     made = table()
     command = Revoke("id", ChangeOwner(b"k", FIRST, 8, 10), "ops", "stuck")
     made.apply([command], 0)
     assert made.revocations == [(command, 7, "shop", FIRST + 1)]
 
 
-def test_a_vain_or_repeated_revocation_is_not_kept() -> None:
+def test_failed_or_repeated_revocation_is_not_recorded() -> None:
     made = table()
     made.apply([Revoke("id", ChangeOwner(b"k", FIRST + 5), "ops", "")], 0)
     made.apply([Revoke("id", ChangeOwner(b"k", FIRST), "ops", "")], 0)

@@ -1,4 +1,4 @@
-"""The clock gate and what stands behind it."""
+"""Clock samples, rate estimates and the clock gate."""
 
 from __future__ import annotations
 
@@ -17,12 +17,11 @@ from ticketing.node.clock.samples import READING_ERROR_NS, RHO_PPB, PeerClock
 from ticketing.raft.types import Member
 from ticketing.units import MS
 
-# A peer's wall clock is disciplined, an elapsed clock is not; together they stay within the 1 ms a second
-# of widening.
+# The peer's disciplined wall clock and our free-running elapsed clock drift apart by at most 1 ms per second.
 elapsed_rates = st.integers(-900_000, 900_000)
 wall_rates = st.integers(-100_000, 100_000)
 delays = st.integers(0, 120 * MS)
-"""Both ways and the rates' part of the longest answer stay within the 250 ms that make a sample."""
+"""Two delays plus the rate error stay within the 250 ms limit on a round trip."""
 
 
 def cluster(*offsets_ms: int) -> list[Machine]:
@@ -37,7 +36,7 @@ def measure_all(machines: list[Machine], true: int) -> None:
 
 
 def report_all(machines: list[Machine], true: int) -> None:
-    """Everybody tells everybody its own verdict."""
+    """Deliver every machine's gate state to every other machine."""
     voters = [m.member for m in machines]
     for a in machines:
         inside = a.health.gate(*a.clocks(true), a.member, voters)
@@ -75,7 +74,7 @@ class TestSample:
         begin = 3 * S
         refusal = exchange(a, b, begin, out=out, takes=takes, back=back)
         if refusal is not None:
-            # Two seconds at rates that differ by more than 1 ms in that time look like a moved wall clock.
+            # At these rates the clocks diverge by over 1 ms in two seconds, which looks like a step.
             assert refusal in ("own_wall_moved", "peer_wall_moved")
             return
         a.wall_offset += step
@@ -122,7 +121,7 @@ class TestSample:
         assert fresh[1] == pytest.approx(6 * MS, abs=200_000)
         assert later[1] - fresh[1] == 2 * MS
 
-    def test_the_peers_own_time_is_not_travel(self) -> None:
+    def test_peer_processing_time_is_not_network_delay(self) -> None:
         a, b = cluster(0, 0)
         assert exchange(a, b, 0, out=1 * MS, takes=200 * MS, back=1 * MS) is None
         assert a.health.verdicts(*a.clocks(202 * MS))[b.life].round_trip_ns == pytest.approx(
@@ -130,13 +129,13 @@ class TestSample:
         )
 
     @pytest.mark.parametrize(("ms", "taken"), [(250, True), (251, False)])
-    def test_a_round_trip_over_half_of_delta_is_thrown_away(self, ms: int, taken: bool) -> None:
+    def test_slow_round_trip_is_discarded(self, ms: int, taken: bool) -> None:
         a, b = cluster(0, 0)
         refusal = exchange(a, b, 0, out=ms * MS, back=0)
         assert refusal == (None if taken else "round_trip")
 
     @pytest.mark.parametrize(("us", "taken"), [(1000, True), (1001, False), (-1000, True), (-1001, False)])
-    def test_our_wall_clock_set_by_more_than_a_millisecond_meanwhile(self, us: int, taken: bool) -> None:
+    def test_local_step_during_a_probe_discards_the_sample(self, us: int, taken: bool) -> None:
         health = ClockHealth(500 * MS)
         health.watch(7, 0)
         probe = health.probe(7, 0, 10 * S, None)
@@ -145,9 +144,7 @@ class TestSample:
         assert refusal == (None if taken else "own_wall_moved")
 
     @pytest.mark.parametrize(("us", "taken"), [(1000, True), (1001, False), (-1000, True), (-1001, False)])
-    def test_the_peers_wall_clock_set_by_more_than_a_millisecond_meanwhile(
-        self, us: int, taken: bool
-    ) -> None:
+    def test_peer_step_during_a_probe_discards_the_sample(self, us: int, taken: bool) -> None:
         health = ClockHealth(500 * MS)
         health.watch(7, 0)
         probe = health.probe(7, 0, 10 * S, None)
@@ -155,7 +152,7 @@ class TestSample:
         refusal = health.reply(7, reply, 4 * MS, 10 * S + 4 * MS)
         assert refusal == (None if taken else "peer_wall_moved")
 
-    def test_only_the_awaited_probe_has_a_reply_and_only_one(self) -> None:
+    def test_only_one_reply_to_the_current_probe_counts(self) -> None:
         health = ClockHealth(500 * MS)
         health.watch(7, 0)
         old = health.probe(7, 0, S, None)
@@ -174,7 +171,7 @@ class TestSample:
             ClockReply(0, 1 << 63, S, 1 << 63, S),
         ],
     )
-    def test_impossible_times_are_no_sample(self, reply: ClockReply) -> None:
+    def test_impossible_times_are_discarded(self, reply: ClockReply) -> None:
         health = ClockHealth(500 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
@@ -182,7 +179,7 @@ class TestSample:
         assert health.verdicts(MS, S + MS)[7].verdict == "unknown"
         assert health.verdicts(MS, S + MS)[7].thrown_away == 1
 
-    def test_a_peer_whose_wall_clock_is_set_is_counted(self) -> None:
+    def test_peer_steps_are_counted(self) -> None:
         a, b = cluster(0, 0)
         exchange(a, b, 0)
         b.wall_offset += 70 * MS
@@ -269,7 +266,7 @@ class TestGate:
         measure_all(machines, 0)
         assert not a.health.gate(*a.clocks(2 * MS), a.member, [b.member, c.member, d.member])
 
-    def test_another_life_of_the_same_voter_is_unknown(self) -> None:
+    def test_another_incarnation_of_a_voter_is_unknown(self) -> None:
         a, _b, c = machines = cluster(0, 0, 900)
         measure_all(machines, 0)
         reborn = Member(4, 4000)
@@ -283,7 +280,7 @@ class TestGate:
         machines[0].health.source_says(None)
         assert gate(machines[0], machines, 2 * MS)
 
-    def test_what_is_forgotten_is_unknown(self) -> None:
+    def test_forgotten_peer_is_unknown(self) -> None:
         machines = cluster(0, 0, 900)
         measure_all(machines, 0)
         machines[0].health.forget(machines[1].life)
@@ -319,9 +316,9 @@ class TestRate:
             assert true_rate <= rate[1] + 1
 
     @pytest.mark.parametrize("ppb", [-3 * RHO_PPB, 3 * RHO_PPB])
-    def test_proved_wrong_against_a_majority_is_our_own_rate(self, ppb: int) -> None:
+    def test_rate_that_differs_from_a_majority_is_proved_wrong(self, ppb: int) -> None:
         a, b, _c = machines = [Machine(1, elapsed_ppb=ppb), Machine(2), Machine(3)]
-        # A wall clock that follows true time while the elapsed clock does not: the sample itself stays short.
+        # The wall clock keeps true time and the elapsed clock does not, but each sample is too short to notice.
         now = self.run(machines, 30)
         voters = [m.member for m in machines]
         assert a.health.rate_proved_wrong(a.elapsed(now), a.member, voters)
@@ -329,7 +326,7 @@ class TestRate:
         assert not gate(a, machines, now)
         assert a.health.verdicts(*a.clocks(now))[b.life].verdict == "rate"
 
-    def test_one_peer_that_runs_wrong_proves_nothing_against_us_and_leaves_the_gate_open(self) -> None:
+    def test_one_peer_with_a_wrong_rate_leaves_the_gate_open(self) -> None:
         a, b, _c = machines = [Machine(1), Machine(2, elapsed_ppb=5 * RHO_PPB), Machine(3)]
         now = self.run(machines, 30)
         assert a.health._peers[b.life].rate_outside(a.elapsed(now)) is True
@@ -351,10 +348,10 @@ class TestRate:
             exchange(a, b, second * S, out=travel, back=travel)
         assert a.health._peers[b.life].rate_outside(a.elapsed(40 * S)) is False
 
-    def test_sixty_seconds_after_it_was_put_right_it_is_no_longer_held_against_anyone(self) -> None:
+    def test_rate_error_is_forgotten_after_sixty_seconds(self) -> None:
         a, _b, _c = machines = [Machine(1), Machine(2), Machine(3)]
         now = self.run(machines, 30)
-        a.elapsed_offset += 5 * S  # as a virtual machine that was frozen for the others' five seconds
+        a.elapsed_offset += 5 * S  # as if a virtual machine had been frozen for five seconds
         now = self.run(machines, 30, from_s=31)
         voters = [m.member for m in machines]
         assert a.health.rate_proved_wrong(a.elapsed(now), a.member, voters)
@@ -362,7 +359,7 @@ class TestRate:
         assert not a.health.rate_proved_wrong(a.elapsed(now), a.member, voters)
         assert gate(a, machines, now)
 
-    def test_what_was_measured_over_sixty_seconds_ago_is_unknown(self) -> None:
+    def test_rate_expires_after_sixty_seconds(self) -> None:
         a, b, _c = machines = [Machine(1, elapsed_ppb=3 * RHO_PPB), Machine(2), Machine(3)]
         now = self.run(machines, 30) + 61 * S
         assert a.health._peers[b.life].rate_outside(a.elapsed(now)) is None
@@ -394,31 +391,31 @@ class TestOddOneOut:
         report_all(machines, 2 * MS)
         assert self.odd(machines, 3 * MS) == (machines[1].member, machines[2].member)
 
-    def test_of_five_the_majority_that_agrees(self) -> None:
+    def test_five_nodes_choose_the_agreeing_majority(self) -> None:
         machines = cluster(800, 0, 10, -2000, 20)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
         assert self.odd(machines, 3 * MS) == tuple(machines[i].member for i in (1, 2, 4))
 
-    def test_also_where_we_are_at_the_end_of_a_row_and_one_of_them_is_near(self) -> None:
+    def test_outlier_is_found_although_one_peer_is_close(self) -> None:
         machines = cluster(0, 200, 300, 300, 5000)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
         assert self.odd(machines, 3 * MS) == tuple(machines[i].member for i in (2, 3, 1))
 
-    def test_nobody_while_the_gate_is_open(self) -> None:
+    def test_no_candidate_while_the_gate_is_open(self) -> None:
         machines = cluster(0, 0, 800)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
         assert self.odd(machines, 3 * MS) == ()
 
-    def test_nobody_where_all_disagree(self) -> None:
+    def test_no_candidate_when_all_clocks_disagree(self) -> None:
         machines = cluster(0, 800, 1600)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
         assert self.odd(machines, 3 * MS) == ()
 
-    def test_nobody_where_the_others_said_so_of_clocks_that_were_set_since(self) -> None:
+    def test_reports_from_before_a_step_do_not_count(self) -> None:
         machines = cluster(0, 0, 10)
         leader, ahead, behind = machines
         measure_all(machines, 0)
@@ -430,7 +427,7 @@ class TestOddOneOut:
         assert not gate(leader, machines, 1 * S + 3 * MS)
         assert self.odd(machines, 1 * S + 3 * MS) == ()
 
-    def test_nobody_where_we_have_no_fresh_sample(self) -> None:
+    def test_no_candidate_without_fresh_samples(self) -> None:
         machines = cluster(800, 0, 10)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
@@ -445,7 +442,7 @@ class TestOddOneOut:
         measure_all(machines[:1] + machines[1:], 3 * S)
         assert self.odd(machines, 3 * S + 5 * MS) == ()
 
-    def test_our_own_source_outside_is_enough_when_the_others_agree(self) -> None:
+    def test_unsynchronised_source_suffices_when_the_others_agree(self) -> None:
         machines = cluster(0, 0, 0)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
@@ -490,7 +487,7 @@ class TestProbing:
         assert health.due(250 * MS - 1) == []
         assert health.due(250 * MS) == [7]
 
-    def test_after_a_sample_was_thrown_away_the_next_comes_sooner_while_there_is_none(self) -> None:
+    def test_probe_is_retried_early_without_a_valid_sample(self) -> None:
         health = ClockHealth(500 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
@@ -500,13 +497,13 @@ class TestProbing:
         assert health.reply(7, late, 4 * S + 251 * MS, 5 * S + 251 * MS) == "round_trip"
         assert health.next_due_ns() == 4 * S + 501 * MS
 
-    def test_a_probe_never_overtakes_a_reply_that_would_still_be_taken(self) -> None:
+    def test_probe_does_not_supersede_an_acceptable_reply(self) -> None:
         health = ClockHealth(1600 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.next_due_ns() == 800 * MS
 
-    def test_however_great_delta_is_the_next_sample_comes_while_the_last_one_counts(self) -> None:
+    def test_samples_overlap_for_any_delta(self) -> None:
         health = ClockHealth(60 * S)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
@@ -520,7 +517,7 @@ class TestProbing:
         a.health.watch(b.life, a.elapsed(900 * MS) + 3 * S)
         assert a.health.due(a.elapsed(900 * MS) + 3 * S) == [b.life]
 
-    def test_peers_are_bounded_and_the_one_sampled_longest_ago_goes(self) -> None:
+    def test_least_recently_sampled_peer_is_evicted(self) -> None:
         a, b = cluster(0, 0)
         exchange(a, b, 0)
         for life in range(PEERS_MAX + 5):
@@ -539,29 +536,29 @@ class TestOwnSteps:
         assert health.observe(3 * S, 43 * S + 31 * MS) == -60 * S
         assert (health.steps, health.last_step_ns) == (2, -60 * S)
 
-    def test_both_clocks_of_one_moment(self) -> None:
+    def test_clocks_are_read_together(self) -> None:
         elapsed = iter([0, 900_000, 1_000_000, 1_000_050])
         walls = iter([7, 8])
         assert read_together(lambda: next(elapsed), lambda: next(walls)) == (1_000_000, 8)
 
-    def test_a_reading_at_hand_is_the_first_one(self) -> None:
+    def test_recent_reading_is_reused(self) -> None:
         elapsed, walls = iter([99_999]), iter([7])
         assert read_together(lambda: next(elapsed), lambda: next(walls), 0) == (0, 7)
 
-    def test_a_reading_at_hand_that_is_too_old_is_made_again(self) -> None:
+    def test_old_reading_is_replaced(self) -> None:
         elapsed, walls = iter([100_000, 200_000, 200_050]), iter([7, 8])
         assert read_together(lambda: next(elapsed), lambda: next(walls), 0) == (200_000, 8)
 
     @pytest.mark.parametrize("interruptions", [1, 7, 8, 500])
     def test_a_pair_that_was_interrupted_is_never_returned(self, interruptions: int) -> None:
-        """No difference allows for more than the wall clock being read 100 µs late."""
+        """The error bounds allow the wall reading to be at most 100 µs late."""
         times = [number * S + late for number in range(interruptions) for late in (0, 100_000)]
         times += [interruptions * S, interruptions * S + 99_999]
         elapsed, walls = iter(times), itertools.count()
         found = read_together(lambda: next(elapsed), lambda: next(walls))
         assert found == (interruptions * S, interruptions)
 
-    def test_a_machine_that_never_reads_both_clocks_in_one_moment_has_none(self) -> None:
+    def test_persistent_interruption_raises(self) -> None:
         elapsed = itertools.count(0, 100_000)
         with pytest.raises(ClocksApartError):
             read_together(lambda: next(elapsed), lambda: 7)
@@ -569,7 +566,7 @@ class TestOwnSteps:
 
 @st.composite
 def clock_events(draw: st.DrawFn) -> list[tuple[str, int, int]]:
-    """What befalls machine 0: an event, whom it concerns, and by how many nanoseconds."""
+    """Draw events for machine 0: a kind, a peer and an amount in nanoseconds."""
     amounts = st.one_of(st.integers(-600 * MS, 600 * MS), st.integers(-3 * MS, 3 * MS))
     names = st.sampled_from(
         ["wait", "wait long", "sample", "own step", "peer step", "forget", "source", "delta", "voters", "me"]
@@ -578,7 +575,7 @@ def clock_events(draw: st.DrawFn) -> list[tuple[str, int, int]]:
 
 
 class TestOpenGate:
-    """An open gate that is not reckoned anew is what it would be if it were."""
+    """The cached gate always equals a freshly computed one."""
 
     @settings(max_examples=400)
     @given(
@@ -586,7 +583,7 @@ class TestOpenGate:
         rates=st.tuples(*[st.one_of(st.just(0), st.integers(-3_000_000, 3_000_000))] * 3),
         events=clock_events(),
     )
-    def test_it_is_open_whenever_it_would_be_found_open(
+    def test_cache_matches_recomputation(
         self,
         offsets: tuple[int, int, int],
         rates: tuple[int, int, int],
@@ -639,7 +636,7 @@ class TestOpenGate:
 
     @pytest.fixture
     def three(self) -> list[Machine]:
-        """The first one's gate is open and kept; the third has no part in that."""
+        """Return three machines. The first has a cached open gate that does not depend on the third."""
         machines = cluster(0, 100, 2_000)
         measure_all(machines, 0)
         assert self.is_open(machines)
@@ -647,7 +644,7 @@ class TestOpenGate:
 
     @staticmethod
     def is_open(machines: list[Machine], true: int = 2 * MS) -> bool:
-        """For three voters, as tuples: what a node hands in."""
+        """Evaluate the gate with the voters as a tuple, as a node passes them."""
         a, b, c = machines
         return a.health.gate(*a.clocks(true), a.member, (a.member, b.member, c.member))
 
@@ -731,7 +728,7 @@ class TestOpenGate:
             *a.clocks(2 * MS), a.member, (a.member, b.member, c.member), (a.member, c.member)
         )
 
-    def test_it_is_not_reckoned_anew_while_nothing_happens(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_cache_is_used_while_nothing_changes(self, monkeypatch: pytest.MonkeyPatch) -> None:
         a, b, c = machines = cluster(0, 20, -20)
         measure_all(machines, 0)
         assert gate(a, machines, 2 * MS)

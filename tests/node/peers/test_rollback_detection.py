@@ -1,4 +1,4 @@
-"""Rolled back: a lower term, or another vote in the same term, than shown before the nonce was sent."""
+"""Rollback detection: a lower term, or a different vote, than was observed before the nonce was sent."""
 
 import pytest
 
@@ -24,19 +24,19 @@ A, B, C = Member(1, 11), Member(2, 22), Member(3, 33)
         (5, B, Shows(4, B), True),
     ],
 )
-def test_judgement(term: int, vote: Member | None, shows: Shows, rolled_back: bool) -> None:
+def test_rollback_rules(term: int, vote: Member | None, shows: Shows, rolled_back: bool) -> None:
     record = ShownRecord()
     record.seen(A, term, vote)
     assert record.rolled_back(A, shows, record.mark()) is rolled_back
 
 
-def test_a_shorter_log_is_not_judged_in_a_hello() -> None:
+def test_shorter_log_in_a_handshake_is_not_a_rollback() -> None:
     record = ShownRecord()
     record.seen(A, 5, B)
     assert not record.rolled_back(A, Shows(5, B, last_index=0), record.mark())
 
 
-def test_only_what_was_shown_before_the_nonce_counts() -> None:
+def test_only_observations_before_the_nonce_count() -> None:
     record = ShownRecord()
     record.seen(A, 5, B)
     mark = record.mark()
@@ -86,7 +86,7 @@ def test_a_higher_term_begins_without_vote() -> None:
     assert not record.rolled_back(A, Shows(6, C), record.mark())
 
 
-def test_a_forgotten_member_is_not_judged() -> None:
+def test_forgotten_member_is_not_checked() -> None:
     record = ShownRecord()
     record.seen(A, 5, B)
     record.forget(A)
@@ -94,7 +94,7 @@ def test_a_forgotten_member_is_not_judged() -> None:
     assert not record.rolled_back(A, Shows(0), record.mark())
 
 
-def test_bounded_and_who_was_silent_longest_makes_room() -> None:
+def test_oldest_observation_is_evicted() -> None:
     record = ShownRecord()
     for number in range(MEMBERS_MAX):
         record.seen(Member(number, number), 1)

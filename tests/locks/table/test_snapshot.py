@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.locks.table_twin import (
+from tests.locks.table.model import (
     AIMED_MOVES,
     FIRST_TOKEN,
     MOVES,
     Move,
-    TwinTable,
+    TableModel,
     check_orders,
     filled,
     in_token_order,
@@ -42,30 +42,30 @@ def read_all(reader: SnapshotReader, max_records: int = 3) -> list[bytes]:
 
 
 class Reading:
-    """One snapshot under way, with what the table was when it began."""
+    """A snapshot in progress, and the table's state when it began."""
 
     def __init__(self, table: LockTable, clock_ns: int) -> None:
         self.checksum = table.checksum()
         self.clock_ns = clock_ns
         self.stamps = {held.token: held.stamp_ns for held in table.held.values()}
         self.reader = table.begin_snapshot()
-        self.reckoning = TableChecksum(table)
-        self.reckoned: int | None = None
+        self.checksummer = TableChecksum(table)
+        self.sliced_checksum: int | None = None
         self.slices: list[bytes] = []
         self.done = False
 
-    def go_on(self, max_records: int) -> None:
+    def advance(self, max_records: int) -> None:
         data = b"" if self.done else self.reader.next_slice(max_records)
         self.done = not data
         if data:
             self.slices.append(data)
-        if self.reckoned is None:
-            self.reckoned = self.reckoning.step(max_records)
+        if self.sliced_checksum is None:
+            self.sliced_checksum = self.checksummer.step(max_records)
 
     def check(self) -> LockTable:
-        while not self.done or self.reckoned is None:
-            self.go_on(2)
-        assert self.reckoned == self.checksum, "in slices as in one piece"
+        while not self.done or self.sliced_checksum is None:
+            self.advance(2)
+        assert self.sliced_checksum == self.checksum, "the sliced checksum must equal the direct one"
         loaded = load(self.reader, self.slices, self.clock_ns)
         assert loaded.checksum() == self.checksum
         check_orders(loaded)
@@ -84,23 +84,23 @@ STEPS = st.lists(
 
 @given(st.lists(AIMED_MOVES, min_size=8, max_size=20), STEPS)
 @settings(max_examples=150, deadline=None)
-def test_a_snapshot_is_the_state_at_its_begin_whatever_is_applied_meanwhile(
+def test_snapshot_is_consistent_under_concurrent_applies(
     before: list[Move], meanwhile: list[Move | str]
 ) -> None:
-    table, twin = LockTable(FIRST_TOKEN), TwinTable()
+    table, model = LockTable(FIRST_TOKEN), TableModel()
     readings: list[Reading] = []
     now_ns = 0
     for step in [*before, "begin", *meanwhile]:
         if isinstance(step, Move):
             now_ns += step.passing_ns
-            command = twin.command(step)
-            twin.apply(command)
+            command = model.command(step)
+            model.apply(command)
             table.apply([command], now_ns)
         elif step == "begin":
             readings.append(Reading(table, now_ns))
         else:
             for reading in readings:
-                reading.go_on(int(step[-1]))
+                reading.advance(int(step[-1]))
     for reading in readings:
         reading.check()
     assert not table.held.cursors
@@ -108,19 +108,19 @@ def test_a_snapshot_is_the_state_at_its_begin_whatever_is_applied_meanwhile(
 
 @given(st.lists(AIMED_MOVES, min_size=8, max_size=30), st.lists(MOVES, max_size=30))
 @settings(max_examples=60, deadline=None)
-def test_a_loaded_table_goes_on_like_the_one_that_was_read(before: list[Move], after: list[Move]) -> None:
-    table, twin = LockTable(FIRST_TOKEN), TwinTable()
+def test_restored_table_behaves_like_the_original(before: list[Move], after: list[Move]) -> None:
+    table, model = LockTable(FIRST_TOKEN), TableModel()
     now_ns = 0
     for move in before:
         now_ns += move.passing_ns
-        command = twin.command(move)
-        twin.apply(command)
+        command = model.command(move)
+        model.apply(command)
         table.apply([command], now_ns)
     loaded = Reading(table, now_ns).check()
     for move in after:
         now_ns += move.passing_ns
-        command = twin.command(move)
-        outcome = twin.apply(command)
+        command = model.command(move)
+        outcome = model.apply(command)
         assert table.apply([command], now_ns) == loaded.apply([command], RECEIPT_NS + now_ns) == [outcome]
         check_orders(loaded)
     assert loaded.checksum() == table.checksum()
@@ -139,7 +139,7 @@ def test_slices_hold_at_most_what_was_asked_for() -> None:
     assert [len(msgspec.msgpack.decode(data)) for data in slices] == [4, 4, 2]
 
 
-def test_a_closed_reader_tells_nothing_more_and_costs_nothing() -> None:
+def test_closed_reader_returns_nothing_and_keeps_nothing() -> None:
     table = filled(10)
     reader = table.begin_snapshot()
     reader.next_slice(3)
@@ -150,7 +150,7 @@ def test_a_closed_reader_tells_nothing_more_and_costs_nothing() -> None:
     assert reader.next_slice(3) == b""
 
 
-def test_a_key_that_changes_before_it_was_told_is_told_as_it_was_and_once() -> None:
+def test_key_changed_before_it_is_read_appears_once_in_its_old_state() -> None:
     table = filled(4)
     reader = table.begin_snapshot()
     before = table.checksum()
@@ -183,10 +183,10 @@ def test_the_header_is_fixed_at_begin() -> None:
     assert list(loaded.admin_ids) == ["first"]
 
 
-# --- stamps
+# --- timestamps
 
 
-def test_an_age_counts_for_less_here_so_that_no_lease_ends_early() -> None:
+def test_restored_age_is_discounted_so_that_no_lease_expires_early() -> None:
     table = filled(1, stamp_ns=1_000 * SECOND)
     reader = table.begin_snapshot()
     loaded = load(reader, read_all(reader), clock_ns=1_050 * SECOND)
@@ -210,7 +210,7 @@ def test_one_extension_late_in_time_does_not_delay_the_leases_granted_after_it()
     assert [held.key for held in loaded.least_left(2)] == [b"second", b"key-000000"]
 
 
-def test_the_last_work_of_loading_comes_in_slices_too() -> None:
+def test_final_merge_is_sliced() -> None:
     table = filled(100, lease=60)
     extended = [held for held in in_token_order(table) if held.token % 2]
     for held in reversed(extended):
@@ -241,7 +241,7 @@ def test_a_loader_that_is_dropped_half_way_frees_what_it_has(monkeypatch: pytest
     assert not raised
 
 
-# --- what did not come from a reader
+# --- invalid snapshots
 
 
 def header_of(table: LockTable, **changes: object) -> SnapshotHeader:
@@ -262,7 +262,7 @@ def header_of(table: LockTable, **changes: object) -> SnapshotHeader:
     ],
     ids=["newer", "older", "no-token", "token-too-large", "ring", "admin-ids"],
 )
-def test_a_header_that_cannot_be_is_refused(changes: dict[str, object]) -> None:
+def test_invalid_header_is_refused(changes: dict[str, object]) -> None:
     with pytest.raises(BadSnapshot):
         SnapshotLoader(header_of(filled(1), **changes), 0, 0)
 
@@ -284,7 +284,7 @@ GOOD = (b"k", FIRST_TOKEN, 0, 1 << 63, "", 60, 0, 0)
     ],
     ids=["bytes", "fields", "token-twice", "key-twice", "token-beyond", "lease-long", "lease-0", "no-owner"],
 )
-def test_a_slice_that_cannot_be_is_refused(data: bytes) -> None:
+def test_invalid_slice_is_refused(data: bytes) -> None:
     loader = SnapshotLoader(header_of(filled(2)), 0, 0)
     with pytest.raises(BadSnapshot):
         loader.feed(data)
@@ -298,7 +298,7 @@ def test_missing_keys_are_noticed() -> None:
 
 
 def test_format_1_is_pinned() -> None:
-    # Nodes of two versions send each other snapshots: other bytes need another format number.
+    # Nodes of different versions exchange snapshots, so changing these bytes needs a new format number.
     table = filled(1)
     table.cancelled.add(7)
     table.remember_admin("id")
@@ -310,8 +310,8 @@ def test_format_1_is_pinned() -> None:
     )
 
 
-def test_a_snapshot_that_breaks_off_can_be_taken_apart() -> None:
-    """Extended keys stand in no expiry order yet: they are merged at the end, which may never come."""
+def test_partial_table_can_be_dismantled() -> None:
+    """Extended records are not in an expiry list until the final merge."""
     table = filled(10)
     table.apply([Extend(held.key, held.token, 60) for held in list(table.held.values())[::2]], 1_000)
     reader = table.begin_snapshot()

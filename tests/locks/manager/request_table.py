@@ -1,7 +1,6 @@
-"""The table "request by key state" of spec 5 as data: one line a cell, with the states in between that the
-notes name.
+"""The table of docs/internals/specification.md#requests as test cases, including the in-flight states.
 
-`me` asks with owner 9; `a` (owner 1) holds where the key is held, `h` (owner 2) waits at the head.
+`me` (owner 9) sends the request. `a` (owner 1) is the holder, and `h` (owner 2) is the head of the queue.
 """
 
 from __future__ import annotations
@@ -15,20 +14,19 @@ class Cell(NamedTuple):
     request: str
     state: str
     at_once: str
-    """What `me` is told before anything commits; empty: nothing yet."""
+    """The reply to `me` before anything commits, if any."""
     proposed: str
-    """What goes to Raft: `turn 0>me`, `turn a>h`, `turn a>-`, `extend`, `cancel`, `barrier`; empty: nothing.
-    """
+    """The proposal, if any: `change 0>me`, `change a>h`, `change a>-`, `extend`, `cancel` or `barrier`."""
     me: str
-    """What `me` has been told once everything is committed (and the queue is left alone)."""
+    """The replies to `me` once everything has committed."""
     others: str
-    """What the others have been told by then."""
+    """The replies to the other clients by then."""
     holder: str
-    """Who holds the key then: a name, `-` for nobody."""
+    """The final holder, or `-` if the key is free."""
 
 
 CELLS = (
-    # acquire, owner in the ring
+    # acquire by a cancelled owner
     Cell("acquire cancelled", "free", "T9", "", "T9", "", "-"),
     Cell("acquire cancelled", "free, waited, closed", "T9", "", "T9", "", "-"),
     Cell("acquire cancelled", "held", "T9", "", "T9", "", "a"),
@@ -39,7 +37,7 @@ CELLS = (
     Cell("acquire", "lost grant in flight, waited", "", "", "A9", "", "me"),
     Cell("acquire", "lost hand-over in flight", "", "", "A9", "a:R1", "me"),
     Cell("try", "lost grant in flight", "", "", "A9", "", "me"),
-    Cell("acquire longer", "lost grant in flight", "", "", "A9", "", "me anew"),
+    Cell("acquire longer", "lost grant in flight", "", "", "A9", "", "me again"),
     Cell("try longer", "lost grant in flight", "T9", "", "T9", "", "-"),
     # acquire, owner = holder or waiter
     Cell("acquire as a", "held", "", "", "", "", "a"),
@@ -52,11 +50,11 @@ CELLS = (
     Cell("acquire longer as a", "resend: held by an ended session", "", "barrier", "A1", "", "a"),
     Cell("acquire as a", "resend: held from an earlier term", "", "barrier", "A1", "", "a"),
     # acquire, wait = 0
-    Cell("try", "free", "", "turn 0>me", "A9", "", "me"),
+    Cell("try", "free", "", "change 0>me", "A9", "", "me"),
     Cell("try", "free, closed", "B9", "", "B9", "", "-"),
     Cell("try", "free, waited, closed", "T9", "", "T9", "", "-"),
-    Cell("try", "free, no room", "", "", "", "", "-"),
-    Cell("try", "free, waited, no room", "T9", "", "T9", "", "-"),
+    Cell("try", "free, no budget", "", "", "", "", "-"),
+    Cell("try", "free, waited, no budget", "T9", "", "T9", "", "-"),
     Cell("try", "held", "T9", "", "T9", "", "a"),
     Cell("try", "held, waited", "T9", "", "T9", "", "a"),
     Cell("try", "held, closed", "T9", "", "T9", "", "a"),
@@ -67,10 +65,10 @@ CELLS = (
     Cell("try", "ending in flight, closed", "", "", "B9", "a:R1", "-"),
     Cell("try", "ending in flight, waited", "T9", "", "T9", "a:R1,h:A2", "h"),
     # acquire, wait > 0
-    Cell("acquire", "free", "", "turn 0>me", "A9", "", "me"),
+    Cell("acquire", "free", "", "change 0>me", "A9", "", "me"),
     Cell("acquire", "free, closed", "", "", "", "", "-"),
     Cell("acquire", "free, waited, closed", "", "", "", "", "-"),
-    Cell("acquire", "free, no room", "", "", "", "", "-"),
+    Cell("acquire", "free, no budget", "", "", "", "", "-"),
     Cell("acquire", "held", "", "", "", "", "a"),
     Cell("acquire", "held, waited", "", "", "", "", "a"),
     Cell("acquire", "held, at a bound", "B9", "", "B9", "", "a"),
@@ -79,11 +77,11 @@ CELLS = (
     Cell("acquire", "extend in flight", "", "", "", "a:X1", "a"),
     Cell("acquire", "ending in flight", "", "", "A9", "a:R1", "me"),
     # R with the holder's token
-    Cell("release", "held", "", "turn a>-", "R1", "", "-"),
-    Cell("release", "held, waited", "", "turn a>h", "R1", "h:A2", "h"),
-    Cell("release", "held, waited, closed", "", "turn a>-", "R1", "", "-"),
-    Cell("release", "held, no room for grants", "", "turn a>-", "R1", "", "-"),
-    Cell("release", "held, no room", "", "", "", "", "a"),
+    Cell("release", "held", "", "change a>-", "R1", "", "-"),
+    Cell("release", "held, waited", "", "change a>h", "R1", "h:A2", "h"),
+    Cell("release", "held, waited, closed", "", "change a>-", "R1", "", "-"),
+    Cell("release", "held, no budget for grants", "", "change a>-", "R1", "", "-"),
+    Cell("release", "held, no budget", "", "", "", "", "a"),
     Cell("release", "extend in flight", "", "", "R1", "a:X1", "-"),
     Cell("release", "ending in flight", "", "", "N1", "a:R1", "-"),
     Cell("release", "expiry in flight", "", "", "N1", "", "-"),
@@ -91,7 +89,7 @@ CELLS = (
     Cell("extend", "held", "", "extend", "X1", "", "a"),
     Cell("extend", "held, waited", "", "extend", "X1", "", "a"),
     Cell("extend", "held, closed", "", "extend", "X1", "", "a"),
-    Cell("extend", "held, no room for grants", "", "extend", "X1", "", "a"),
+    Cell("extend", "held, no budget for grants", "", "extend", "X1", "", "a"),
     Cell("extend", "extend in flight", "", "", "X1", "a:X1", "a"),
     Cell("extend", "ending in flight", "", "", "N1", "a:R1", "-"),
     Cell("extend", "expiry in flight", "", "", "N1", "", "-"),
@@ -109,14 +107,14 @@ CELLS = (
     Cell("cancel mine", "held", "R9", "", "R9", "", "a"),
     Cell("cancel mine", "held, waited", "R9", "", "R9", "", "a"),
     Cell("cancel mine", "hand-over in flight", "R9", "", "R9", "a:R1,h:A2", "h"),
-    Cell("cancel my try", "free, no room", "R9", "", "R9", "", "-"),
+    Cell("cancel my try", "free, no budget", "R9", "", "R9", "", "-"),
     # C otherwise
     Cell("cancel", "free", "", "cancel", "N9", "", "-"),
     Cell("cancel", "held", "", "cancel", "N9", "", "a"),
     Cell("cancel a", "held", "", "cancel", "R1", "", "-"),
     Cell("cancel a", "held, waited", "", "cancel", "R1", "h:A2", "h"),
     Cell("cancel a", "held, waited, closed", "", "cancel", "R1", "", "-"),
-    Cell("cancel a", "held, no room", "", "", "", "", "a"),
+    Cell("cancel a", "held, no budget", "", "", "", "", "a"),
     Cell("cancel a", "grant in flight", "", "cancel", "R1", "a:A1", "-"),
     Cell("cancel a", "ending in flight", "", "cancel", "N1", "a:R1", "-"),
     Cell("cancel a", "extend in flight", "", "cancel", "R1", "a:X1", "-"),

@@ -1,10 +1,10 @@
-"""The lists of waiters: what enters leaves all of them, and deadlines come in their order."""
+"""The indexes of `WaitQueues`."""
 
 from __future__ import annotations
 
 from random import Random
 
-from tests.locks.desk_bench import OWNER, Client, S
+from tests.locks.manager.harness import OWNER, Client, S
 from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.protocol import frames
@@ -14,7 +14,7 @@ def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:
     return Waiter(client, frames.Q, wait, 10, OWNER + owner, read_ns)
 
 
-def test_one_that_comes_back_to_its_queue_is_timed_out_at_its_own_time_and_holds_nobody_up() -> None:
+def test_requeued_waiter_keeps_its_deadline_order() -> None:
     waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
     early = waiter(client, 1, 5, 0)
     late = waiter(client, 2, 5, 3 * S)
@@ -27,7 +27,7 @@ def test_one_that_comes_back_to_its_queue_is_timed_out_at_its_own_time_and_holds
     assert waiters.next_due_ns == 8 * S
 
 
-def test_one_that_is_put_back_is_first_again() -> None:
+def test_requeued_waiter_is_first() -> None:
     waiters, state, client = WaitQueues(), KeyState(b"k", free=False), Client("a")
     first, second = waiter(client, 1, 5, 0), waiter(client, 2, 5, 1 * S)
     waiters.add(state, first)
@@ -39,7 +39,7 @@ def test_one_that_is_put_back_is_first_again() -> None:
     assert waiters.overdue(9 * S, 10) == [first, second]
 
 
-def test_who_waits_not_at_all_is_never_timed_out() -> None:
+def test_try_acquire_has_no_deadline() -> None:
     waiters, state = WaitQueues(), KeyState(b"k", free=True)
     once = waiter(Client("a"), 1, 0, 0)
     waiters.add(state, once)
@@ -50,26 +50,26 @@ def test_who_waits_not_at_all_is_never_timed_out() -> None:
     assert (waiters.count, state.try_waiter) == (0, None)
 
 
-def test_removing_in_any_order_keeps_every_list_whole() -> None:
+def test_removal_in_any_order_keeps_the_indexes_consistent() -> None:
     draw = Random(7)
     waiters = WaitQueues()
     states = [KeyState(b"k%d" % n, free=False) for n in range(3)]
-    people = [Client(f"c{n}") for n in range(3)]
+    sessions = [Client(f"c{n}") for n in range(3)]
     present: list[Waiter] = []
     for step in range(3_000):
         if present and draw.random() < 0.5:
             waiters.remove(present.pop(draw.randrange(len(present))))
         else:
-            one = waiter(draw.choice(people), draw.randint(1, 40), draw.choice((1, 2, 255)), step)
+            one = waiter(draw.choice(sessions), draw.randint(1, 40), draw.choice((1, 2, 255)), step)
             waiters.add(draw.choice(states), one)
             present.append(one)
         assert waiters.count == len(present)
         assert waiters.next_due_ns == min((one.due_ns for one in present), default=NEVER_NS)
         if step % 50 == 0:
-            check(waiters, states, people, present)
+            check(waiters, states, sessions, present)
 
 
-def check(waiters: WaitQueues, states: list[KeyState], people: list[Client], present: list[Waiter]) -> None:
+def check(waiters: WaitQueues, states: list[KeyState], sessions: list[Client], present: list[Waiter]) -> None:
     for state in states:
         mine = [one for one in present if one.state is state]
         queue = []
@@ -80,7 +80,7 @@ def check(waiters: WaitQueues, states: list[KeyState], people: list[Client], pre
         assert queue == mine
         assert state.last is (mine[-1] if mine else None)
         assert state.waiting == len(mine)
-    for person in people:
+    for person in sessions:
         mine = [one for one in present if one.session is person]
         assert waiters.of_session(person, 10_000) == mine
         assert waiters.count_of_session(person) == len(mine)

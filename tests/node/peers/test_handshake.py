@@ -1,5 +1,4 @@
-"""Both ends of a peer handshake joined in memory: who gets a link, who does not, and what each end knows of
-why."""
+"""Both ends of a peer handshake, connected in memory."""
 
 from collections.abc import Callable
 
@@ -33,7 +32,7 @@ def facts(place: str = "node-1", node_id: int = 1, incarnation: int = 101, domai
 
 
 class Host:
-    """A node, as far as a handshake asks."""
+    """A minimal `LinkHost`."""
 
     def __init__(self, own: LinkFacts, shows: Shows = NEAR_SHOWS) -> None:
         self.own = own
@@ -59,7 +58,7 @@ class Host:
 
 
 class Pair:
-    """A dialler (node-1) and an acceptor (node-2), the wire between them in the test's hand."""
+    """A dialler (node-1) and an acceptor (node-2), with the test controlling the wire."""
 
     def __init__(
         self,
@@ -79,7 +78,7 @@ class Pair:
         self.acceptor = PeerHandshake(ACCEPTOR, self.far, acceptor_secrets, b"a" * NONCE_BYTES)
 
     def run(self, change: Callable[[int, bytes], bytes] = lambda _number, data: data) -> None:
-        """Carries messages to and fro, each through `change`, until nobody has anything to say."""
+        """Exchange messages, passing each through `change`, until both ends are silent."""
         self.sent = [data := self.dialler.start()]
         ends = (self.acceptor, self.dialler)
         for number in range(6):
@@ -102,7 +101,7 @@ def peer(handshake: PeerHandshake) -> LinkPeer:
 
 
 @pytest.mark.parametrize("purpose", ["peer", "snapshot"])
-def test_each_end_learns_the_other_as_it_is(purpose: str) -> None:
+def test_each_end_learns_the_identity_of_the_other(purpose: str) -> None:
     pair = Pair(purpose=purpose)
     pair.run()
     assert peer(pair.dialler) == LinkPeer(
@@ -135,7 +134,7 @@ def test_byte_by_byte() -> None:
     peer(pair.acceptor)
 
 
-def test_frames_right_behind_the_handshake_are_left_whole() -> None:
+def test_frames_after_the_handshake_are_preserved() -> None:
     pair = Pair()
     behind = encode_frame(PeerKind.RAFT, b"r" * (2 * HANDSHAKE_BYTES_MAX))
     pair.run(lambda number, data: data + behind if number == 2 else data)
@@ -147,7 +146,7 @@ def test_frames_right_behind_the_handshake_are_left_whole() -> None:
 # --- secrets
 
 
-def test_another_secret_is_seen_by_the_dialler_first_and_nobody_says_a_thing() -> None:
+def test_dialler_detects_a_wrong_secret_first_and_sends_nothing_more() -> None:
     pair = Pair(acceptor_secrets=(b"another",))
     pair.run()
     assert failure(pair.dialler).reason == "wrong_secret"
@@ -157,7 +156,7 @@ def test_another_secret_is_seen_by_the_dialler_first_and_nobody_says_a_thing() -
 
 
 def test_a_dialler_with_another_secret_is_closed_without_detail() -> None:
-    # The dialler accepts what the acceptor proves with, and itself proves with something else.
+    # The dialler accepts the acceptor's secret but signs with a different one.
     pair = Pair(dialler_secrets=(b"another", SECRET))
     welcome = pair.acceptor.feed(pair.dialler.start())
     assert pair.acceptor.feed(pair.dialler.feed(welcome)) == b""
@@ -186,7 +185,7 @@ def test_two_secrets_are_accepted_while_one_is_rotated(
 # --- attacks
 
 
-def test_reflected_to_its_own_process_a_dialler_finds_itself() -> None:
+def test_reflection_to_the_same_process_is_refused() -> None:
     # An attacker that knows no secret hands everything to the victim's own listener.
     victim = Host(facts())
     pair = Pair(dialler=victim, acceptor=victim, to="")
@@ -196,7 +195,7 @@ def test_reflected_to_its_own_process_a_dialler_finds_itself() -> None:
     assert not victim.judged
 
 
-def test_a_proof_sent_back_to_its_maker_proves_nothing() -> None:
+def test_reflected_proof_is_invalid() -> None:
     pair = Pair()
     welcome = pair.acceptor.feed(pair.dialler.start())
     proof = pair.dialler.feed(welcome)
@@ -204,7 +203,7 @@ def test_a_proof_sent_back_to_its_maker_proves_nothing() -> None:
     assert failure(pair.dialler).reason == "wrong_secret"
 
 
-def test_a_welcome_sent_back_to_its_maker_proves_nothing() -> None:
+def test_reflected_welcome_is_invalid() -> None:
     pair = Pair()
     welcome = pair.acceptor.feed(pair.dialler.start())
     assert pair.acceptor.feed(welcome) == b""
@@ -230,7 +229,7 @@ def test_a_recorded_acceptor_cannot_be_replayed() -> None:
     assert failure(again).reason == "wrong_secret"
 
 
-def test_a_verdict_of_another_handshake_says_nothing() -> None:
+def test_verdict_of_another_handshake_is_invalid() -> None:
     refused = Pair()
     refused.far.reason = Refusal.REMOVED
     refused.run()
@@ -252,7 +251,7 @@ _plain.run()
 @given(number=st.integers(0, 3), where=st.floats(0, 1, exclude_max=True), flip=st.integers(1, 255))
 @settings(max_examples=400, deadline=None)
 def test_no_byte_can_be_changed(number: int, where: float, flip: int) -> None:
-    """Whatever byte of whichever message is changed, the end that is told wrongly takes no link."""
+    """The receiver of a message with any altered byte refuses the link."""
     position = int(where * len(_plain.sent[number]))
 
     def change(at: int, data: bytes) -> bytes:
@@ -282,8 +281,8 @@ def test_no_byte_can_be_changed(number: int, where: float, flip: int) -> None:
         {"version": "2"},
     ],
 )
-def test_no_fact_can_be_changed(end: str, changed: dict[str, object]) -> None:
-    """The attacker re-encodes a message properly: one fact differs, all else stands."""
+def test_no_identity_field_can_be_changed(end: str, changed: dict[str, object]) -> None:
+    """The attacker re-encodes a well-formed message with one field changed."""
     number = 0 if end == "dialler" else 1
 
     def change(at: int, data: bytes) -> bytes:
@@ -310,7 +309,7 @@ def test_no_fact_can_be_changed(end: str, changed: dict[str, object]) -> None:
 
 
 @pytest.mark.parametrize("reason", list(Refusal))
-def test_a_refusing_acceptor_says_why_and_is_believed(reason: Refusal) -> None:
+def test_acceptor_refusal_is_authenticated(reason: Refusal) -> None:
     pair = Pair()
     pair.far.reason = reason
     pair.run()
@@ -322,7 +321,7 @@ def test_a_refusing_acceptor_says_why_and_is_believed(reason: Refusal) -> None:
     assert told.peer.place == "node-2"
 
 
-def test_a_refusing_dialler_says_why_and_is_believed() -> None:
+def test_dialler_refusal_is_authenticated() -> None:
     pair = Pair()
     pair.near.reason = Refusal.REMOVED
     pair.run()
@@ -331,14 +330,14 @@ def test_a_refusing_dialler_says_why_and_is_believed() -> None:
     assert failure(pair.acceptor)[:3] == (Refusal.REMOVED, "the peer refused: removed", True)
 
 
-def test_a_reason_of_a_newer_program_is_handed_on() -> None:
+def test_unknown_refusal_reason_is_passed_on() -> None:
     pair = Pair()
     pair.far.reason = "sent_by_a_newer_one"
     pair.run()
     assert failure(pair.dialler).reason == "sent_by_a_newer_one"
 
 
-def test_an_address_that_leads_to_another_place_is_refused_by_the_dialler() -> None:
+def test_dialler_refuses_an_unexpected_node() -> None:
     pair = Pair(to="node-3")
     pair.run()
     assert failure(pair.dialler).reason == Refusal.OTHER_PLACE
@@ -372,7 +371,7 @@ def test_membership_that_changed_during_the_handshake_asks_for_a_new_one() -> No
 
 
 @pytest.mark.parametrize("end", ["dialler", "acceptor"])
-def test_a_peer_that_shows_less_than_before_is_refused(end: str) -> None:
+def test_rolled_back_peer_is_refused(end: str) -> None:
     pair = Pair()
     if end == "dialler":
         pair.far.record.seen(Member(1, 101), 4)
@@ -384,7 +383,7 @@ def test_a_peer_that_shows_less_than_before_is_refused(end: str) -> None:
 
 
 @pytest.mark.parametrize("end", ["dialler", "acceptor"])
-def test_what_was_shown_while_the_handshake_ran_is_not_held_against_it(end: str) -> None:
+def test_observations_during_the_handshake_are_ignored(end: str) -> None:
     # The hello was made before the peer's later message on another link, and arrives after it.
     pair = Pair()
 
@@ -400,7 +399,7 @@ def test_what_was_shown_while_the_handshake_ran_is_not_held_against_it(end: str)
     peer(pair.acceptor)
 
 
-def test_state_is_stated_after_the_others_nonce_came() -> None:
+def test_raft_state_is_read_after_the_nonce_arrives() -> None:
     pair = Pair()
 
     def grow(number: int, data: bytes) -> bytes:
@@ -415,7 +414,7 @@ def test_state_is_stated_after_the_others_nonce_came() -> None:
     assert peer(pair.acceptor).shows == Shows(30, Member(2, 202), 2)
 
 
-# --- what is no peer
+# --- invalid input
 
 
 @pytest.mark.parametrize(
@@ -483,13 +482,13 @@ def _hello(oldest: int, newest: int) -> bytes:
     return encode_frame(PeerKind.HANDSHAKE, b"TKTPEER\x01" + msgspec.msgpack.encode(hello))
 
 
-def test_a_newer_program_that_still_speaks_our_format_is_welcome() -> None:
+def test_newer_peer_with_a_common_format_is_accepted() -> None:
     pair = Pair()
     assert pair.acceptor.feed(_hello(FORMAT, FORMAT + 1))
     assert pair.acceptor.outcome is None
 
 
-def test_a_program_without_a_common_format_is_told_apart() -> None:
+def test_peer_without_a_common_format_is_refused() -> None:
     pair = Pair()
     assert pair.acceptor.feed(_hello(FORMAT + 1, FORMAT + 2)) == b""
     assert failure(pair.acceptor).reason == "format"

@@ -1,15 +1,13 @@
-"""The desk once more, without any of what makes it fast: lists, searched from the front, and everything
-looked at again after every step. It is told the same and must answer and propose the same.
-"""
+"""A naive reference model of the lock manager. It uses plain lists and re-examines everything after each step."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.locks.desk_bench import FIRST_TOKEN, MS, Client, S
+from tests.locks.manager.harness import FIRST_TOKEN, MS, Client, S
 
-Told = tuple[str, str, int, bytes]
+Received = tuple[str, str, int, bytes]
 """Client, letter, owner or token, key."""
 
 
@@ -29,7 +27,7 @@ class Acquire:
 
 
 @dataclass(eq=False)
-class Ask:
+class Request:
     kind: str
     session: Client
     number: int
@@ -47,24 +45,24 @@ class Command:
     next: Acquire | None = None
     renewal: int = -1
     lease: int = 0
-    ask: Ask | None = None
-    asks: list[Ask] = field(default_factory=list)
-    joined: list[Ask] = field(default_factory=list)
+    request: Request | None = None
+    requests: list[Request] = field(default_factory=list)
+    joined: list[Request] = field(default_factory=list)
     taken_ns: int = -1
 
     def __post_init__(self) -> None:
-        # Whoever takes the grant over later is answered by it, but what is proposed stays as it is.
+        # A take-over changes who gets the reply, but not the proposed command.
         self.proposed = self.next
 
-    def facts(self) -> tuple[Any, ...]:
-        """What goes to Raft."""
+    def fields(self) -> tuple[Any, ...]:
+        """Return the proposed command in comparable form."""
         if self.kind == "cancel":
-            return ("cancel", tuple(dict.fromkeys(ask.number for ask in self.asks)))
+            return ("cancel", tuple(dict.fromkeys(request.number for request in self.requests)))
         if self.kind == "extend":
             return ("extend", self.key, self.expect, self.lease)
         after = self.proposed
         next_one = (after.owner, after.lease, after.session.name) if after is not None else (0, 0, "")
-        return ("turn", self.key, self.expect, *next_one, self.renewal)
+        return ("change", self.key, self.expect, *next_one, self.renewal)
 
 
 @dataclass(eq=False)
@@ -79,38 +77,38 @@ class Holder:
     """[session, whether it was handed to the transport] of each answer with this token."""
 
 
-class Twin:
+class Model:
     def __init__(self, *, legacy: bool) -> None:
         self.legacy = legacy
         self.now = 0
         self.gate = True
-        self.room = "full"
+        self.budget = "full"
         """`full`, `ends` (the reserve alone) or `none`."""
         self.next_token = FIRST_TOKEN
         self.held: dict[bytes, Holder] = {}
         self.ring: list[int] = []
         self.waiting: list[Acquire] = []
         self.flights: dict[bytes, Command] = {}
-        self.asides: list[Ask] = []
+        self.backlog: list[Request] = []
         self.pending: list[Command] = []
-        self.cancels: list[Ask] = []
-        self.kept_cancels: list[Ask] = []
+        self.cancels: list[Request] = []
+        self.deferred_cancels: list[Request] = []
         self.log: list[list[Command]] = []
-        self.barrier_next: list[Ask] = []
-        self.barriers: list[list[Ask]] = []
-        self.told: list[Told] = []
+        self.barrier_next: list[Request] = []
+        self.barriers: list[list[Request]] = []
+        self.received: list[Received] = []
         self.emitted: list[tuple[Any, ...]] = []
 
-    # --- words of the spec
+    # --- terms of the specification
 
-    def tell(self, session: Client, letter: str, ident: int, key: bytes) -> None:
+    def reply(self, session: Client, letter: str, ident: int, key: bytes) -> None:
         if not session.ended:
-            self.told.append((session.title, letter, ident, key))
+            self.received.append((session.title, letter, ident, key))
 
     def cancelling(self, owner: int) -> bool:
-        asks = [*self.cancels, *self.kept_cancels]
-        asks += [ask for entry in self.log for command in entry for ask in command.asks]
-        return any(ask.number == owner for ask in asks)
+        requests = [*self.cancels, *self.deferred_cancels]
+        requests += [request for entry in self.log for command in entry for request in command.requests]
+        return any(request.number == owner for request in requests)
 
     def live(self, acquire: Acquire) -> bool:
         return not acquire.session.ended and acquire.due_ns > self.now
@@ -118,13 +116,13 @@ class Twin:
     def queue(self, key: bytes) -> list[Acquire]:
         return [a for a in self.waiting if a.key == key]
 
-    def head(self, key: bytes, *, with_once: bool = False) -> Acquire | None:
+    def head(self, key: bytes, *, with_try: bool = False) -> Acquire | None:
         for acquire in self.queue(key):
-            if (acquire.wait or with_once) and self.live(acquire) and not self.cancelling(acquire.owner):
+            if (acquire.wait or with_try) and self.live(acquire) and not self.cancelling(acquire.owner):
                 return acquire
         return None
 
-    def once(self, key: bytes) -> Acquire | None:
+    def try_waiter(self, key: bytes) -> Acquire | None:
         return next((a for a in self.queue(key) if not a.wait and not a.session.ended), None)
 
     def rivals(self, key: bytes, owner: int, lease: int = 0) -> list[Acquire]:
@@ -134,22 +132,28 @@ class Twin:
             if a.owner == owner and self.live(a) and (not lease or a.lease == lease)
         ]
 
-    def resends(self, key: bytes) -> list[Ask]:
-        asks = [*self.barrier_next, *(ask for asks in self.barriers for ask in asks)]
-        return [ask for ask in asks if ask.kind == "resend" and ask.key == key and not ask.session.ended]
+    def resends(self, key: bytes) -> list[Request]:
+        requests = [*self.barrier_next, *(request for requests in self.barriers for request in requests)]
+        return [
+            request
+            for request in requests
+            if request.kind == "resend" and request.key == key and not request.session.ended
+        ]
 
     def lost(self, holder: Holder) -> bool:
-        """Whether its owner may ask for the same token again."""
+        """Return whether a resend may receive this grant again."""
         return self.legacy and (holder.session is None or holder.session.ended)
 
     def find_resends(self, key: bytes) -> None:
         holder = self.held.get(key)
         if holder is not None and self.lost(holder):
-            if not self.undeliverable(key) and any(ask.key == key for ask in self.asides):
+            if not self.undeliverable(key) and any(request.key == key for request in self.backlog):
                 return
             for acquire in self.rivals(key, holder.owner):
                 self.waiting.remove(acquire)
-                self.barrier_next.append(Ask("resend", acquire.session, holder.token, key, acquire=acquire))
+                self.barrier_next.append(
+                    Request("resend", acquire.session, holder.token, key, acquire=acquire)
+                )
 
     def undeliverable(self, key: bytes) -> bool:
         holder = self.held.get(key)
@@ -157,12 +161,12 @@ class Twin:
             return False
         if any(handed or not session.ended for session, handed in holder.answers):
             return False
-        return not any(ask.number == holder.token for ask in self.resends(key))
+        return not any(request.number == holder.token for request in self.resends(key))
 
-    # --- emitting
+    # --- proposals
 
     def fits(self, *, end: bool) -> bool:
-        return self.room == "full" or (end and self.room == "ends")
+        return self.budget == "full" or (end and self.budget == "ends")
 
     def emit(self, command: Command) -> None:
         assert command.key not in self.flights
@@ -170,16 +174,16 @@ class Twin:
         if command.next is not None and command.next in self.waiting:
             self.waiting.remove(command.next)
         self.pending.append(command)
-        self.emitted.append(command.facts())
+        self.emitted.append(command.fields())
 
-    def end(self, key: bytes, ask: Ask | None, renewal: int = -1) -> bool:
+    def end(self, key: bytes, request: Request | None, renewal: int = -1) -> bool:
         if not self.fits(end=True):
             return False
         after = self.head(key) if self.gate else None
-        self.emit(Command("turn", key, self.held[key].token, after, renewal, ask=ask))
+        self.emit(Command("change", key, self.held[key].token, after, renewal, request=request))
         return True
 
-    # --- what a key does next
+    # --- scheduling
 
     def settle(self, key: bytes) -> None:
         if key in self.flights:
@@ -191,76 +195,76 @@ class Twin:
                 if not self.end(key, None):
                     break
                 continue
-            ask = next((ask for ask in self.asides if ask.key == key), None)
-            if ask is not None:
-                if not self.answer(ask):
+            request = next((request for request in self.backlog if request.key == key), None)
+            if request is not None:
+                if not self.answer(request):
                     break
-                self.asides.remove(ask)
+                self.backlog.remove(request)
                 continue
             if holder is None:
-                after = self.once(key)
+                after = self.try_waiter(key)
                 if after is None or self.cancelling(after.owner):
                     after = self.head(key)
                 if after is not None and self.gate and self.fits(end=False):
-                    self.emit(Command("turn", key, 0, after))
+                    self.emit(Command("change", key, 0, after))
             break
         for acquire in self.queue(key):
             if not acquire.wait:
                 if key in self.flights or key in self.held:
                     self.waiting.remove(acquire)
-                    self.tell(acquire.session, "T", acquire.owner, key)
+                    self.reply(acquire.session, "T", acquire.owner, key)
                 elif not self.gate:
                     self.waiting.remove(acquire)
-                    self.tell(acquire.session, "B", acquire.owner, key)
+                    self.reply(acquire.session, "B", acquire.owner, key)
 
-    def answer(self, ask: Ask) -> bool:
-        holder = self.held.get(ask.key)
-        if ask.kind == "cancel":
-            if holder is not None and holder.owner == ask.number:
-                return self.end(ask.key, ask)
-            self.tell(ask.session, "R" if ask.found else "N", ask.number, ask.key)
-        elif ask.kind == "extend" and ask.session.ended:
+    def answer(self, request: Request) -> bool:
+        holder = self.held.get(request.key)
+        if request.kind == "cancel":
+            if holder is not None and holder.owner == request.number:
+                return self.end(request.key, request)
+            self.reply(request.session, "R" if request.found else "N", request.number, request.key)
+        elif request.kind == "extend" and request.session.ended:
             return self.fits(end=True)
-        elif holder is None or holder.token != ask.number:
-            self.barrier_next.append(ask)
-        elif ask.kind == "release":
-            return self.end(ask.key, ask)
+        elif holder is None or holder.token != request.number:
+            self.barrier_next.append(request)
+        elif request.kind == "release":
+            return self.end(request.key, request)
         else:
             if not self.fits(end=True):
                 return False
-            joined = self.extensions(ask.key, holder)
+            joined = self.extensions(request.key, holder)
             lease = max(holder.lease, *(other.lease for other in joined))
-            self.emit(Command("extend", ask.key, holder.token, lease=lease, joined=joined))
-            self.asides = [other for other in self.asides if other is ask or other not in joined]
+            self.emit(Command("extend", request.key, holder.token, lease=lease, joined=joined))
+            self.backlog = [other for other in self.backlog if other is request or other not in joined]
         return True
 
-    def extensions(self, key: bytes, holder: Holder) -> list[Ask]:
-        """All that one entry answers: those before the first request that may end the ownership."""
+    def extensions(self, key: bytes, holder: Holder) -> list[Request]:
+        """Return the extensions that precede the first request that may end the grant."""
         found = []
-        for ask in self.asides:
-            if ask.key != key:
+        for request in self.backlog:
+            if request.key != key:
                 continue
-            if ask.number == (holder.owner if ask.kind == "cancel" else holder.token):
-                if ask.kind != "extend":
+            if request.number == (holder.owner if request.kind == "cancel" else holder.token):
+                if request.kind != "extend":
                     break
-                if not ask.session.ended:
-                    found.append(ask)
+                if not request.session.ended:
+                    found.append(request)
         return found
 
     def sweep(self) -> None:
-        """Time, and everything that was kept."""
+        """Handle timeouts, expiries and all deferred work."""
         for acquire in list(self.waiting):
             if acquire.session.ended:
                 self.waiting.remove(acquire)
             elif acquire.due_ns <= self.now:
                 self.waiting.remove(acquire)
-                self.tell(acquire.session, "T", acquire.owner, acquire.key)
+                self.reply(acquire.session, "T", acquire.owner, acquire.key)
         if self.fits(end=True):
-            self.cancels += self.kept_cancels
-            self.kept_cancels = []
+            self.cancels += self.deferred_cancels
+            self.deferred_cancels = []
         keys = (
             {a.key: None for a in self.waiting}
-            | {a.key: None for a in self.asides}
+            | {a.key: None for a in self.backlog}
             | dict.fromkeys(self.held)
         )
         for key in keys:
@@ -275,7 +279,7 @@ class Twin:
         key, owner = acquire.key, acquire.owner
         flight, holder = self.flights.get(key), self.held.get(key)
         if owner in self.ring or self.cancelling(owner):
-            self.tell(acquire.session, "T", owner, key)
+            self.reply(acquire.session, "T", owner, key)
             return
         older = flight.next if flight is not None else None
         if older is not None and older.session.ended and (older.owner, older.lease) == (owner, acquire.lease):
@@ -283,28 +287,28 @@ class Twin:
             flight.next = acquire
             return
         if flight is None and holder is not None and holder.owner == owner and self.lost(holder):
-            self.barrier_next.append(Ask("resend", acquire.session, holder.token, key, acquire=acquire))
+            self.barrier_next.append(Request("resend", acquire.session, holder.token, key, acquire=acquire))
             return
         if acquire.wait:
             self.waiting.append(acquire)
         elif flight is not None:
-            ending = flight.kind == "turn" and flight.next is None
-            if ending and self.once(key) is None and self.head(key) is None:
+            ending = flight.kind == "change" and flight.next is None
+            if ending and self.try_waiter(key) is None and self.head(key) is None:
                 self.waiting.append(acquire)
             else:
-                self.tell(acquire.session, "T", owner, key)
-        elif holder is not None or self.once(key) is not None or self.head(key) is not None:
-            self.tell(acquire.session, "T", owner, key)
+                self.reply(acquire.session, "T", owner, key)
+        elif holder is not None or self.try_waiter(key) is not None or self.head(key) is not None:
+            self.reply(acquire.session, "T", owner, key)
         elif self.gate:
             self.waiting.append(acquire)
         else:
-            self.tell(acquire.session, "B", owner, key)
+            self.reply(acquire.session, "B", owner, key)
 
     def release(self, session: Client, token: int, key: bytes) -> None:
-        self.asides.append(Ask("release", session, token, key))
+        self.backlog.append(Request("release", session, token, key))
 
     def extend(self, session: Client, token: int, lease: int, key: bytes) -> None:
-        self.asides.append(Ask("extend", session, token, key, lease))
+        self.backlog.append(Request("extend", session, token, key, lease))
 
     def cancel(self, session: Client, owner: int, key: bytes) -> None:
         mine = [a for a in self.waiting if a.owner == owner]
@@ -316,15 +320,18 @@ class Twin:
             and not self.cancelling(owner)
             and not (flight is not None and flight.next is not None and flight.next.owner == owner)
             and not (holder is not None and holder.owner == owner)
-            and not any(ask.acquire is not None and ask.acquire.owner == owner for ask in self.resends(key))
+            and not any(
+                request.acquire is not None and request.acquire.owner == owner
+                for request in self.resends(key)
+            )
         ):
             self.waiting.remove(mine[0])
-            self.tell(session, "R", owner, key)
+            self.reply(session, "R", owner, key)
             return
-        ask = Ask("cancel", session, owner, key)
-        # One more who asks for what this turn's entry says already takes no room.
-        said = not self.kept_cancels and any(other.number == owner for other in self.cancels)
-        (self.cancels if said or self.fits(end=True) else self.kept_cancels).append(ask)
+        request = Request("cancel", session, owner, key)
+        # A cancel whose owner is already in this batch needs no budget.
+        duplicate = not self.deferred_cancels and any(other.number == owner for other in self.cancels)
+        (self.cancels if duplicate or self.fits(end=True) else self.deferred_cancels).append(request)
 
     def session_ended(self, session: Client) -> None:
         session.ended = True
@@ -341,10 +348,10 @@ class Twin:
 
     def propose(self) -> None:
         if self.cancels:
-            command = Command("cancel", asks=self.cancels)
+            command = Command("cancel", requests=self.cancels)
             self.cancels = []
             self.pending.append(command)
-            self.emitted.append(command.facts())
+            self.emitted.append(command.fields())
         for command in self.pending:
             command.taken_ns = self.now
         if self.pending:
@@ -355,33 +362,33 @@ class Twin:
         entry = self.log.pop(0)
         for command in entry:
             if command.kind == "cancel":
-                self.ring += [ask.number for ask in command.asks]
+                self.ring += [request.number for request in command.requests]
             else:
                 del self.flights[command.key]
-                (self.turn if command.kind == "turn" else self.extended)(command)
+                (self.change_owner if command.kind == "change" else self.extended)(command)
         for command in entry:
             if command.kind == "cancel":
-                self.cancelled(command.asks)
+                self.cancelled(command.requests)
 
-    def turn(self, command: Command) -> None:
-        key, after, ask = command.key, command.next, command.ask
+    def change_owner(self, command: Command) -> None:
+        key, after, request = command.key, command.next, command.request
         holder = self.held.pop(key, None)
         assert (holder.token if holder is not None else 0) == command.expect, (
-            "the desk proposes nothing in vain"
+            "every proposed command must take effect"
         )
         if after is not None:
             token = self.next_token
             self.next_token += 1
             self.held[key] = new = Holder(token, after.owner, after.lease, self.now, after.session)
             self.grant(key, new, after, max(0, command.taken_ns - after.read_ns) // MS)
-        if ask is not None:
-            self.tell(ask.session, "R", ask.number, key)
+        if request is not None:
+            self.reply(request.session, "R", request.number, key)
 
     def grant(self, key: bytes, holder: Holder, acquire: Acquire, waited_ms: int) -> None:
         if acquire.session.ended:
             return
         letter = f"A{holder.token}" if acquire.op == "A" else f"G{holder.token}/{waited_ms}"
-        self.tell(acquire.session, letter, acquire.owner, key)
+        self.reply(acquire.session, letter, acquire.owner, key)
         holder.session = acquire.session
         holder.answers.append([acquire.session, False])
 
@@ -390,17 +397,17 @@ class Twin:
         holder.renewal += 1
         holder.lease = max(holder.lease, command.lease)
         holder.stamp_ns = self.now
-        for ask in command.joined:
-            self.tell(ask.session, "X", ask.number, command.key)
+        for request in command.joined:
+            self.reply(request.session, "X", request.number, command.key)
 
-    def cancelled(self, asks: list[Ask]) -> None:
-        gone = [a for a in self.waiting if any(a.owner == ask.number for ask in asks)]
+    def cancelled(self, requests: list[Request]) -> None:
+        gone = [a for a in self.waiting if any(a.owner == request.number for request in requests)]
         for acquire in gone:
             self.waiting.remove(acquire)
-            self.tell(acquire.session, "T", acquire.owner, acquire.key)
-        for ask in asks:
-            ask.found = any((a.owner, a.key) == (ask.number, ask.key) for a in gone)
-            self.asides.append(ask)
+            self.reply(acquire.session, "T", acquire.owner, acquire.key)
+        for request in requests:
+            request.found = any((a.owner, a.key) == (request.number, request.key) for a in gone)
+            self.backlog.append(request)
 
     def write(self) -> None:
         for holder in self.held.values():
@@ -414,43 +421,43 @@ class Twin:
 
     def barrier_passed(self) -> None:
         while self.barriers[0]:
-            ask = self.barriers[0].pop(0)
-            holder = self.held.get(ask.key)
-            if ask.kind == "resend":
-                if not ask.session.ended:
-                    self.answer_resend(ask, holder)
-            elif holder is not None and holder.token == ask.number:
-                self.asides.append(ask)
+            request = self.barriers[0].pop(0)
+            holder = self.held.get(request.key)
+            if request.kind == "resend":
+                if not request.session.ended:
+                    self.answer_resend(request, holder)
+            elif holder is not None and holder.token == request.number:
+                self.backlog.append(request)
             else:
-                self.tell(ask.session, "N", ask.number, ask.key)
-            self.settle(ask.key)
+                self.reply(request.session, "N", request.number, request.key)
+            self.settle(request.key)
         self.barriers.pop(0)
 
-    def answer_resend(self, ask: Ask, holder: Holder | None) -> None:
-        acquire = ask.acquire
+    def answer_resend(self, request: Request, holder: Holder | None) -> None:
+        acquire = request.acquire
         assert acquire is not None
         if (
             holder is not None
-            and holder.token == ask.number
-            and ask.key not in self.flights
+            and holder.token == request.number
+            and request.key not in self.flights
             and acquire.owner not in self.ring
             and not self.cancelling(acquire.owner)
         ):
-            self.grant(ask.key, holder, acquire, 0)
+            self.grant(request.key, holder, acquire, 0)
         elif acquire.due_ns <= self.now:
-            self.tell(acquire.session, "T", acquire.owner, ask.key)
+            self.reply(acquire.session, "T", acquire.owner, request.key)
         else:
             self.acquire(acquire)
 
     def step_down(self) -> list[str]:
-        """The titles of the sessions that cannot be answered, sorted."""
+        """Return the sorted titles of the sessions with unanswerable requests."""
         lost = [f.next.session for f in self.flights.values() if f.next is not None and f.taken_ns >= 0]
-        asks = [f.ask for f in self.flights.values() if f.ask is not None]
-        asks += [*self.asides, *self.cancels, *self.kept_cancels, *self.barrier_next]
-        asks += [ask for entry in self.log for command in entry for ask in command.asks]
-        asks += [ask for asks in self.barriers for ask in asks]
-        lost += [ask.session for ask in asks]
+        requests = [f.request for f in self.flights.values() if f.request is not None]
+        requests += [*self.backlog, *self.cancels, *self.deferred_cancels, *self.barrier_next]
+        requests += [request for entry in self.log for command in entry for request in command.requests]
+        requests += [request for requests in self.barriers for request in requests]
+        lost += [request.session for request in requests]
         untaken = [f.next for f in self.flights.values() if f.next is not None and f.taken_ns < 0]
         for acquire in [*self.waiting, *untaken]:
-            self.tell(acquire.session, "B" if acquire.op == "A" else "V", acquire.owner, acquire.key)
+            self.reply(acquire.session, "B" if acquire.op == "A" else "V", acquire.owner, acquire.key)
         return sorted({session.title for session in lost if not session.ended})

@@ -1,4 +1,4 @@
-"""The held keys in parts: what is found, in what order it is visited, and that no part is ever large."""
+"""The partitioned index of held keys."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import sys
 
 import pytest
 
-from tests.locks.table_twin import FIRST_TOKEN, filled
+from tests.locks.table.model import FIRST_TOKEN, filled
 from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.index import PARTS, HeldKeys
 
 COUNT = 20_000
 
 
-def test_every_key_is_in_one_part_and_no_part_grows_far_beyond_its_share() -> None:
-    """What a dict does in one piece when it grows is bounded by its size: a `PARTS`th of all, and some."""
+def test_keys_are_spread_evenly_over_the_parts() -> None:
+    """The size of a part bounds the pause when its dict is resized."""
     table = filled(COUNT)
     keys = table.held
     sizes = [len(part) for part in keys._parts]
@@ -25,17 +25,16 @@ def test_every_key_is_in_one_part_and_no_part_grows_far_beyond_its_share() -> No
     assert all(keys._parts[hash(key) >> (sys.hash_info.width - 8)][key] is keys[key] for key in keys)
 
 
-def test_the_parts_are_filled_as_a_dict_likes_it() -> None:
-    """Keys of one part differ in the lower bits of their hashes: those that a dict goes by."""
+def test_keys_of_one_part_differ_in_their_low_hash_bits() -> None:
+    """A dict chooses slots by the low bits."""
     table = filled(COUNT)
     part = max(table.held._parts, key=len)
     assert len({hash(key) & 0xFF for key in part}) > len(part) / 2
 
 
-def test_visits_go_by_token_whatever_the_hashes_are() -> None:
-    """The same in processes that hash differently."""
+def test_iteration_order_does_not_depend_on_the_hash_seed() -> None:
     program = (
-        "from tests.locks.table_twin import filled\n"
+        "from tests.locks.table.model import filled\n"
         "from ticketing.locks.commands import ChangeOwner\n"
         "table = filled(500)\n"
         "thirds = [held for held in table.held.values() if held.token % 3 == 0]\n"
@@ -71,7 +70,7 @@ def test_a_key_is_found_until_it_is_free() -> None:
     assert len(keys) == 2
 
 
-def test_taking_apart_takes_every_key_once() -> None:
+def test_take_any_returns_every_key_once() -> None:
     table = filled(1_000)
     keys = table.held
     taken = []

@@ -1,4 +1,4 @@
-"""The desk against its naive twin: the same steps, the same answers, the same proposals, nothing left behind."""
+"""Random steps must give the same replies and proposals from the lock manager and its reference model."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.locks.desk_bench import NAMES, OWNER, ROOM, Bench, Client
-from tests.locks.desk_twin import Acquire, Told, Twin
+from tests.locks.manager.harness import BUDGET, NAMES, OWNER, Client, Harness
+from tests.locks.manager.model import Acquire, Model, Received
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
 from ticketing.locks.manager.keystate import GRANTING
 from ticketing.protocol import frames
@@ -18,9 +18,9 @@ from ticketing.protocol.decoder import ReplyDecoder
 
 WIDE = (b"k", b"l", b"m"), 6
 NARROW = (b"k",), 2
-"""Keys, and how many owners: few of both make the rare meetings frequent."""
+"""Keys and number of owners. Few of each make rare collisions frequent."""
 OPS = {"A": frames.ACQUIRE, "Q": frames.Q}
-ROOMS = {"full": (ROOM, ROOM), "ends": (0, ROOM), "none": (0, 0)}
+BUDGETS = {"full": (BUDGET, BUDGET), "ends": (0, BUDGET), "none": (0, 0)}
 
 STEPS = {
     "acquire": 30,
@@ -35,73 +35,73 @@ STEPS = {
     "barrier_begun": 5,
     "barrier_passed": 5,
     "gate": 3,
-    "room": 3,
+    "budget": 3,
     "wait": 9,
 }
 
 
 class Pair:
-    """A desk and its twin, told the same."""
+    """A lock manager and the model, driven by the same steps."""
 
     def __init__(self, draw: Random, span: tuple[tuple[bytes, ...], int], *, legacy: bool) -> None:
         self.draw = draw
         self.keys, self.owners = span
-        self.bench = Bench(legacy=legacy)
-        self.twin = Twin(legacy=legacy)
+        self.harness = Harness(legacy=legacy)
+        self.model = Model(legacy=legacy)
         self.serial = 0
         self.clients: list[Client] = []
-        self.twins: dict[str, Client] = {}
+        self.model_clients: dict[str, Client] = {}
         for _ in range(4):
-            self.newcomer()
+            self.add_client()
         self.barriers: list[int] = []
         self.seen: dict[Client, int] = {}
         self.fresh: list[LockCommand] = []
         self.taken: list[Any] = []
 
-    def newcomer(self) -> None:
+    def add_client(self) -> None:
         self.serial += 1
         client = Client(f"c{self.serial}")
         self.clients.append(client)
-        self.twins[client.title] = Client(client.title)
+        self.model_clients[client.title] = Client(client.title)
 
     # --- steps
 
     def step(self, name: str) -> None:
-        twin, bench = self.twin, self.bench
-        bench.room, bench.reserved_room = ROOMS[twin.room]
-        twin.now = bench.now
+        model, harness = self.model, self.harness
+        harness.budget, harness.reserve = BUDGETS[model.budget]
+        model.now = harness.now
         getattr(self, f"do_{name}")()
-        twin.now = bench.now
-        twin.sweep()
-        bench.run()
+        model.now = harness.now
+        model.sweep()
+        harness.run()
         self.compare(name)
 
     def compare(self, name: str) -> None:
-        told = [told for client in self.clients for told in self.told(client)]
-        assert sorted(told) == sorted(self.twin.told), name
-        self.twin.told.clear()
-        proposed = [facts(command) for command in self.fresh]
-        proposed += [facts(command) for command in self.bench.lock_manager.proposals._pending]
-        untaken = [command.facts() for command in self.twin.pending]
+        received = [received for client in self.clients for received in self.received(client)]
+        assert sorted(received) == sorted(self.model.received), name
+        self.model.received.clear()
+        proposed = [fields(command) for command in self.fresh]
+        proposed += [fields(command) for command in self.harness.lock_manager.proposals._pending]
+        untaken = [command.fields() for command in self.model.pending]
         assert sorted(map(str, proposed)) == sorted(map(str, [*self.taken, *untaken])), name
         self.fresh = []
         self.taken = []
-        check(self.bench)
+        check(self.harness)
 
-    def told(self, client: Client) -> list[Told]:
+    def received(self, client: Client) -> list[Received]:
         replies = list(client.replies)
         client.replies.clear()
         done = self.seen.get(client, 0)
         decoder = ReplyDecoder()
         replies += decoder.feed(b"".join(client.out[done:]))
         self.seen[client] = len(client.out)
-        told = []
+        received = []
         for opcode, token, owner, waited, key in replies:
             letter = NAMES[opcode]
             if letter in "AG":
                 letter += f"{token}/{waited}" if letter == "G" else str(token)
-            told.append((client.title, letter, owner or token, key))
-        return told
+            received.append((client.title, letter, owner or token, key))
+        return received
 
     def some_client(self) -> Client:
         return self.draw.choice(self.clients)
@@ -112,9 +112,9 @@ class Pair:
     def acquire(self, wait: int) -> None:
         client, owner, key = self.some_client(), self.some_owner(), self.draw.choice(self.keys)
         op, lease = self.draw.choice("AQ"), self.draw.choice((2, 2, 9))
-        now = self.bench.now
-        self.bench.lock_manager.acquire(client, OPS[op], wait, lease, owner, key, now)
-        self.twin.acquire(Acquire(self.twins[client.title], op, wait, lease, owner, key, now))
+        now = self.harness.now
+        self.harness.lock_manager.acquire(client, OPS[op], wait, lease, owner, key, now)
+        self.model.acquire(Acquire(self.model_clients[client.title], op, wait, lease, owner, key, now))
 
     def do_acquire(self) -> None:
         self.acquire(self.draw.choice((1, 3, 3, 200)))
@@ -123,130 +123,130 @@ class Pair:
         self.acquire(0)
 
     def some_token(self, key: bytes) -> int:
-        held = self.bench.table.held.get(key)
+        held = self.harness.table.held.get(key)
         if held is not None and self.draw.random() < 0.8:
             return held.token
-        return self.bench.table.next_token - self.draw.randint(-1, 4)
+        return self.harness.table.next_token - self.draw.randint(-1, 4)
 
     def do_release(self) -> None:
         client, key = self.some_client(), self.draw.choice(self.keys)
         token = self.some_token(key)
-        self.bench.lock_manager.release(client, token, key, self.bench.now)
-        self.twin.release(self.twins[client.title], token, key)
+        self.harness.lock_manager.release(client, token, key, self.harness.now)
+        self.model.release(self.model_clients[client.title], token, key)
 
     def do_extend(self) -> None:
         client, key = self.some_client(), self.draw.choice(self.keys)
         token, lease = self.some_token(key), self.draw.choice((1, 4))
-        self.bench.lock_manager.extend(client, token, lease, key, self.bench.now)
-        self.twin.extend(self.twins[client.title], token, lease, key)
+        self.harness.lock_manager.extend(client, token, lease, key, self.harness.now)
+        self.model.extend(self.model_clients[client.title], token, lease, key)
 
     def do_cancel(self) -> None:
         client, key, owner = self.some_client(), self.draw.choice(self.keys), self.some_owner()
-        if self.twin.waiting and self.draw.random() < 0.6:
-            waiter = self.draw.choice(self.twin.waiting)
+        if self.model.waiting and self.draw.random() < 0.6:
+            waiter = self.draw.choice(self.model.waiting)
             owner, key = waiter.owner, waiter.key
             client = next((c for c in self.clients if c.title == waiter.session.title), client)
-        self.bench.lock_manager.cancel(client, owner, key, self.bench.now)
-        self.twin.cancel(self.twins[client.title], owner, key)
+        self.harness.lock_manager.cancel(client, owner, key, self.harness.now)
+        self.model.cancel(self.model_clients[client.title], owner, key)
 
     def do_end(self) -> None:
         client = self.some_client()
-        self.told_before_the_end(client)
-        self.bench.end(client)
-        self.twin.session_ended(self.twins[client.title])
+        self.assert_no_new_replies(client)
+        self.harness.end(client)
+        self.model.session_ended(self.model_clients[client.title])
         self.seen[client] = 0
         self.clients.remove(client)
-        self.newcomer()
+        self.add_client()
 
-    def told_before_the_end(self, client: Client) -> None:
-        # What was answered and compared already is not told again; the end itself tells this client nothing.
-        assert self.told(client) == []
+    def assert_no_new_replies(self, client: Client) -> None:
+        # All earlier replies have been compared already.
+        assert self.received(client) == []
 
     def do_propose(self) -> None:
         self.propose()
 
     def propose(self) -> None:
-        self.taken += [command.facts() for command in self.twin.pending]
-        before = len(self.twin.emitted)
-        self.twin.propose()
-        self.taken += self.twin.emitted[before:]
-        self.twin.emitted.clear()
-        commands = self.bench.lock_manager.proposals.take_pending(self.bench.now)
+        self.taken += [command.fields() for command in self.model.pending]
+        before = len(self.model.emitted)
+        self.model.propose()
+        self.taken += self.model.emitted[before:]
+        self.model.emitted.clear()
+        commands = self.harness.lock_manager.proposals.take_pending(self.harness.now)
         if commands:
-            self.bench.log.append(commands)
+            self.harness.log.append(commands)
             self.fresh += commands
-            # In which order keys are looked at is the desk's own affair; the tokens follow from it.
-            order = {facts(command): place for place, command in enumerate(commands)}
-            if self.twin.log:
-                self.twin.log[-1].sort(key=lambda command: order.get(command.facts(), len(order)))
+            # The manager may settle keys in any order. The model adopts it, because it determines the tokens.
+            order = {fields(command): position for position, command in enumerate(commands)}
+            if self.model.log:
+                self.model.log[-1].sort(key=lambda command: order.get(command.fields(), len(order)))
 
     def do_commit(self) -> None:
-        if self.bench.log:
-            self.bench.commit()
-            self.twin.commit()
-            self.twin.sweep()
+        if self.harness.log:
+            self.harness.commit()
+            self.model.commit()
+            self.model.sweep()
 
     def do_write(self) -> None:
-        self.bench.write()
+        self.harness.write()
         for client in self.clients:
-            # Compared before, when they were answered.
+            # These were compared when they were buffered.
             client.replies.clear()
             self.seen[client] = 0
-        self.twin.write()
+        self.model.write()
 
     def do_barrier_begun(self) -> None:
-        if self.bench.lock_manager.barriers.wanted:
+        if self.harness.lock_manager.barriers.wanted:
             self.serial += 1
             self.barriers.append(self.serial)
-            self.bench.lock_manager.barriers.begin(self.serial)
-            self.twin.barrier_begun()
+            self.harness.lock_manager.barriers.begin(self.serial)
+            self.model.barrier_begun()
 
     def do_barrier_passed(self) -> None:
         if self.barriers:
-            self.bench.lock_manager.barrier_passed(self.barriers.pop(0), self.bench.now)
-            self.twin.barrier_passed()
+            self.harness.lock_manager.barrier_passed(self.barriers.pop(0), self.harness.now)
+            self.model.barrier_passed()
 
     def do_gate(self) -> None:
-        self.twin.gate = self.bench.lock_manager.gate_open = not self.twin.gate
+        self.model.gate = self.harness.lock_manager.gate_open = not self.model.gate
 
-    def do_room(self) -> None:
-        self.twin.room = self.draw.choice(("full", "full", "ends", "none"))
-        self.bench.room, self.bench.reserved_room = ROOMS[self.twin.room]
+    def do_budget(self) -> None:
+        self.model.budget = self.draw.choice(("full", "full", "ends", "none"))
+        self.harness.budget, self.harness.reserve = BUDGETS[self.model.budget]
 
     def do_wait(self) -> None:
-        self.bench.wait(self.draw.choice((0.2, 0.7, 1.0, 3.0)))
+        self.harness.wait(self.draw.choice((0.2, 0.7, 1.0, 3.0)))
 
     # --- the end
 
     def finish(self) -> None:
-        """Everybody leaves and every lease ends: nothing may be left of it."""
-        self.twin.room = "full"
-        self.twin.gate = self.bench.lock_manager.gate_open = True
+        """End every session and lease, and check that no state remains."""
+        self.model.budget = "full"
+        self.model.gate = self.harness.lock_manager.gate_open = True
         while self.clients:
             self.step("end")
             self.clients.pop()
         for _ in range(40):
-            self.bench.wait(10)
+            self.harness.wait(10)
             for name in ("propose", "commit", "barrier_begun", "barrier_passed", "write"):
                 self.step(name)
-            if not self.bench.table.held and not self.bench.log and not self.barriers:
+            if not self.harness.table.held and not self.harness.log and not self.barriers:
                 break
-        leftovers(self.bench)
+        assert_empty(self.harness)
 
     def step_down(self) -> None:
-        self.bench.lock_manager.step_down(self.bench.now)
-        unanswerable = self.bench.lock_manager.stranded
+        self.harness.lock_manager.step_down(self.harness.now)
+        unanswerable = self.harness.lock_manager.stranded
         assert len(unanswerable) == len(set(unanswerable))
         titles = sorted(session.title for session in unanswerable if isinstance(session, Client))
-        assert titles == self.twin.step_down()
-        told = [told for client in self.clients for told in self.told(client)]
-        assert sorted(told) == sorted(self.twin.told)
+        assert titles == self.model.step_down()
+        received = [received for client in self.clients for received in self.received(client)]
+        assert sorted(received) == sorted(self.model.received)
 
 
-def facts(command: LockCommand) -> tuple[Any, ...]:
+def fields(command: LockCommand) -> tuple[Any, ...]:
     if isinstance(command, ChangeOwner):
         return (
-            "turn",
+            "change",
             command.key,
             command.expect,
             command.owner,
@@ -260,12 +260,12 @@ def facts(command: LockCommand) -> tuple[Any, ...]:
     return ("cancel", command.owners)
 
 
-def check(bench: Bench) -> None:
-    """Invariants of the desk's own records, after every step."""
-    desk = bench.lock_manager
-    waiters = desk._waiters
+def check(harness: Harness) -> None:
+    """Check the invariants of the manager's internal records."""
+    manager = harness.lock_manager
+    waiters = manager._waiters
     counted = 0
-    for key, state in desk.keys.states.items():
+    for key, state in manager.keys.states.items():
         assert state.key == key
         assert not state.idle, "state for a key that needs none"
         assert (state.grantee is not None) == (state.in_flight == GRANTING)
@@ -279,17 +279,19 @@ def check(bench: Bench) -> None:
         assert length == state.waiting
         assert not length or state in waiters.by_length[length.bit_length()]
         counted += length + (state.try_waiter is not None)
-        if key not in bench.table.held and not state.in_flight and state.deferred_in is None:
-            assert all(w.owner in desk.proposals.cancelling for w in _queue(state)), (
-                "free with a head, and nobody cares"
+        if key not in harness.table.held and not state.in_flight and state.deferred_in is None:
+            assert all(w.owner in manager.proposals.cancelling for w in _queue(state)), (
+                "a free key with a live waiter is not deferred"
             )
     assert counted == waiters.count
-    assert sum(len(keys) for keys in waiters.by_length) == desk.keys_waited_for
-    assert desk.keys.free_count == sum(state.free for state in desk.keys.states.values())
-    assert sum(seat.count for seat in waiters._sessions.values()) == counted
-    in_flight = [c.key for c in (*bench.in_flight, *desk.proposals._pending) if not isinstance(c, Cancel)]  # type: ignore[union-attr]
+    assert sum(len(keys) for keys in waiters.by_length) == manager.keys_waited_for
+    assert manager.keys.free_count == sum(state.free for state in manager.keys.states.values())
+    assert sum(own.count for own in waiters._sessions.values()) == counted
+    in_flight = [
+        c.key for c in (*harness.in_flight, *manager.proposals._pending) if not isinstance(c, Cancel)
+    ]  # type: ignore[union-attr]
     assert len(in_flight) == len(set(in_flight)), "two in flight for one key"
-    assert sorted(in_flight) == sorted(k for k, state in desk.keys.states.items() if state.in_flight)
+    assert sorted(in_flight) == sorted(k for k, state in manager.keys.states.items() if state.in_flight)
 
 
 def _queue(state: Any) -> list[Any]:
@@ -301,26 +303,26 @@ def _queue(state: Any) -> list[Any]:
     return queue
 
 
-def leftovers(bench: Bench) -> None:
-    desk = bench.lock_manager
-    waiters = desk._waiters
-    assert not bench.table.held
-    assert not desk.keys.states
+def assert_empty(harness: Harness) -> None:
+    manager = harness.lock_manager
+    waiters = manager._waiters
+    assert not harness.table.held
+    assert not manager.keys.states
     assert waiters.count == 0
     assert not waiters.by_owner
     assert not waiters._sessions
     assert not waiters.try_keys
     assert not any(waiters.by_length)
     assert not any((*waiters._due_first, *waiters._due_last))
-    assert not desk.proposals.cancelling
-    assert not desk.keys._watchers
-    assert not desk.expiry.in_flight
-    assert not desk.keys.deferred_ends
-    assert not desk.keys.deferred_grants
-    assert not desk._ended_sessions
-    assert desk.keys.free_count == 0
-    assert desk.next_deadline_ns is None
-    resends = desk._resends
+    assert not manager.proposals.cancelling
+    assert not manager.keys._watchers
+    assert not manager.expiry.in_flight
+    assert not manager.keys.deferred_ends
+    assert not manager.keys.deferred_grants
+    assert not manager._ended_sessions
+    assert manager.keys.free_count == 0
+    assert manager.next_deadline_ns is None
+    resends = manager._resends
     if resends is not None:
         assert (resends._sessions, resends._maybe_read, resends._reclaimed) == ({}, set(), {})
 
@@ -340,19 +342,17 @@ def run(seed: int, steps: int, span: tuple[tuple[bytes, ...], int], *, legacy: b
 @pytest.mark.parametrize("legacy", [False, True], ids=["", "resend"])
 @pytest.mark.parametrize("span", [WIDE, NARROW], ids=["wide", "narrow"])
 @pytest.mark.parametrize("seed", range(60))
-def test_the_desk_does_what_its_twin_does(
-    seed: int, span: tuple[tuple[bytes, ...], int], legacy: bool
-) -> None:
+def test_manager_matches_the_model(seed: int, span: tuple[tuple[bytes, ...], int], legacy: bool) -> None:
     run(seed, 250, span, legacy=legacy)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None, derandomize=True)
 @given(
     names=st.lists(st.sampled_from(sorted(STEPS)), max_size=60),
     draw=st.randoms(use_true_random=False),
     legacy=st.booleans(),
 )
-def test_the_desk_does_what_its_twin_does_on_any_steps(names: list[str], draw: Random, legacy: bool) -> None:
+def test_manager_matches_the_model_on_generated_steps(names: list[str], draw: Random, legacy: bool) -> None:
     pair = Pair(draw, NARROW, legacy=legacy)
     for name in names:
         pair.step(name)

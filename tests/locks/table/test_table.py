@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.locks.table_twin import (
+from tests.locks.table.model import (
     FIRST_TOKEN,
     KEYS,
     MOVES,
     Move,
-    TwinTable,
+    TableModel,
     check_orders,
     filled,
     in_token_order,
@@ -33,10 +33,10 @@ def table_with(key: bytes = b"k", owner: int = A, lease: int = 10, stamp_ns: int
     return table
 
 
-# --- the three entries
+# --- commands
 
 
-def test_a_grant_takes_the_next_token_and_keeps_what_it_was_told() -> None:
+def test_grant_takes_the_next_token_and_stores_its_fields() -> None:
     table = table_with()
     assert plain(table.held[b"k"]) == {
         "key": b"k",
@@ -50,14 +50,14 @@ def test_a_grant_takes_the_next_token_and_keeps_what_it_was_told() -> None:
     assert table.next_token == FIRST_TOKEN + 1
 
 
-def test_one_turn_releases_and_grants_to_the_next() -> None:
+def test_one_command_releases_and_grants() -> None:
     table = table_with()
     assert table.apply([ChangeOwner(b"k", FIRST_TOKEN, B, 20)], 0) == [FIRST_TOKEN + 1]
     assert plain(table.held[b"k"])["owner"] == B
     assert len(table.held) == 1
 
 
-def test_a_turn_without_next_frees_the_key_and_its_record() -> None:
+def test_release_frees_the_key_and_its_record() -> None:
     table = table_with()
     held = table.held[b"k"]
     assert table.apply([ChangeOwner(b"k", FIRST_TOKEN)], 0) == [0]
@@ -66,7 +66,7 @@ def test_a_turn_without_next_frees_the_key_and_its_record() -> None:
 
 
 @pytest.mark.parametrize("expect", [0, FIRST_TOKEN - 1, FIRST_TOKEN + 1])
-def test_a_turn_that_expects_another_token_has_no_effect_its_grant_included(expect: int) -> None:
+def test_wrong_expected_token_prevents_both_release_and_grant(expect: int) -> None:
     table = table_with()
     before = table.checksum()
     assert (
@@ -78,7 +78,7 @@ def test_a_turn_that_expects_another_token_has_no_effect_its_grant_included(expe
     assert table.checksum() == before
 
 
-def test_nothing_can_be_taken_from_a_free_key() -> None:
+def test_free_key_cannot_be_released_or_extended() -> None:
     table = LockTable(FIRST_TOKEN)
     before = table.checksum()
     assert (
@@ -109,7 +109,7 @@ def test_an_expiry_is_void_once_the_lease_was_extended() -> None:
 
 
 @pytest.mark.parametrize(("asked", "kept"), [(5, 10), (10, 10), (25, 25)])
-def test_an_extension_counts_anew_and_never_shortens(asked: int, kept: int) -> None:
+def test_extension_restarts_and_never_shortens(asked: int, kept: int) -> None:
     table = table_with(lease=10, stamp_ns=100)
     assert table.apply([Extend(b"k", FIRST_TOKEN, asked)], 2_000) == [1]
     held = table.held[b"k"]
@@ -130,13 +130,13 @@ def test_a_cancel_fills_the_ring_and_touches_no_key() -> None:
     assert table.held[b"k"].owner == A
 
 
-def test_apply_does_not_ask_the_ring() -> None:
-    # The leader does, before it proposes; the outcome of an entry in flight stands (spec 5).
+def test_apply_ignores_cancelled_owners() -> None:
+    # The leader checks before proposing. A later cancel must not change the outcome of an entry in flight.
     table = LockTable(FIRST_TOKEN)
     assert table.apply([Cancel((A,)), ChangeOwner(b"k", 0, A, 1)], 0) == [0, FIRST_TOKEN]
 
 
-def test_an_operators_turn_acts_once_by_its_id() -> None:
+def test_revocation_is_idempotent_by_id() -> None:
     table = table_with()
     revoke = Revoke("id", ChangeOwner(b"k", FIRST_TOKEN), "me", "stuck")
     again = Revoke("id", ChangeOwner(b"k", FIRST_TOKEN + 1), "me", "stuck")
@@ -161,7 +161,7 @@ def test_a_grant_with_an_impossible_lease_stops_the_node(lease: int) -> None:
 # --- expiry
 
 
-def test_a_lease_is_over_when_the_clock_is_past_the_stamp_by_it_and_not_before() -> None:
+def test_lease_expires_exactly_at_its_timestamp_plus_length() -> None:
     table = table_with(lease=10, stamp_ns=7)
     due_ns = 7 + 10 * SECOND
     assert table.next_due_ns() == due_ns
@@ -170,14 +170,14 @@ def test_a_lease_is_over_when_the_clock_is_past_the_stamp_by_it_and_not_before()
     assert table.overdue(due_ns, 10) == [table.held[b"k"]], "still due until the expiry is applied"
 
 
-def test_nothing_held_is_never_due() -> None:
+def test_empty_table_has_no_deadline() -> None:
     table = table_with()
     table.apply([ChangeOwner(b"k", FIRST_TOKEN)], 0)
     assert table.next_due_ns() is None
     assert table.overdue(1 << 61, 10) == []
 
 
-def test_a_release_lets_the_next_look_move_the_due_time_on() -> None:
+def test_scan_advances_the_deadline_after_a_release() -> None:
     table = table_with(lease=1)
     table.apply([ChangeOwner(b"later", 0, B, 3), ChangeOwner(b"k", FIRST_TOKEN)], 0)
     assert table.overdue(SECOND, 10) == []
@@ -207,7 +207,7 @@ def test_a_stamp_may_lie_before_the_machine_was_started() -> None:
     assert len(table.overdue(0, 1)) == 1
 
 
-def test_overdue_comes_in_slices_that_pass_over_what_is_in_flight() -> None:
+def test_overdue_is_sliced_and_skips_keys_in_flight() -> None:
     table = filled(10, lease=1)
     table.apply([ChangeOwner(b"longer", 0, A, 2)], 0)
     in_flight: dict[bytes, None] = {}
@@ -224,23 +224,23 @@ def test_overdue_comes_in_slices_that_pass_over_what_is_in_flight() -> None:
 
 @given(st.lists(MOVES, max_size=60), st.integers(1, 4))
 @settings(max_examples=150, deadline=None)
-def test_the_table_does_what_its_naive_twin_does(moves: list[Move], batch: int) -> None:
-    table, replica, twin = LockTable(FIRST_TOKEN), LockTable(FIRST_TOKEN), TwinTable()
+def test_table_matches_the_model(moves: list[Move], batch: int) -> None:
+    table, replica, model = LockTable(FIRST_TOKEN), LockTable(FIRST_TOKEN), TableModel()
     now_ns = 0
     while moves:
         now_ns += moves[0].passing_ns
         commands: list[LockCommand] = []
         expected = []
         for move in moves[:batch]:
-            commands.append(twin.command(move))
-            expected.append(twin.apply(commands[-1]))
+            commands.append(model.command(move))
+            expected.append(model.apply(commands[-1]))
         moves = moves[batch:]
         assert table.apply(commands, now_ns) == expected
         assert replica.apply(decode_commands(encode_commands(commands)), 7 * SECOND - now_ns) == expected
-        assert [plain(held) for held in in_token_order(table)] == twin.holds
-        assert table.next_token == twin.next_token
-        assert list(table.admin_ids) == twin.admin_ids
-        assert all(owner in table.cancelled for owner in twin.cancelled)
+        assert [plain(held) for held in in_token_order(table)] == model.holds
+        assert table.next_token == model.next_token
+        assert list(table.admin_ids) == model.admin_ids
+        assert all(owner in table.cancelled for owner in model.cancelled)
         check_orders(table)
         check_orders(replica)
         due = [held for held in in_token_order(table) if held.due_ns <= now_ns]
@@ -253,14 +253,14 @@ def test_the_table_does_what_its_naive_twin_does(moves: list[Move], batch: int) 
 @given(st.lists(MOVES, max_size=40))
 @settings(max_examples=50, deadline=None)
 def test_a_lease_never_ends_before_the_stamp_of_its_last_entry_plus_its_length(moves: list[Move]) -> None:
-    table, twin = LockTable(FIRST_TOKEN), TwinTable()
+    table, model = LockTable(FIRST_TOKEN), TableModel()
     stamped: dict[int, int] = {}
     now_ns = 0
     for move in moves:
-        # Entries sent again carry an age: the next one's stamp may lie before this one's.
+        # Resent entries carry an age, so timestamps can go backwards.
         now_ns += move.passing_ns - SECOND
-        command = twin.command(move)
-        twin.apply(command)
+        command = model.command(move)
+        model.apply(command)
         outcome = table.apply([command], now_ns)[0]
         if isinstance(command, ChangeOwner) and outcome > 0:
             stamped[outcome] = now_ns
@@ -272,7 +272,7 @@ def test_a_lease_never_ends_before_the_stamp_of_its_last_entry_plus_its_length(m
 # --- checksum
 
 
-def test_the_checksum_tells_every_replicated_field_apart_and_no_stamp() -> None:
+def test_checksum_covers_every_replicated_field_and_no_timestamp() -> None:
     def checksum(*commands: LockCommand, stamp_ns: int = 0) -> int:
         table = LockTable(FIRST_TOKEN)
         table.apply([ChangeOwner(b"k", 0, A, 10, 5, "me"), *commands], stamp_ns)
@@ -306,7 +306,7 @@ SHARED_NAME = "client " + str(A)
 
 
 def live_records() -> int:
-    """How many records there are: the garbage collector does not know them, but each refers to its name."""
+    """Count records by references to their shared name, since the garbage collector does not track them."""
     return sys.getrefcount(SHARED_NAME)
 
 
@@ -376,7 +376,7 @@ def test_equal_names_and_hand_overs_share_one_string_and_one_key() -> None:
     assert held.name is table.share_name("one " + "client")
 
 
-def test_the_names_shared_are_bounded() -> None:
+def test_interned_names_are_bounded() -> None:
     table = LockTable(FIRST_TOKEN)
     for number in range(NAMES_SHARED_MAX + 5):
         assert table.share_name(f"client {number}") == f"client {number}"

@@ -1,4 +1,4 @@
-"""Framing: any cut of the stream gives the same frames, and nothing above the limit is kept."""
+"""Peer framing is independent of chunking and never buffers more than its limit."""
 
 import pytest
 from hypothesis import given, settings
@@ -11,7 +11,7 @@ frames_in = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=40)), max
 
 @given(frames_in, st.data())
 @settings(max_examples=150, deadline=None)
-def test_any_cut_gives_the_same_frames(frames: list[tuple[int, bytes]], data: st.DataObject) -> None:
+def test_frames_do_not_depend_on_chunking(frames: list[tuple[int, bytes]], data: st.DataObject) -> None:
     stream = b"".join(encode_frame(kind, payload) for kind, payload in frames)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=12)))
     decoder = FrameDecoder()
@@ -31,7 +31,7 @@ def test_byte_by_byte() -> None:
     assert got == [(PeerKind.RAFT, b"abc"), (PeerKind.CLOCK, b"")]
 
 
-def test_a_half_frame_shows() -> None:
+def test_partial_frame_is_reported() -> None:
     decoder = FrameDecoder()
     frame = encode_frame(PeerKind.RAFT, b"abc")
     decoder.feed(frame[:2])
@@ -74,9 +74,9 @@ def test_a_length_within_the_limit_is_taken(length: int) -> None:
         (b"hello, is anyone", "text"),
     ],
 )
-def test_what_speaks_here_is_named(head: bytes, word: str) -> None:
+def test_foreign_protocol_is_named(head: bytes, word: str) -> None:
     assert word in describe_foreign(head)
 
 
-def test_nothing_is_said_about_bytes_that_tell_nothing() -> None:
+def test_unrecognised_bytes_have_no_description() -> None:
     assert describe_foreign(b"\xff\x00\x12\x99\x80") == ""
