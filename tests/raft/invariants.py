@@ -1,12 +1,7 @@
-"""What must hold inside one member after every call, and from one call to the next.
+"""Invariants of a single Raft member, for tests and the simulator.
 
-The core asserts cheap facts where it acts. This module asserts all of them, for tests and the simulator: it
-walks the whole log. What must hold between members is the business of whoever sees them all:
-
-- election safety: one leader a term (thesis 3.4);
-- log matching: equal index and term mean equal entries up to there (3.5);
-- leader completeness: what was committed in a term is in the log of every leader of a later term (3.6.3);
-- state machine safety: no two members hand out different entries at one index (3.6.3).
+These walk the whole log, so they are too slow for the product. The invariants between members (election safety, log
+matching, leader completeness, state machine safety) are checked by the harness that sees all of them.
 """
 
 from __future__ import annotations
@@ -22,10 +17,7 @@ from ticketing.raft.types import Entry, EntryKind
 
 
 def check(raft: Raft, *, whole: bool = True) -> None:
-    """Asserts everything that must hold inside a member between two calls.
-
-    Without `whole` the log is not walked: of its entries the last alone is looked at.
-    """
+    """Assert a member's invariants. Without `whole`, check only the last log entry."""
     replica = raft._replica
     _check_bounds(replica)
     if whole:
@@ -106,7 +98,7 @@ def _check_replication(replica: Replica, replication: Replication) -> None:
         assert progress.acknowledged <= progress.match or progress.rolled_back
         assert max(progress.acked_round, progress.sent_round) <= replication.round
         if progress.flow is Flow.REPLICATE:
-            # One entry may exceed the bound where nothing else is under way.
+            # A single entry may exceed the window if nothing else is in flight.
             inflight = log.bytes_between(progress.match, progress.next - 1)
             single = progress.next - 1 <= max(progress.match, log.base_index) + 1
             assert inflight <= replica.settings.inflight_bytes_max or single, (member, inflight)
@@ -117,7 +109,7 @@ def _check_replication(replica: Replica, replication: Replication) -> None:
 
 
 class Witness:
-    """Watches one member from call to call: what never falls, and what is decided once."""
+    """Checks that a member's counters never decrease and its decisions never change."""
 
     __slots__ = ("_applied", "_commit", "_raft", "_role", "_term", "_vote")
 
@@ -126,7 +118,7 @@ class Witness:
         self._remember()
 
     def observe(self, *, whole: bool = True) -> None:
-        """Asserts the facts of now (see `check`) and those about the step since the last call."""
+        """Run `check`, and compare with the previous observation."""
         raft = self._raft
         check(raft, whole=whole)
         assert raft.term >= self._term, (raft.term, self._term)
@@ -136,7 +128,7 @@ class Witness:
             assert self._vote is None or raft.vote == self._vote, (raft.term, raft.vote, self._vote)
             if raft.role is Role.LEADER:
                 assert self._role in (Role.LEADER, Role.CANDIDATE), (
-                    "a lead begins with a campaign in its term"
+                    "a leader must have campaigned in its term"
                 )
         self._remember()
 

@@ -1,8 +1,7 @@
-"""A cluster in one thread and in virtual time: delivers, drops, delays, doubles and reorders by a seed.
+"""A Raft cluster in virtual time, on a seeded network that drops, delays, duplicates and reorders messages.
 
-After every event it asserts what must hold inside each member (`tests.raft.invariants`) and between them:
-election safety, log matching, leader completeness, state machine safety, that barriers see everything
-committed before them, and that no stamp is older than its proposal however clocks run within their bound.
+After every event it checks each member's invariants, the four Raft safety properties, that barriers see all earlier
+commits, and that no timestamp precedes its proposal.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from tests.raft.hand import output_of
+from tests.raft.driver import output_of
 from tests.raft.invariants import Witness
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
@@ -38,7 +37,7 @@ class Snapshot(NamedTuple):
 
 
 class Process:
-    """One process life: its member, its own clock and a state machine that is a digest of all it applied."""
+    """A member with its own clock. Its state machine is a digest of the applied entries."""
 
     def __init__(self, network: Network, member: Member, base: Base, digest: int) -> None:
         self.network = network
@@ -70,7 +69,7 @@ class Process:
 
 
 class Network:
-    """The members, the messages between them, and the operator's and the faults' hands."""
+    """The members, the messages in flight, and methods to inject faults."""
 
     def __init__(self, seed: int, voters: int = 3, settings: RaftSettings | None = None) -> None:
         self.rng = random.Random(seed)
@@ -86,7 +85,7 @@ class Network:
         self.drop_message: Callable[[Member, Member, Message], bool] | None = None
         self.sent: dict[str, int] = {}
         self.snapshots_fail = 0.0
-        # What the whole cluster has shown so far.
+        # Observations across the whole cluster.
         self.leaders: dict[int, Member] = {}
         self.decided: dict[int, tuple[int, int, bytes, int]] = {}
         """index -> (term, kind, data, a term in which it was known to be committed)"""
@@ -127,11 +126,11 @@ class Network:
         self.processes[member].alive = False
 
     def stop(self, member: Member) -> None:
-        """The process stands still; what arrives waits in its sockets."""
+        """Pause a process. Incoming messages are buffered."""
         self.processes[member].stopped_at = self.now
 
-    def go_on(self, member: Member) -> None:
-        """It runs again: first what lies in its sockets, then the gap, as a node does."""
+    def resume(self, member: Member) -> None:
+        """Resume a process. Like a real node, it reads its buffered messages and then reports the stall."""
         process = self.processes[member]
         if process.stopped_at is None:
             return
@@ -163,7 +162,7 @@ class Network:
         heapq.heappush(self._events, (when, self._sequence, what))
 
     def run(self, for_ns: int, until: Callable[[], bool] | None = None) -> bool:
-        """Runs; with `until`, true as soon as that holds after an event."""
+        """Run for a duration, or return True as soon as `until` holds."""
         end = self.now + for_ns
         if until is not None and until():
             return True
@@ -186,7 +185,7 @@ class Network:
         return leader
 
     def _arm(self, process: Process) -> None:
-        """A timer at the member's next deadline; an armed one that is early enough serves as well."""
+        """Set a timer for the member's next deadline, unless an earlier one is pending."""
         true_deadline = process.true_time(process.raft.next_deadline_ns)
         when = max(int(true_deadline) + 1, self.now)
         if self.now < process.timer_at <= when:
@@ -208,7 +207,7 @@ class Network:
     # --- messages
 
     def flush(self, process: Process) -> Output:
-        """The end of a turn."""
+        """End a process's iteration."""
         output = output_of(process.raft, process.now())
         self._check(process, output)
         for target, message in output.messages:
@@ -281,7 +280,7 @@ class Network:
         self.cut.clear()
         self.drop = self.double = 0.0
 
-    # --- wishes
+    # --- requests
 
     def propose(self, process: Process, data: bytes = b"x") -> int:
         index = process.raft.propose(data, process.now())
@@ -297,7 +296,7 @@ class Network:
         self.flush(process)
         return identity
 
-    # --- what must hold between members
+    # --- invariants between members
 
     def _check(self, process: Process, output: Output) -> None:
         raft = process.raft
@@ -315,12 +314,12 @@ class Network:
             self._decide(process, entry)
         for identity in output.barriers:
             floor = self.barriers.pop((process.member, identity))
-            assert raft.applied_index >= floor, "a barrier is through that does not see what was committed"
+            assert raft.applied_index >= floor, "a barrier passed without seeing an earlier commit"
             self.barriers_through += 1
         for identity in output.barriers_lost:
             del self.barriers[process.member, identity]
         for member in output.rolled_back:
-            raise AssertionError(f"{process.member} takes {member} for rolled back, which nobody is here")
+            raise AssertionError(f"{process.member} wrongly reports {member} as rolled back")
         process.outputs.append(output)
 
     def _decide(self, process: Process, entry: Entry) -> None:
@@ -341,7 +340,7 @@ class Network:
         assert process.digest == self.digests[index], f"{process.member} missed something before {index}"
         proposed = self.proposed_at.get((index, entry.term))
         if proposed is not None:
-            assert process.true_time(entry.stamp_ns) >= proposed - 2, "a stamp before its proposal"
+            assert process.true_time(entry.stamp_ns) >= proposed - 2, "a timestamp precedes its proposal"
 
     def _configuration_at(self, index: int) -> Configuration:
         return self.configurations[max(since for since in self.configurations if since <= index)]

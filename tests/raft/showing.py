@@ -1,4 +1,4 @@
-"""How transcripts write messages, entries and configurations: one line each, `index/term` for a place in a log."""
+"""Formats messages, entries and configurations for transcripts. A log position is `index/term`."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from ticketing.raft.types import Configuration, Entry, EntryKind, Member
 
 Names = Callable[[Iterable[Member]], str]
 Text = Callable[[bytes], str]
-"""What an entry's data says; Raft does not know."""
+"""Formats an entry's opaque data."""
 
 
 def short(data: bytes) -> str:
-    """Data that is text, as the scripts have it."""
+    """Format data that is plain text."""
     text = data.decode()
     return text if len(text) <= 16 else f"{text[:8]}..{len(text)}"
 
@@ -97,7 +97,7 @@ def _granted(granted: bool) -> str:
 
 
 def show_progress(name: Callable[[Member], str], raft: Raft) -> list[str]:
-    """One line for each member as its leader sees it; none where it does not lead."""
+    """Return one line of progress per member, or none on a non-leader."""
     lines = []
     for member in raft.configuration.members():
         view = raft.progress(member)

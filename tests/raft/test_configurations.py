@@ -1,6 +1,6 @@
-"""Which configuration is in force where."""
+"""Which configuration is in effect at each index."""
 
-from tests.raft.hand import FIVE, THREE, A, B, C, D
+from tests.raft.driver import FIVE, THREE, A, B, C, D
 from ticketing.raft.configurations import Configurations
 from ticketing.raft.membership import swapping, with_learner
 from ticketing.raft.types import Member
@@ -10,21 +10,21 @@ JOINT = swapping(LEARNING, C, D)
 
 
 def history() -> Configurations:
-    """In force from 5, 8 and 12 on."""
+    """Return configurations that take effect at indexes 5, 8 and 12."""
     configurations = Configurations(5, THREE)
     configurations.append(8, LEARNING)
     configurations.append(12, JOINT)
     return configurations
 
 
-def test_each_is_in_force_from_its_entry_to_the_next() -> None:
+def test_configuration_applies_from_its_entry_to_the_next() -> None:
     configurations = history()
     found = [configurations.at(index) for index in (5, 7, 8, 11, 12, 99)]
     assert found == [THREE, THREE, LEARNING, LEARNING, JOINT, JOINT]
     assert (configurations.newest_index, configurations.newest) == (12, JOINT)
 
 
-def test_a_truncated_one_is_in_force_no_more() -> None:
+def test_truncation_undoes_a_configuration() -> None:
     configurations = history()
     configurations.truncate(13)
     assert configurations.newest == JOINT
@@ -51,7 +51,7 @@ def test_a_snapshot_replaces_what_lies_before_it() -> None:
     assert (configurations.at(20), configurations.newest_index) == (THREE, 20)
 
 
-def test_a_node_is_known_by_one_incarnation_from_when_its_configuration_is_committed() -> None:
+def test_node_id_is_bound_to_an_incarnation_on_commit() -> None:
     configurations = history()
     other = Member(D.node_id, 1)
     assert not configurations.has_other_incarnation(A, 99)

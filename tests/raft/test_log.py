@@ -1,4 +1,4 @@
-"""The log against a twin that is a plain list."""
+"""Compares the log with a plain list."""
 
 from itertools import pairwise
 
@@ -30,7 +30,7 @@ def size_of(log: Log, after: int, upto: int) -> int:
 
 
 @given(terms, sizes, st.booleans(), st.data())
-def test_the_size_of_a_stretch_is_that_of_its_entries_after_any_cut(
+def test_range_sizes_survive_truncation_and_compaction(
     terms: list[int], sizes: list[int], cut: bool, data: st.DataObject
 ) -> None:
     log = filled(terms, sizes)
@@ -70,9 +70,7 @@ def test_the_base_that_keeps_enough_is_the_lowest_one(
 
 
 @given(terms, st.integers(BASE, BASE + 14), st.integers(0, 6))
-def test_the_last_entry_of_a_term_is_found_as_by_walking_back(
-    terms: list[int], index: int, term: int
-) -> None:
+def test_last_of_term_matches_a_linear_search(terms: list[int], index: int, term: int) -> None:
     log = filled(terms)
     expected = min(index, log.last_index)
     while expected > BASE and log.term_at(expected) > term:
@@ -108,12 +106,12 @@ def test_after_a_snapshot_nothing_of_the_old_log_is_left() -> None:
     "entry",
     [Entry(BASE + 2, 2, 1, b"", 0), Entry(BASE, 2, 1, b"", 0), Entry(BASE + 1, 0, 1, b"", 0)],
 )
-def test_a_gap_and_a_falling_term_are_our_own_mistakes(entry: Entry) -> None:
+def test_append_asserts_consecutive_indexes_and_ordered_terms(entry: Entry) -> None:
     with pytest.raises(AssertionError):
         Log(BASE, 1).append(entry)
 
 
-def test_what_was_compacted_cannot_be_read() -> None:
+def test_compacted_entries_cannot_be_read() -> None:
     log = filled([1, 2, 3])
     log.compact(BASE + 2)
     with pytest.raises(AssertionError):

@@ -1,8 +1,8 @@
-"""Deriving configurations, and which of them may follow which."""
+"""Building and validating configuration changes."""
 
 import pytest
 
-from tests.raft.hand import THREE, A, B, C, D, E
+from tests.raft.driver import THREE, A, B, C, D, E
 from ticketing.raft.membership import (
     leaving_joint,
     problem,
@@ -23,7 +23,7 @@ def test_a_swap_goes_learner_then_joint_then_final() -> None:
     assert problem(learning, joint) is None
 
 
-def test_a_learner_can_be_given_up() -> None:
+def test_learner_can_be_removed() -> None:
     assert without_learner(with_learner(THREE, D), D) == THREE
     assert problem(with_learner(THREE, D), THREE) is None
 
@@ -44,7 +44,7 @@ def test_other_learners_stay_through_a_swap() -> None:
         (Configuration((A, B, D), outgoing=(A, B, E)), "current voters"),
     ],
 )
-def test_what_cannot_follow_is_refused_with_a_reason(wanted: Configuration, why: str) -> None:
+def test_invalid_change_is_refused_with_a_reason(wanted: Configuration, why: str) -> None:
     assert why in str(problem(THREE, wanted))
 
 

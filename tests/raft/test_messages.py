@@ -1,4 +1,4 @@
-"""Messages through bytes."""
+"""Encoding and decoding of Raft messages."""
 
 import msgspec
 import pytest
@@ -40,7 +40,7 @@ messages = st.one_of(
 
 
 @given(messages)
-def test_a_message_survives_its_bytes(message: Message) -> None:
+def test_message_round_trip(message: Message) -> None:
     assert decode(encode(message)) == message
 
 
@@ -62,7 +62,7 @@ def test_negative_numbers_are_refused(message: Message) -> None:
         decode(encode(message))
 
 
-def test_a_configuration_change_survives_its_bytes() -> None:
+def test_configuration_change_round_trip() -> None:
     one, other = Member(1, 2**63 + 5), Member(2, 9)
     change = ConfigurationChange(Configuration((one,), (other,), (Member(3, 3),)), b"places")
     again = decode_change(encode_change(change))

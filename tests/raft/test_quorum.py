@@ -1,4 +1,4 @@
-"""Majorities against a twin that counts in the plainest way."""
+"""Compares the quorum functions with brute force."""
 
 from itertools import combinations
 
@@ -14,7 +14,7 @@ values = st.lists(st.integers(0, 9), max_size=7)
 
 
 def naive_reached(values: list[int]) -> int:
-    """The greatest value for which some majority exists that all have it."""
+    """Return the greatest value that every member of some majority has reached."""
     majorities = combinations(values, len(values) // 2 + 1)
     return max(min(majority) for majority in majorities) if values else EVERYTHING
 
@@ -29,13 +29,13 @@ def test_a_majority_has_reached_the_greatest_value_that_some_majority_shares(val
 
 
 @given(values, values)
-def test_both_majorities_have_reached_what_each_has(voters: list[int], outgoing: list[int]) -> None:
+def test_joint_quorum_is_the_lower_of_both_majorities(voters: list[int], outgoing: list[int]) -> None:
     expected = min(naive_reached(voters), naive_reached(outgoing))
     assert reached_by_both(voters, outgoing) == expected
 
 
 @given(groups, st.just([]) | groups, st.dictionaries(st.sampled_from(MEMBERS), st.booleans()))
-def test_a_vote_is_won_by_both_majorities_and_lost_when_no_answer_can_win_it_any_more(
+def test_vote_is_won_by_both_majorities_and_lost_once_that_is_impossible(
     voters: list[Member], outgoing: list[Member], answers: dict[Member, bool]
 ) -> None:
     configuration = Configuration(tuple(voters), tuple(outgoing))
@@ -52,10 +52,8 @@ def test_a_vote_is_won_by_both_majorities_and_lost_when_no_answer_can_win_it_any
 
 
 @given(groups, groups)
-def test_any_two_joint_decisions_share_a_member_with_either_simple_one(
-    old: list[Member], new: list[Member]
-) -> None:
-    """The joint step is safe: it cannot win beside a decision of the old or of the new voters."""
+def test_joint_quorum_overlaps_both_simple_quorums(old: list[Member], new: list[Member]) -> None:
+    """This overlap is what makes a joint change safe."""
     joint = Configuration(tuple(new), tuple(old))
     for half in (old, new):
         minority = half[: (len(half) - 1) // 2]

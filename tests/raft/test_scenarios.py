@@ -1,4 +1,4 @@
-"""Field reports played through in a network; `Network` asserts what is safe after every event."""
+"""Failures reported for other Raft systems, replayed on a `Network` that checks safety after every event."""
 
 from __future__ import annotations
 
@@ -48,15 +48,15 @@ def serving(network: Network) -> bool:
     return leader is not None and leader.raft.own_term_committed
 
 
-def decide(network: Network, within_ns: int = 5 * S) -> None:
-    """A proposal made now is decided."""
+def commit_one(network: Network, within_ns: int = 5 * S) -> None:
+    """Propose an entry and wait for it to commit."""
     leader = network.run_to_leader(within_ns)
     index = network.propose(leader)
     assert network.run(within_ns, lambda: network.highest_decided >= index)
 
 
-def take_in(network: Network) -> Member:
-    """The leader takes a blank process in as a learner."""
+def add_learner(network: Network) -> Member:
+    """Add a blank process as a learner."""
     leader = network.run_to_leader()
     learner = network.start_blank()
     change(network, with_learner(leader.raft.configuration, learner))
@@ -69,21 +69,21 @@ def change(network: Network, configuration: Configuration) -> None:
     network.flush(leader)
 
 
-def come_level(network: Network, member: Member) -> None:
+def catch_up(network: Network, member: Member) -> None:
     raft = network.run_to_leader().raft
 
-    def level() -> bool:
+    def caught_up() -> bool:
         progress = raft.progress(member)
         return progress is not None and progress.match >= raft.commit_index > 0
 
-    assert network.run(5 * S, level), f"{member} does not come level"
+    assert network.run(5 * S, caught_up), f"{member} does not catch up"
 
 
 def replace(network: Network, old: Member) -> Member:
-    """Replaces a voter as the node does: learner, level, joint, final."""
-    learner = take_in(network)
+    """Replace a voter as a node does: add a learner, catch it up, then make a joint change."""
+    learner = add_learner(network)
     leader = network.run_to_leader()
-    come_level(network, learner)
+    catch_up(network, learner)
     change(network, swapping(leader.raft.configuration, old, learner))
 
     def done() -> bool:
@@ -116,11 +116,11 @@ def test_f059_a_leader_without_a_majority_steps_down_and_one_clean_take_over_fol
     assert new.member not in (old.member, companion)
     assert all(entry.index <= decided for entry in old.applied)
     term = new.raft.term
-    decide(network)
+    commit_one(network)
     network.run(30 * S)
     assert new.raft.term == term, "the minority side disturbs nobody"
     network.heal()
-    decide(network)
+    commit_one(network)
     network.run(2 * S)
     assert (new.raft.role, new.raft.term) == (Role.LEADER, term)
     assert old.raft.last_index == new.raft.last_index
@@ -137,7 +137,7 @@ def test_f060_three_of_five_elect_a_leader_whatever_state_each_is_in() -> None:
         network.cut |= {(leader.member, lagging)}
         network.isolate(healed)
         network.run(rng.randrange(100 * MS, 3 * S))
-        decide(network)
+        commit_one(network)
         network.heal()
         network.run(rng.randrange(0, 300 * MS))
         network.crash(dead)
@@ -159,7 +159,7 @@ def test_f061_a_follower_with_one_direction_cut_deposes_nobody(deaf: bool) -> No
         network.cut.add((other, victim) if deaf else (victim, other))
     for _ in range(30):
         network.run(1 * S)
-        decide(network)
+        commit_one(network)
     assert (network.leader(), leader.raft.term) == (leader, term)
     network.heal()
     network.run(3 * S)
@@ -183,7 +183,7 @@ def test_f061_a_leader_that_hears_nobody_steps_down_and_another_follows() -> Non
     assert (network.leader(), new.raft.term) == (new, term)
 
 
-def test_f064_a_removed_member_comes_back_and_upsets_nobody() -> None:
+def test_f064_returning_removed_member_causes_no_election() -> None:
     network = Network(5)
     leader = network.run_to_leader()
     term = leader.raft.term
@@ -195,7 +195,7 @@ def test_f064_a_removed_member_comes_back_and_upsets_nobody() -> None:
     network.heal()
     for _ in range(30):
         network.run(1 * S)
-        decide(network)
+        commit_one(network)
     assert (network.leader(), leader.raft.term) == (leader, term)
     assert network.raft(victim).term == term, "it asked, and was refused by all who hear the leader"
     assert network.sent.get("VoteRequest", 0) == 0
@@ -210,14 +210,14 @@ def test_f065_a_learner_never_leads_however_the_leader_dies(voter_down: bool) ->
             network.propose(leader)
         if voter_down:
             network.crash(others(network, leader.member)[0])
-        learner = take_in(network)
+        learner = add_learner(network)
         network.run(random.Random(seed).randrange(1, 300 * MS))
         network.crash(leader.member)
 
-        def learner_stands(network: Network = network, learner: Member = learner) -> bool:
+        def learner_campaigns(network: Network = network, learner: Member = learner) -> bool:
             return network.raft(learner).role in (Role.CANDIDATE, Role.LEADER)
 
-        assert not network.run(4 * S, learner_stands), f"seed {seed}"
+        assert not network.run(4 * S, learner_campaigns), f"seed {seed}"
         assert serving(network) is not voter_down, f"seed {seed}"
 
 
@@ -226,8 +226,8 @@ def test_f072_a_leader_can_be_replaced_under_load_and_through_a_partition() -> N
         network = Network(seed, settings=RaftSettings(log_keep_bytes=2_000))
         rng = random.Random(seed)
         leader = network.run_to_leader()
-        learner = take_in(network)
-        come_level(network, learner)
+        learner = add_learner(network)
+        catch_up(network, learner)
         cut_at = network.now + rng.randrange(1, 20 * MS)
         pair = {(leader.member, learner), (learner, leader.member)}
         network.at(cut_at, partial(network.cut.update, pair))
@@ -262,7 +262,7 @@ def test_f073_a_transfer_waits_for_a_lagging_target_and_is_short_when_it_can_be(
     assert network.raft(target).last_index >= leader.raft.commit_index
 
 
-def test_f073_a_transfer_whose_word_is_lost_ends_within_its_time() -> None:
+def test_f073_transfer_ends_in_time_when_timeout_now_is_lost() -> None:
     network = Network(8)
     leader = network.run_to_leader()
     target = others(network, leader.member)[0]
@@ -276,7 +276,7 @@ def test_f073_a_transfer_whose_word_is_lost_ends_within_its_time() -> None:
     assert network.leader() is leader
 
 
-def test_f073_a_target_that_cannot_come_level_keeps_the_lead_where_it_is() -> None:
+def test_f073_leader_stays_when_the_target_cannot_catch_up() -> None:
     network = Network(9)
     leader = network.run_to_leader()
     target = others(network, leader.member)[0]
@@ -288,14 +288,14 @@ def test_f073_a_target_that_cannot_come_level_keeps_the_lead_where_it_is() -> No
     assert network.sent.get("TimeoutNow", 0) == 0
     assert leader.raft.transferring is None
     network.drop_message = None
-    decide(network)
+    commit_one(network)
 
 
-def test_f074_a_reader_at_a_new_leader_sees_what_the_old_one_decided_last() -> None:
+def test_f074_barrier_on_a_new_leader_sees_the_last_commit() -> None:
     for seed in range(30):
         network = Network(seed)
         leader = network.run_to_leader()
-        decide(network)
+        commit_one(network)
         network.crash(leader.member)
         asked = 0
         for _ in range(60):
@@ -323,7 +323,7 @@ def test_f078_throttled_followers_do_not_let_the_log_grow_past_the_bound() -> No
         network.run(300 * MS)
     network.heal()
     network.delay_ns = (1 * MS, 2 * MS)
-    decide(network)
+    commit_one(network)
 
 
 def test_a_crashed_leader_whose_links_are_refused_is_replaced_in_a_quarter_of_a_second() -> None:
@@ -354,13 +354,13 @@ def test_a_dead_voter_is_replaced_by_a_blank_process_without_a_pause() -> None:
     victim = others(network, leader.member)[0]
     network.crash(victim)
     learner = replace(network, victim)
-    decide(network)
+    commit_one(network)
     network.run(200 * MS)
     assert leader.raft.term == term
     assert network.raft(learner).applied_index == leader.raft.applied_index
-    # And its vote counts: with the leader gone as well, it and the last one go on.
+    # The new voter counts: it and the last original voter survive the loss of the leader.
     network.crash(leader.member)
-    decide(network)
+    commit_one(network)
 
 
 def test_all_three_can_be_replaced_one_after_the_other() -> None:
@@ -373,7 +373,7 @@ def test_all_three_can_be_replaced_one_after_the_other() -> None:
             assert network.run(2 * S, partial(led_by_another, network, leader))
         replace(network, old)
         network.crash(old)
-        decide(network)
+        commit_one(network)
     leader = network.run_to_leader()
     assert [voter.node_id for voter in leader.raft.configuration.voters] == [4, 5, 6]
 
@@ -388,15 +388,15 @@ def test_a_quiet_cluster_sends_heartbeats_and_nothing_else() -> None:
     assert 390 <= network.sent["AppendEntries"] <= 402
 
 
-def test_a_paused_leader_that_wakes_up_deposed_answers_nothing_before_it_knows() -> None:
-    """F082's kind: on waking it must not act on its old lead."""
+def test_deposed_leader_passes_no_barrier_after_a_pause() -> None:
+    """Related to field report F082."""
     network = Network(15)
     old = network.run_to_leader()
     network.stop(old.member)
     network.run(3 * S)
     new = network.run_to_leader()
     assert new is not old
-    network.go_on(old.member)
+    network.resume(old.member)
     assert not old.raft.confirmed
     network.run(200 * MS)
     assert old.raft.role is Role.FOLLOWER
@@ -410,18 +410,17 @@ def test_a_long_pause_of_a_follower_starts_no_election() -> None:
     network.stop(victim)
     network.run(10 * S)
     network.sent.clear()
-    network.go_on(victim)
+    network.resume(victim)
     network.run(2 * S)
     assert not {PreVoteRequest.__name__, VoteRequest.__name__} & set(network.sent)
     assert network.leader() is leader
 
 
-def test_9_only_a_learner_can_lead_after_crashes_in_a_replacement_and_it_does() -> None:
-    """Voters A to E, N to take E's place; A (term 2) and C (term 3) crash. Who is left, and the last entries:
+def test_learner_leads_when_it_is_the_only_electable_member() -> None:
+    """Voters A to E, with N about to replace E. The leaders A (term 2) and C (term 3) have crashed.
 
-    B has the joint configuration of term 2, D and E what lies before it, and N, a learner in its own log, the
-    first entry of C's term. B needs N, which refuses; D and E need B, which refuses. N alone is refused by
-    nobody.
+    B has the joint configuration of term 2, and D and E only the entries before it. N, a learner in its own log,
+    has C's first entry. B needs the vote of N, and D and E need that of B; both refuse. Only N can win.
     """
     network = Network(17, voters=5)
     a, b, c, d, e = network.processes
@@ -457,13 +456,13 @@ def test_9_only_a_learner_can_lead_after_crashes_in_a_replacement_and_it_does() 
 
     assert network.run(20 * S, voter_leads)
     assert led[0] == n
-    assert len(led) == 2, "it hands over at once, for it is no voter"
+    assert len(led) == 2, "a non-voter transfers leadership at once"
     leader = network.run_to_leader()
     assert leader.raft.configuration == learning, "the joint configuration was never decided"
-    decide(network)
+    commit_one(network)
 
 
-def test_9_a_number_that_was_never_committed_keeps_nobody_from_following_who_got_it_then() -> None:
+def test_uncommitted_node_id_can_be_reassigned() -> None:
     """A leader that is cut off gives the next NodeId to a process that dies; the next leader gives it to another."""
     network = Network(1, voters=5)
     former = network.run_to_leader()

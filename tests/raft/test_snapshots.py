@@ -1,9 +1,7 @@
-"""Snapshots under way, and the log that is kept for them (spec 9, replacement). The rules of the thesis are in
-`test_thesis_5_compaction`.
-"""
+"""Snapshots in flight and the log retained for them. `thesis/test_compaction.py` has the thesis rules."""
 
-from tests.raft.hand import A, B, C, D, Hand, commands, leader, only
-from tests.raft.taking_in import SIZE, progress, refuse, with_blank_learner, write
+from tests.raft.driver import A, B, C, D, Driver, commands, leader, only
+from tests.raft.learner_setup import SIZE, progress, refuse, with_blank_learner, write
 from ticketing.raft.messages import AppendEntries
 from ticketing.raft.progress import Flow
 from ticketing.raft.types import BLANK, Base, Configuration, RaftSettings
@@ -12,133 +10,133 @@ from ticketing.units import MS
 # --- the leader
 
 
-def test_the_node_is_told_again_with_each_heartbeat_until_it_has_begun() -> None:
-    hand = with_blank_learner()
-    refuse(hand)
+def test_snapshot_is_requested_at_every_heartbeat_until_it_begins() -> None:
+    driver = with_blank_learner()
+    refuse(driver)
     wanted = []
     for _ in range(4):
-        hand.wait(50 * MS)
-        wanted.append(hand.output.snapshots_wanted)
+        driver.wait(50 * MS)
+        wanted.append(driver.output.snapshots_wanted)
     assert wanted == [[D]] * 4
-    assert hand.raft.snapshot_begun(D, hand.raft.snapshot_base(), hand.now)
-    hand.wait(50 * MS)
-    assert hand.output.snapshots_wanted == []
+    assert driver.raft.snapshot_begun(D, driver.raft.snapshot_base(), driver.now)
+    driver.wait(50 * MS)
+    assert driver.output.snapshots_wanted == []
 
 
-def test_no_snapshot_for_who_does_not_answer() -> None:
-    hand = leader(settings=RaftSettings(log_keep_bytes=2 * SIZE))
-    hand.raft.link_down(C, hand.now)
+def test_unresponsive_member_gets_no_snapshot() -> None:
+    driver = leader(settings=RaftSettings(log_keep_bytes=2 * SIZE))
+    driver.raft.link_down(C, driver.now)
     for _ in range(20):
-        hand.wait(50 * MS)
-        write(hand, 1)
-    assert progress(hand, C).state is Flow.SNAPSHOT
-    assert hand.output.snapshots_wanted == []
-    hand.acknowledge(C, match=2)
-    hand.wait(50 * MS)
-    assert hand.output.snapshots_wanted == [C]
+        driver.wait(50 * MS)
+        write(driver, 1)
+    assert progress(driver, C).state is Flow.SNAPSHOT
+    assert driver.output.snapshots_wanted == []
+    driver.acknowledge(C, match=2)
+    driver.wait(50 * MS)
+    assert driver.output.snapshots_wanted == [C]
 
 
-def test_the_receiver_s_own_word_serves_as_well_as_the_stream_s_end() -> None:
-    hand = with_blank_learner()
-    refuse(hand)
-    base = hand.raft.snapshot_base()
-    hand.raft.snapshot_begun(D, base, hand.now)
-    hand.propose(b"a")
-    messages = hand.acknowledge(D, match=base.index)
+def test_acknowledgement_also_completes_a_snapshot() -> None:
+    driver = with_blank_learner()
+    refuse(driver)
+    base = driver.raft.snapshot_base()
+    driver.raft.snapshot_begun(D, base, driver.now)
+    driver.propose(b"a")
+    messages = driver.acknowledge(D, match=base.index)
     assert [len(m.entries) for _, m in only(AppendEntries, messages)] == [1]
-    hand.raft.snapshot_done(D, hand.now)
-    assert progress(hand, D).state is Flow.REPLICATE
+    driver.raft.snapshot_done(D, driver.now)
+    assert progress(driver, D).state is Flow.REPLICATE
 
 
-def test_once_its_receiver_follows_a_snapshot_is_no_reason_for_output() -> None:
-    """The log may be kept for it for hours: until it has outgrown what is kept in any case."""
-    hand = with_blank_learner()
-    refuse(hand)
-    base = hand.raft.snapshot_base()
-    hand.raft.snapshot_begun(D, base, hand.now)
-    hand.acknowledge(D, match=base.index)
-    hand.propose(b"a")
+def test_retained_log_causes_no_output() -> None:
+    """The log can stay pinned for hours, until it outgrows the normal retention."""
+    driver = with_blank_learner()
+    refuse(driver)
+    base = driver.raft.snapshot_base()
+    driver.raft.snapshot_begun(D, base, driver.now)
+    driver.acknowledge(D, match=base.index)
+    driver.propose(b"a")
     for member in (B, C, D):
-        hand.acknowledge(member)
-    assert progress(hand, D).match == hand.raft.last_index
-    assert not hand.raft.has_output
+        driver.acknowledge(member)
+    assert progress(driver, D).match == driver.raft.last_index
+    assert not driver.raft.has_output
 
 
 def test_a_broken_stream_leads_to_the_next_one() -> None:
-    hand = with_blank_learner()
-    refuse(hand)
-    hand.raft.snapshot_begun(D, hand.raft.snapshot_base(), hand.now)
-    hand.raft.snapshot_failed(D, hand.now)
-    hand.turn()
-    assert hand.output.snapshots_wanted == [], "not in the same breath: it may fail at once again"
-    hand.wait(50 * MS)
-    assert hand.output.snapshots_wanted == [D]
+    driver = with_blank_learner()
+    refuse(driver)
+    driver.raft.snapshot_begun(D, driver.raft.snapshot_base(), driver.now)
+    driver.raft.snapshot_failed(D, driver.now)
+    driver.flush()
+    assert driver.output.snapshots_wanted == [], "an immediate retry could fail in a loop"
+    driver.wait(50 * MS)
+    assert driver.output.snapshots_wanted == [D]
 
 
-def test_the_end_of_a_stream_that_nobody_waits_for_is_nothing() -> None:
-    hand = leader()
-    before = progress(hand, B)
-    hand.raft.snapshot_done(B, hand.now)
-    hand.raft.snapshot_failed(B, hand.now)
-    hand.raft.snapshot_done(D, hand.now)
-    assert progress(hand, B) == before
-    assert not hand.raft.snapshot_begun(D, hand.raft.snapshot_base(), hand.now)
-    assert not Hand().raft.snapshot_begun(B, hand.raft.snapshot_base(), hand.now)
+def test_unexpected_stream_end_is_ignored() -> None:
+    driver = leader()
+    before = progress(driver, B)
+    driver.raft.snapshot_done(B, driver.now)
+    driver.raft.snapshot_failed(B, driver.now)
+    driver.raft.snapshot_done(D, driver.now)
+    assert progress(driver, B) == before
+    assert not driver.raft.snapshot_begun(D, driver.raft.snapshot_base(), driver.now)
+    assert not Driver().raft.snapshot_begun(B, driver.raft.snapshot_base(), driver.now)
 
 
 # --- the log that is kept
 
 
 def test_the_log_after_a_begun_snapshot_is_kept() -> None:
-    hand = with_blank_learner(RaftSettings(log_keep_bytes=2 * SIZE))
-    refuse(hand)
-    base = hand.raft.snapshot_base()
-    hand.raft.snapshot_begun(D, base, hand.now)
-    write(hand, 30)
-    assert hand.raft._replica.log.base_index <= base.index
+    driver = with_blank_learner(RaftSettings(log_keep_bytes=2 * SIZE))
+    refuse(driver)
+    base = driver.raft.snapshot_base()
+    driver.raft.snapshot_begun(D, base, driver.now)
+    write(driver, 30)
+    assert driver.raft._replica.log.base_index <= base.index
 
 
-def test_and_after_its_end_until_the_member_has_come_level() -> None:
-    hand = with_blank_learner(RaftSettings(log_keep_bytes=2 * SIZE))
-    refuse(hand)
-    base = hand.raft.snapshot_base()
-    hand.raft.snapshot_begun(D, base, hand.now)
-    write(hand, 30)
-    hand.raft.snapshot_done(D, hand.now)
-    hand.turn()
-    write(hand, 10)
-    assert hand.raft._replica.log.base_index <= base.index
-    write(hand, 10, D)
-    assert hand.raft._replica.log.base_index >= hand.raft.last_index - 3
+def test_log_is_kept_until_the_member_has_caught_up() -> None:
+    driver = with_blank_learner(RaftSettings(log_keep_bytes=2 * SIZE))
+    refuse(driver)
+    base = driver.raft.snapshot_base()
+    driver.raft.snapshot_begun(D, base, driver.now)
+    write(driver, 30)
+    driver.raft.snapshot_done(D, driver.now)
+    driver.flush()
+    write(driver, 10)
+    assert driver.raft._replica.log.base_index <= base.index
+    write(driver, 10, D)
+    assert driver.raft._replica.log.base_index >= driver.raft.last_index - 3
 
 
-def test_past_the_bound_the_member_is_given_up_and_the_log_let_go() -> None:
+def test_retention_ends_at_its_limit() -> None:
     settings = RaftSettings(log_keep_bytes=2 * SIZE, learner_log_bytes_max=10 * SIZE)
-    hand = with_blank_learner(settings)
-    refuse(hand)
-    hand.raft.snapshot_begun(D, hand.raft.snapshot_base(), hand.now)
+    driver = with_blank_learner(settings)
+    refuse(driver)
+    driver.raft.snapshot_begun(D, driver.raft.snapshot_base(), driver.now)
     given_up = []
     for _ in range(15):
-        write(hand, 1)
-        given_up += hand.output.given_up
+        write(driver, 1)
+        given_up += driver.output.given_up
     assert given_up == [D]
-    assert hand.raft._replica.log.base_index >= hand.raft.last_index - 3
+    assert driver.raft._replica.log.base_index >= driver.raft.last_index - 3
 
 
 def test_a_snapshot_older_than_the_log_is_refused() -> None:
-    hand = with_blank_learner(RaftSettings(log_keep_bytes=0))
-    refuse(hand)
-    base = hand.raft.snapshot_base()
-    write(hand, 5)
-    assert not hand.raft.snapshot_begun(D, base, hand.now)
-    assert hand.raft.snapshot_begun(D, hand.raft.snapshot_base(), hand.now)
+    driver = with_blank_learner(RaftSettings(log_keep_bytes=0))
+    refuse(driver)
+    base = driver.raft.snapshot_base()
+    write(driver, 5)
+    assert not driver.raft.snapshot_begun(D, base, driver.now)
+    assert driver.raft.snapshot_begun(D, driver.raft.snapshot_base(), driver.now)
 
 
 # --- the receiver
 
 
-def test_a_stamp_after_a_snapshot_does_not_depend_on_what_was_before() -> None:
-    hand = Hand(me=D, base=BLANK)
-    hand.raft.restore(Base(30, 2, Configuration((A, B, C), learners=(D,))), hand.now)
-    hand.append(A, 2, (30, 2), commands(2, age_us=5_000_000))
-    assert hand.raft._replica.log.last_stamp_ns == hand.now - 4_990 * MS
+def test_timestamps_after_a_snapshot_are_independent_of_the_old_log() -> None:
+    driver = Driver(me=D, base=BLANK)
+    driver.raft.restore(Base(30, 2, Configuration((A, B, C), learners=(D,))), driver.now)
+    driver.append(A, 2, (30, 2), commands(2, age_us=5_000_000))
+    assert driver.raft._replica.log.last_stamp_ns == driver.now - 4_990 * MS
