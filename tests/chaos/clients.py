@@ -1,4 +1,4 @@
-"""The programs of a run: one process a machine, started anew when it was killed, under a new name each time."""
+"""The client processes of a run, one per machine. Each restart gets a new name and history file."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.chaos.processes import Supervised, start
 from tests.e2e.cluster import PROJECT, environment
 
 FINISH_S = 40.0
-"""The longest wait, the longest lease, and what the library takes to close."""
+"""The longest wait, plus the longest lease, plus the time to close the broker."""
 
 
 class Client(Supervised):
-    """One machine's program."""
+    """The workload process of one client machine."""
 
     def __init__(
         self, name: str, folder: Path, network: Network, client_file: Path, dsn: str, seed: int
@@ -27,7 +27,7 @@ class Client(Supervised):
         self.network = network
         self.address = network.address(name)
         self.files: list[Path] = []
-        self.faults: list[str] = []
+        self.errors: list[str] = []
         self._folder = folder
         self._client_file = client_file
         self._dsn = dsn
@@ -39,15 +39,21 @@ class Client(Supervised):
         return self._folder / f"{self.name}.err"
 
     def start(self) -> None:
-        """The next life of this program."""
+        """Start a new process."""
         assert not self.running
-        life = f"{self.name}-{len(self.files) + 1}"
-        history = self._folder / f"{life}.jsonl"
+        process_name = f"{self.name}-{len(self.files) + 1}"
+        history = self._folder / f"{process_name}.jsonl"
         history.touch()
         self.files.append(history)
         self._killed = self.paused = False
         self.wanted = True
-        words = [life, str(self._client_file), self._dsn, str(history), f"{self._seed}/{life}"]
+        words = [
+            process_name,
+            str(self._client_file),
+            self._dsn,
+            str(history),
+            f"{self._seed}/{process_name}",
+        ]
         with self._errors.open("ab") as errors:
             command = [*self.network.prefix(self.name), sys.executable, "-m", "tests.chaos.workload", *words]
             self._process = start(
@@ -55,15 +61,17 @@ class Client(Supervised):
             )
 
     def supervise(self) -> None:
-        """Notes an end that nobody asked for."""
+        """Record an unexpected exit and restart the process."""
         if (
             self.wanted
             and not self._killed
             and self._process is not None
             and self._process.poll() is not None
         ):
-            said = self._errors.read_text(errors="replace")[-2000:]
-            self.faults.append(f"{self.name} ended by itself with status {self._process.returncode}:\n{said}")
+            stderr = self._errors.read_text(errors="replace")[-2000:]
+            self.errors.append(
+                f"{self.name} exited unexpectedly with status {self._process.returncode}:\n{stderr}"
+            )
             self.start()
 
     def kill(self) -> None:
@@ -74,21 +82,21 @@ class Client(Supervised):
             self._process.wait(10)
 
     def tell_to_finish(self) -> None:
-        """It takes nothing new, gives everything back and ends."""
+        """Ask the process to release its locks and exit."""
         self.wanted = False
         if self.running:
             assert self._process is not None
             self._process.send_signal(signal.SIGTERM)
 
     def finished(self, deadline: float) -> None:
-        """Notes a fault where it has not ended well by then."""
+        """Record an error unless the process exits cleanly by the deadline."""
         if self._process is None or self._killed:
             return
         try:
             status = self._process.wait(max(0.1, deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
-            self.faults.append(f"{self.name} did not end")
+            self.errors.append(f"{self.name} did not end")
             return
         if status:
-            said = self._errors.read_text(errors="replace")[-2000:]
-            self.faults.append(f"{self.name} ended with status {status}:\n{said}")
+            stderr = self._errors.read_text(errors="replace")[-2000:]
+            self.errors.append(f"{self.name} ended with status {status}:\n{stderr}")

@@ -1,4 +1,4 @@
-"""The cluster as its operator has it: made by `ticketing init`, watched over the admin plane, changed by commands."""
+"""The cluster from an operator's side: created by `ticketing init`, polled over the admin API, changed by commands."""
 
 from __future__ import annotations
 
@@ -18,28 +18,28 @@ from tests.e2e.cluster import COMMAND, Ended, environment
 from ticketing.inputs.client_file import read_admin_file
 
 OPERATOR = "ops"
-LOOK_EVERY_S = 0.4
+POLL_EVERY_S = 0.4
 ANSWER_S = 1.0
 FOLDER = "ticketing-cluster"
 
 
-class Look(NamedTuple):
-    """What was seen at one moment."""
+class ClusterView(NamedTuple):
+    """The result of one status poll."""
 
     at: float
     leader: str | None
-    """The machine that serves."""
+    """The machine of the serving leader."""
     voters: frozenset[str]
-    """Machines whose present process votes, by the leader's word and its own."""
+    """Machines whose current process is a voter, according to both itself and the leader."""
     whole: bool
-    """Every place has its voter and no change is under way."""
+    """Every node is a voter and no membership change is in progress."""
 
 
-NOTHING = Look(0.0, None, frozenset(), whole=False)
+NOTHING = ClusterView(0.0, None, frozenset(), whole=False)
 
 
 class ChaosCluster:
-    """Folders, machines and eyes."""
+    """The cluster directory, the node machines and their last polled status."""
 
     def __init__(self, folder: Path, network: Network, nodes: int, spares: int) -> None:
         self.folder = folder
@@ -49,11 +49,11 @@ class ChaosCluster:
         names = [f"n{number}" for number in range(1, nodes + spares + 1)]
         self.machines = {name: Machine(name, folder / "hosts" / name, network) for name in names}
         self.seen = NOTHING
-        self.on_look: Callable[[], None] = lambda: None
-        self.told: list[str] = []
-        """The operator's commands that did not end with 0, and what they said."""
+        self.on_poll: Callable[[], None] = lambda: None
+        self.failed_commands: list[str] = []
+        """Failed operator commands with their error output."""
         self._voters: dict[str, int] = {}
-        """By machine: the process that was seen to vote last."""
+        """By machine: the pid last seen as a voter."""
         self._http: aiohttp.ClientSession | None = None
 
     @property
@@ -61,13 +61,13 @@ class ChaosCluster:
         return self.home / FOLDER
 
     @property
-    def placed(self) -> list[Machine]:
-        """The hosts that have a place, in the order of the places."""
-        found = [machine for machine in self.machines.values() if machine.place is not None]
-        return sorted(found, key=lambda machine: machine.place or "")
+    def node_hosts(self) -> list[Machine]:
+        """The machines that host a node, ordered by node name."""
+        found = [machine for machine in self.machines.values() if machine.node_name is not None]
+        return sorted(found, key=lambda machine: machine.node_name or "")
 
     async def make(self) -> None:
-        """Writes the cluster and copies each node's folder to its host."""
+        """Create the cluster directory and copy each node's folder to its host."""
         hosts = list(self.machines.values())[: self.nodes]
         words = [word for machine in hosts for word in ("--host", machine.address)]
         ended = await self.run("init", "--nodes", str(self.nodes), *words, must=True)
@@ -75,10 +75,10 @@ class ChaosCluster:
         for number, machine in enumerate(hosts, start=1):
             machine.receive(f"node-{number}", self.config / f"node-{number}")
         access = read_admin_file(self.config / "admin.toml")
-        authority = str(self.config / "ca" / "ca.pem")
+        ca_file = str(self.config / "ca" / "ca.pem")
         self._http = aiohttp.ClientSession(
             headers={"Authorization": f"Bearer {access.token}"},
-            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=authority)),
+            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=ca_file)),
             timeout=aiohttp.ClientTimeout(total=ANSWER_S),
         )
 
@@ -86,10 +86,10 @@ class ChaosCluster:
         if self._http is not None:
             await self._http.close()
 
-    # --- the operator's hand
+    # --- commands
 
     async def run(self, *words: str, within_s: float = 60.0, must: bool = False) -> Ended:
-        """One command of the operator's."""
+        """Run a `ticketing` command."""
         process = await asyncio.create_subprocess_exec(
             *COMMAND,
             *words,
@@ -112,58 +112,60 @@ class ChaosCluster:
         assert process.returncode is not None
         ended = Ended(process.returncode, out.decode(), error.decode())
         if ended.status:
-            self.told.append(f"ticketing {' '.join(words)} -> {ended.status}: {ended.error.strip()[-500:]}")
-            assert not must, self.told[-1]
+            self.failed_commands.append(
+                f"ticketing {' '.join(words)} -> {ended.status}: {ended.error.strip()[-500:]}"
+            )
+            assert not must, self.failed_commands[-1]
         assert "Traceback" not in ended.error, f"ticketing {' '.join(words)}: {ended.error}"
         return ended
 
     async def post(self, machine: Machine, path: str, body: dict[str, Any]) -> int:
-        """A command of the admin plane; the status of its answer, 0 without one."""
+        """Send an admin request. Return its HTTP status, or 0 if there was no response."""
         assert self._http is not None
         try:
-            async with self._http.post(f"https://{machine.address}:7225{path}", json=body) as answer:
-                await answer.read()
-                return answer.status
+            async with self._http.post(f"https://{machine.address}:7225{path}", json=body) as response:
+                await response.read()
+                return response.status
         except (aiohttp.ClientError, TimeoutError, OSError):
             return 0
 
-    # --- the operator's eyes
+    # --- status
 
     async def watch(self) -> None:
-        """Looks again and again, until it is cancelled."""
+        """Poll until cancelled."""
         while True:
             began = time.monotonic()
-            await self.look()
-            await asyncio.sleep(max(0.05, began + LOOK_EVERY_S - time.monotonic()))
+            await self.poll()
+            await asyncio.sleep(max(0.05, began + POLL_EVERY_S - time.monotonic()))
 
-    async def look(self) -> Look:
-        """Asks every node that can answer, and puts together what they say."""
-        asked = [machine for machine in self.placed if machine.running and not machine.paused]
-        answers = await asyncio.gather(*(self._status(machine) for machine in asked))
+    async def poll(self) -> ClusterView:
+        """Poll every running node and combine the results."""
+        polled = [machine for machine in self.node_hosts if machine.running and not machine.paused]
+        responses = await asyncio.gather(*(self._status(machine) for machine in polled))
         statuses = {
-            machine.name: answer
-            for machine, answer in zip(asked, answers, strict=True)
-            if answer is not None and answer["process"]["pid"] == machine.pid
+            machine.name: response
+            for machine, response in zip(polled, responses, strict=True)
+            if response is not None and response["process"]["pid"] == machine.pid
         }
-        self.seen = _put_together(statuses, [machine.name for machine in self.placed])
+        self.seen = _summarize(statuses, [machine.name for machine in self.node_hosts])
         self._voters.update({name: int(statuses[name]["process"]["pid"]) for name in self.seen.voters})
-        self.on_look()
+        self.on_poll()
         return self.seen
 
     def votes(self, machine: Machine) -> bool:
-        """Whether its present process is known as a voter, be there a leader now or not."""
+        """Return whether the machine's current process has been seen as a voter."""
         return machine.running and self._voters.get(machine.name) == machine.pid
 
     async def _status(self, machine: Machine) -> dict[str, Any] | None:
         assert self._http is not None
         try:
-            async with self._http.get(f"https://{machine.address}:7225/v1/status") as answer:
-                return json.loads(await answer.read()) if answer.status == 200 else None
+            async with self._http.get(f"https://{machine.address}:7225/v1/status") as response:
+                return json.loads(await response.read()) if response.status == 200 else None
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
 
-    async def until(self, ready: Callable[[Look], bool], within_s: float) -> bool:
-        """Whether it comes to that within the time."""
+    async def until(self, ready: Callable[[ClusterView], bool], within_s: float) -> bool:
+        """Wait for a condition, and return whether it held in time."""
         deadline = time.monotonic() + within_s
         while not ready(self.seen):
             if time.monotonic() > deadline:
@@ -171,25 +173,25 @@ class ChaosCluster:
             await asyncio.sleep(0.05)
         return True
 
-    async def until_whole(self, within_s: float) -> bool:
-        """Whether every place gets its voter."""
+    async def until_complete(self, within_s: float) -> bool:
+        """Wait until every node is a voter."""
         since = time.monotonic()
         return await self.until(lambda seen: seen.whole and seen.at > since, within_s)
 
     def leader(self) -> Machine | None:
-        """Who served when it was last looked at."""
+        """Return the leader's machine as of the last poll."""
         return self.machines[self.seen.leader] if self.seen.leader is not None else None
 
 
-def _put_together(statuses: Mapping[str, Any], placed: list[str]) -> Look:
+def _summarize(statuses: Mapping[str, Any], node_hosts: list[str]) -> ClusterView:
     now = time.monotonic()
     serving = [name for name, status in statuses.items() if status["serving"]]
     if not serving:
-        return Look(now, None, frozenset(), whole=False)
-    # Two may say so for a moment: the one with the higher term is right.
+        return ClusterView(now, None, frozenset(), whole=False)
+    # Two nodes can briefly both claim to serve, and the higher term wins.
     leader = max(serving, key=lambda name: int(statuses[name]["raft"]["term"]))
-    told = statuses[leader]
-    raft = told["raft"]
+    leader_status = statuses[leader]
+    raft = leader_status["raft"]
     members = {member["incarnation"]: member for member in raft["members"]}
     voters = frozenset(
         name
@@ -199,8 +201,8 @@ def _put_together(statuses: Mapping[str, Any], placed: list[str]) -> Look:
     )
     whole = (
         not raft["joint"]
-        and not told["membership"]["replacements"]
-        and len(members) == len(placed)
-        and voters == frozenset(placed)
+        and not leader_status["membership"]["replacements"]
+        and len(members) == len(node_hosts)
+        and voters == frozenset(node_hosts)
     )
-    return Look(now, leader, voters, whole)
+    return ClusterView(now, leader, voters, whole)

@@ -1,7 +1,4 @@
-"""One function a kind of fault: it strikes, lasts as long as the plan says, and is mended by itself.
-
-What a fault has done is undone in its `finally`, so whatever ends it leaves a good network. `FAULTS` has them all.
-"""
+"""One function per kind of fault. Each injects its fault, waits for the planned time and then undoes it."""
 
 from __future__ import annotations
 
@@ -19,37 +16,38 @@ from tests.chaos.machines import Machine
 from tests.chaos.network import CUT, RESET, lost
 from tests.chaos.plan import Fault
 from tests.e2e.waiting import until
+from ticketing.raft.quorum import majority
 
 if TYPE_CHECKING:
     from tests.chaos.nemesis import Nemesis
 
 STOP_S = 60.0
-"""As the shipped unit allows."""
-TAKEN_IN_S = 10.0
-"""A process that was started again is a voter within this, unless other faults keep it out."""
+"""The stop timeout of the shipped systemd unit."""
+REJOIN_S = 10.0
+"""A restarted process becomes a voter within this time, unless other faults prevent it."""
 BAD_DELAY_MS = 40
 BAD_LOSS = 5
-"""From here on two machines do not count as connected."""
+"""At or above this delay or loss, two machines do not count as connected."""
 
 
-class Withheld(Exception):  # noqa: N818 - no error: what the plan wants makes no sense at this moment
-    """The fault cannot strike now."""
+class Skipped(Exception):  # noqa: N818
+    """The planned fault is not possible in the cluster's current state."""
 
 
 async def kill(nemesis: Nemesis, fault: Fault) -> None:
-    """SIGKILL; the supervisor starts it again after a while."""
+    """Kill a node with SIGKILL and restart it later."""
     await _killed(nemesis, nemesis.victim(fault), fault.for_s)
 
 
 async def kill_two(nemesis: Nemesis, fault: Fault) -> None:
-    """Two of five at once."""
+    """Kill two of five nodes at once."""
     first = nemesis.victim(fault)
-    second = Random(fault.facts["draw"]).choice([one for one in nemesis.living() if one is not first])
+    second = Random(fault.params["draw"]).choice([one for one in nemesis.living() if one is not first])
     await asyncio.gather(_killed(nemesis, first, fault.for_s), _killed(nemesis, second, fault.for_s / 2))
 
 
 async def kill_twice(nemesis: Nemesis, fault: Fault) -> None:
-    """The second process dies somewhere between its start and its being a voter."""
+    """Kill a node, then kill its successor while it rejoins."""
     machine = nemesis.victim(fault)
     await _killed(nemesis, machine, 0.0)
     await asyncio.sleep(fault.for_s)
@@ -66,32 +64,32 @@ async def _killed(nemesis: Nemesis, machine: Machine, for_s: float) -> None:
 
 
 async def stop(nemesis: Nemesis, fault: Fault) -> None:
-    """SIGTERM: it gives its lead away and asks for leave; started again when it has ended."""
+    """Stop a node gracefully with SIGTERM and restart it later."""
     machine = nemesis.victim(fault)
     machine.wanted = False
     machine.signal(signal.SIGTERM, "stopped")
     nemesis.changed()
-    told = machine.pid
+    pid = machine.pid
     try:
         await until(lambda: not machine.running, "it stops", STOP_S)
     except AssertionError:
         nemesis.note(f"{machine} did not stop within {STOP_S:g} s")
         machine.kill("stopped for too long")
-    nemesis.note(f"{machine} {told} has stopped")
+    nemesis.note(f"{machine} {pid} has stopped")
     await asyncio.sleep(fault.for_s)
     machine.start()
 
 
 async def pause(nemesis: Nemesis, fault: Fault) -> None:
-    """SIGSTOP and SIGCONT."""
+    """Pause a node with SIGSTOP."""
     await _paused(nemesis, [nemesis.victim(fault)], fault.for_s)
 
 
 async def pause_majority(nemesis: Nemesis, fault: Fault) -> None:
-    """Nobody can grant for a while; they wake one after the other."""
+    """Pause a majority, so that nothing can be granted."""
     living = nemesis.living()
-    rng = Random(fault.facts["draw"])
-    await _paused(nemesis, rng.sample(living, len(living) // 2 + 1), fault.for_s)
+    rng = Random(fault.params["draw"])
+    await _paused(nemesis, rng.sample(living, majority(len(living))), fault.for_s)
 
 
 async def _paused(nemesis: Nemesis, machines: list[Machine], for_s: float) -> None:
@@ -109,10 +107,10 @@ async def _paused(nemesis: Nemesis, machines: list[Machine], for_s: float) -> No
 # --- the network
 
 
-async def _ruled(
+async def _with_rule(
     nemesis: Nemesis, paths: Iterable[tuple[str, str]], rule: str, for_s: float, *, bad: bool = True
 ) -> None:
-    """Does something to packets of these directions. `bad`: their ends do not count as connected meanwhile."""
+    """Apply a packet rule to these paths. With `bad`, their ends count as disconnected meanwhile."""
     made = list(paths)
     try:
         nemesis.network.rule(made, rule)
@@ -121,14 +119,14 @@ async def _ruled(
         nemesis.changed()
         await asyncio.sleep(for_s)
     finally:
-        nemesis.network.mend(made, rule)
+        nemesis.network.remove_rule(made, rule)
         if bad:
             nemesis.bad_paths.subtract(made)
         nemesis.changed()
 
 
 async def _cut(nemesis: Nemesis, paths: Iterable[tuple[str, str]], for_s: float) -> None:
-    await _ruled(nemesis, paths, CUT, for_s)
+    await _with_rule(nemesis, paths, CUT, for_s)
 
 
 def _both(ones: Iterable[str], others: Iterable[str]) -> list[tuple[str, str]]:
@@ -137,9 +135,9 @@ def _both(ones: Iterable[str], others: Iterable[str]) -> list[tuple[str, str]]:
 
 
 async def halves(nemesis: Nemesis, fault: Fault) -> None:
-    """The nodes, and the programs with them, fall apart into two sides."""
-    rng = Random(fault.facts["draw"])
-    names = [machine.name for machine in nemesis.cluster.placed]
+    """Partition the nodes and clients into two sides."""
+    rng = Random(fault.params["draw"])
+    names = [machine.name for machine in nemesis.cluster.node_hosts]
     rng.shuffle(names)
     small = names[: len(names) // 2]
     programs = [client.name for client in nemesis.clients if rng.random() < 0.3]
@@ -148,7 +146,7 @@ async def halves(nemesis: Nemesis, fault: Fault) -> None:
 
 
 async def isolated(nemesis: Nemesis, fault: Fault) -> None:
-    """One node is alone."""
+    """Cut one node off from all other machines."""
     machine = nemesis.victim(fault)
     await _cut(nemesis, _both([machine.name], nemesis.everybody()), fault.for_s)
 
@@ -157,35 +155,35 @@ async def leader_without_peers(nemesis: Nemesis, fault: Fault) -> None:
     """The leader is cut from its peers, but not from its clients."""
     leader = nemesis.leader()
     await _cut(
-        nemesis, _both([leader.name], [machine.name for machine in nemesis.cluster.placed]), fault.for_s
+        nemesis, _both([leader.name], [machine.name for machine in nemesis.cluster.node_hosts]), fault.for_s
     )
 
 
 async def one_way(nemesis: Nemesis, fault: Fault) -> None:
-    """One node hears nobody, or nobody hears it."""
+    """Drop all of one node's incoming packets, or all of its outgoing ones."""
     machine = nemesis.victim(fault)
     others = [name for name in nemesis.everybody() if name != machine.name]
-    paths = [(name, machine.name) if fault.facts["deaf"] else (machine.name, name) for name in others]
+    paths = [(name, machine.name) if fault.params["deaf"] else (machine.name, name) for name in others]
     await _cut(nemesis, paths, fault.for_s)
 
 
 async def one_link(nemesis: Nemesis, fault: Fault) -> None:
-    """Two nodes do not reach each other; everybody else reaches both."""
+    """Cut the link between two nodes only."""
     one, other = nemesis.pair(fault)
     await _cut(nemesis, _both([one.name], [other.name]), fault.for_s)
 
 
 async def clients_cut(nemesis: Nemesis, fault: Fault) -> None:
-    """Some programs do not reach the leader any more, only the others."""
+    """Cut some clients off from the leader only."""
     leader = nemesis.leader()
-    programs = nemesis.some_clients(fault.facts["draw"])
+    programs = nemesis.some_clients(fault.params["draw"])
     await _cut(nemesis, _both([leader.name], [client.name for client in programs]), fault.for_s)
 
 
 def _paths(nemesis: Nemesis, fault: Fault) -> list[tuple[str, str]]:
-    """One link, or all of a node's, those to programs included."""
+    """Return one link, or all links of a node including those to clients."""
     one, other = nemesis.pair(fault)
-    return _both([one.name], nemesis.everybody() if fault.facts.get("wide") else [other.name])
+    return _both([one.name], nemesis.everybody() if fault.params.get("wide") else [other.name])
 
 
 async def _slow(nemesis: Nemesis, fault: Fault, *, bad: bool, **path: float | bool) -> None:
@@ -206,15 +204,15 @@ async def _slow(nemesis: Nemesis, fault: Fault, *, bad: bool, **path: float | bo
 
 
 async def delay(nemesis: Nemesis, fault: Fault) -> None:
-    """Packets take longer, in their order."""
-    facts = fault.facts
-    bad = facts["delay_ms"] >= BAD_DELAY_MS
-    await _slow(nemesis, fault, bad=bad, delay_ms=facts["delay_ms"], jitter_ms=facts["jitter_ms"])
+    """Delay packets without reordering them."""
+    params = fault.params
+    bad = params["delay_ms"] >= BAD_DELAY_MS
+    await _slow(nemesis, fault, bad=bad, delay_ms=params["delay_ms"], jitter_ms=params["jitter_ms"])
 
 
 async def reordering(nemesis: Nemesis, fault: Fault) -> None:
-    """Packets overtake each other, and some come twice."""
-    milliseconds = fault.facts["delay_ms"]
+    """Reorder and duplicate packets."""
+    milliseconds = fault.params["delay_ms"]
     await _slow(
         nemesis,
         fault,
@@ -222,41 +220,41 @@ async def reordering(nemesis: Nemesis, fault: Fault) -> None:
         delay_ms=milliseconds,
         jitter_ms=milliseconds,
         in_order=False,
-        twice=fault.facts["twice"],
+        twice=fault.params["twice"],
     )
 
 
 async def narrow(nemesis: Nemesis, fault: Fault) -> None:
-    """So many bytes a second and no more: what does not fit is lost."""
-    await _slow(nemesis, fault, bad=True, delay_ms=1, jitter_ms=0, bytes_per_s=fault.facts["bytes_per_s"])
+    """Limit the bandwidth and drop the excess."""
+    await _slow(nemesis, fault, bad=True, delay_ms=1, jitter_ms=0, bytes_per_s=fault.params["bytes_per_s"])
 
 
 async def loss(nemesis: Nemesis, fault: Fault) -> None:
-    """Packets are lost."""
-    percent = fault.facts["percent"]
-    await _ruled(nemesis, _paths(nemesis, fault), lost(percent), fault.for_s, bad=percent >= BAD_LOSS)
+    """Drop a share of the packets."""
+    percent = fault.params["percent"]
+    await _with_rule(nemesis, _paths(nemesis, fault), lost(percent), fault.for_s, bad=percent >= BAD_LOSS)
 
 
 async def resets(nemesis: Nemesis, fault: Fault) -> None:
-    """Every connection that a node uses meanwhile is reset."""
+    """Reset every active connection of a node."""
     machine = nemesis.victim(fault)
     paths = [(name, machine.name) for name in nemesis.everybody() if name != machine.name]
-    await _ruled(nemesis, paths, RESET, fault.for_s)
+    await _with_rule(nemesis, paths, RESET, fault.for_s)
 
 
 # --- clocks
 
 
 async def clock_step(nemesis: Nemesis, fault: Fault) -> None:
-    """A wall clock is set, and set right again."""
-    await _clocks_set(nemesis, {nemesis.victim(fault): fault.facts["offset_s"]}, fault.for_s)
+    """Step one wall clock, and step it back later."""
+    await _clocks_set(nemesis, {nemesis.victim(fault): fault.params["offset_s"]}, fault.for_s)
 
 
 async def clocks_apart(nemesis: Nemesis, fault: Fault) -> None:
-    """No majority of wall clocks agrees: the gate closes."""
-    placed = nemesis.cluster.placed
-    offset_s = fault.facts["offset_s"]
-    ahead = {machine: offset_s * number for number, machine in enumerate(placed)}
+    """Spread all wall clocks apart, which closes the gate."""
+    node_hosts = nemesis.cluster.node_hosts
+    offset_s = fault.params["offset_s"]
+    ahead = {machine: offset_s * number for number, machine in enumerate(node_hosts)}
     await _clocks_set(nemesis, ahead, fault.for_s)
 
 
@@ -273,22 +271,22 @@ async def _clocks_set(nemesis: Nemesis, offsets: dict[Machine, float], for_s: fl
 
 
 async def slow_clock(nemesis: Nemesis, fault: Fault) -> None:
-    """A node whose clocks run slow, all of them; where it can it is made to lead."""
+    """Restart a node with slow clocks and try to make it the leader."""
     machine = nemesis.victim(fault)
     machine.wanted = False
     machine.kill()
-    machine.start(rate=fault.facts["rate"])
+    machine.start(rate=fault.params["rate"])
     nemesis.changed()
     try:
         cluster = nemesis.cluster
-        await cluster.until(lambda seen: seen.leader is not None and cluster.votes(machine), TAKEN_IN_S)
+        await cluster.until(lambda seen: seen.leader is not None and cluster.votes(machine), REJOIN_S)
         leader = cluster.leader()
         if leader is not None and leader is not machine:
-            await cluster.post(leader, "/v1/transfer", {"to": machine.place, "reason": "chaos"})
+            await cluster.post(leader, "/v1/transfer", {"to": machine.node_name, "reason": "chaos"})
         await asyncio.sleep(fault.for_s)
     finally:
         machine.kill()
-        if nemesis.going_on:
+        if nemesis.active:
             machine.start()
         nemesis.changed()
 
@@ -297,25 +295,25 @@ async def slow_clock(nemesis: Nemesis, fault: Fault) -> None:
 
 
 async def transfer(nemesis: Nemesis, fault: Fault) -> None:
-    """The lead goes to somebody else, twice."""
+    """Transfer leadership twice."""
     for _ in range(2):
         await nemesis.cluster.post(nemesis.leader(), "/v1/transfer", {"to": None, "reason": "chaos"})
         await asyncio.sleep(min(fault.for_s, 3.0))
 
 
 async def rolling_restart(nemesis: Nemesis, fault: Fault) -> None:
-    """`ticketing node restart --rolling`, while everything is supervised."""
-    # A node that is told to stop and ends with 0 is started again by what supervises it.
+    """Run a supervised rolling restart."""
+    # The supervisor restarts each node after its clean exit.
     words = ("node", "restart", "--rolling", "--supervised", "--reason", "chaos")
     with contextlib.ExitStack() as causes:
-        for machine in nemesis.cluster.placed:
+        for machine in nemesis.cluster.node_hosts:
             causes.enter_context(machine.may_end("rolling restart"))
         ended = await nemesis.cluster.run(*words, within_s=240)
     nemesis.note(f"rolling restart ended with {ended.status}")
 
 
 async def replace(nemesis: Nemesis, fault: Fault) -> None:
-    """The disk of a host is gone: an operator fills the place anew on the same host."""
+    """Simulate a lost disk: replace a node on the same host."""
     machine = nemesis.victim(fault)
     machine.wanted = False
     machine.kill()
@@ -324,17 +322,17 @@ async def replace(nemesis: Nemesis, fault: Fault) -> None:
 
 
 async def move(nemesis: Nemesis, fault: Fault) -> None:
-    """A place moves to the spare host while its voter lives."""
+    """Move a running node to the spare host."""
     spare = nemesis.spare()
     await _replaced(nemesis, nemesis.victim(fault), spare)
 
 
 async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
-    """As the runbook has it. It is gone on with until it is done: faults may stop the command meanwhile."""
+    """Follow the runbook. Other faults can interrupt the command, so repeat it as an operator would."""
     cluster = nemesis.cluster
-    place = old.place
-    assert place is not None
-    number = place.removeprefix("node-")
+    node_name = old.node_name
+    assert node_name is not None
+    number = node_name.removeprefix("node-")
     words = ("node", "replace", "--node", number, "--reason", "chaos", "--yes")
     host = () if old is new else ("--host", new.address)
     for _ in range(20):
@@ -343,15 +341,16 @@ async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
         await asyncio.sleep(1)
     else:
         if old is new:
-            old.start()  # the folder is whole after all
-        raise Withheld(f"{place} could not be announced: {cluster.told[-1]}")
+            old.start()  # its folder is still intact
+        raise Skipped(f"{node_name} could not be announced: {cluster.failed_commands[-1]}")
     folder = max(
-        (cluster.config / "replacements").glob(f"{place}-*"), key=lambda path: int(path.name.split("-")[-1])
+        (cluster.config / "replacements").glob(f"{node_name}-*"),
+        key=lambda path: int(path.name.split("-")[-1]),
     )
     if old is not new:
-        # Its process, which lives, is removed by the swap and must not be started again.
+        # The swap removes the old process, which must not be restarted.
         old.causes.append("replaced")
-    new.receive(place, folder)
+    new.receive(node_name, folder)
     new.start()
     nemesis.moving = old if old is not new else None
     try:
@@ -359,19 +358,19 @@ async def _replaced(nemesis: Nemesis, old: Machine, new: Machine) -> None:
             if (await cluster.run(*words, *host, within_s=60)).status == 0:
                 break
         else:
-            raise AssertionError(f"{place} was not replaced: {cluster.told[-1]}")
+            raise AssertionError(f"{node_name} was not replaced: {cluster.failed_commands[-1]}")
         if old is not new:
-            await _taken_over(nemesis, old)
+            await _finish_move(nemesis, old)
     finally:
         nemesis.moving = None
 
 
-async def _taken_over(nemesis: Nemesis, old: Machine) -> None:
-    """The former process ends for good, and every host gets the files with the new address."""
+async def _finish_move(nemesis: Nemesis, old: Machine) -> None:
+    """Wait for the old process to exit, then give every host the configuration with the new address."""
     await until(lambda: not old.running, f"{old} ends", 60)
     old.give_up()
-    for machine in nemesis.cluster.placed:
-        source = nemesis.cluster.home / FOLDER / str(machine.place) / "node.toml"
+    for machine in nemesis.cluster.node_hosts:
+        source = nemesis.cluster.home / FOLDER / str(machine.node_name) / "node.toml"
         if source.exists():
             _copy(source, machine.home / "node.toml")
 
@@ -385,18 +384,18 @@ def _copy(source: Path, target: Path) -> None:
 
 
 async def few_files(nemesis: Nemesis, fault: Fault) -> None:
-    """A node that may open (almost) nothing more. Who is no member yet cannot keep its record, and ends saying so."""
+    """Leave a node almost no file descriptors. A process that is not yet a member cannot save its state and exits."""
     machine = nemesis.victim(fault)
     votes = nemesis.cluster.votes(machine)
     with contextlib.nullcontext() if votes else machine.may_end("cannot keep its record"):
-        await _limited(nemesis, machine, fault.for_s, lambda: machine.limit_files(fault.facts["room"]))
+        await _limited(nemesis, machine, fault.for_s, lambda: machine.limit_files(fault.params["headroom"]))
 
 
 async def little_memory(nemesis: Nemesis, fault: Fault) -> None:
-    """A node that gets (almost) no more memory."""
+    """Leave a node almost no memory."""
     machine = nemesis.victim(fault)
     with machine.may_end("out of memory"):
-        await _limited(nemesis, machine, fault.for_s, lambda: machine.limit_memory(fault.facts["room"]))
+        await _limited(nemesis, machine, fault.for_s, lambda: machine.limit_memory(fault.params["headroom"]))
 
 
 async def _limited(nemesis: Nemesis, machine: Machine, for_s: float, limit: Callable[[], None]) -> None:
@@ -409,12 +408,12 @@ async def _limited(nemesis: Nemesis, machine: Machine, for_s: float, limit: Call
         nemesis.changed()
 
 
-# --- programs
+# --- clients
 
 
 async def client_killed(nemesis: Nemesis, fault: Fault) -> None:
-    """Programs die in the middle of their work; others are started."""
-    hit = nemesis.some_clients(fault.facts["draw"])
+    """Kill some clients and restart them later."""
+    hit = nemesis.some_clients(fault.params["draw"])
     for client in hit:
         client.wanted = False
         client.kill()
@@ -422,13 +421,13 @@ async def client_killed(nemesis: Nemesis, fault: Fault) -> None:
         await asyncio.sleep(fault.for_s)
     finally:
         for client in hit:
-            if nemesis.going_on and not client.running:
+            if nemesis.active and not client.running:
                 client.start()
 
 
 async def client_paused(nemesis: Nemesis, fault: Fault) -> None:
-    """Programs stand still, with all they hold."""
-    hit = nemesis.some_clients(fault.facts["draw"])
+    """Pause some clients while they hold locks."""
+    hit = nemesis.some_clients(fault.params["draw"])
     try:
         for client in hit:
             client.pause()

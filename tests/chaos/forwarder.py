@@ -1,10 +1,9 @@
-"""Slow paths: `python -m tests.chaos.forwarder SEED NAMESPACE=ADDRESS …` moves packets between TUN devices.
+"""Emulates slow links between TUN devices, for kernels without netem.
 
-It makes a device in each namespace, says so with a line, and then takes one path a line from its input:
-`{"source", "target", "delay_ms", "jitter_ms", "in_order", "loss", "twice", "bytes_per_s"}`. Each packet of the path is
-held back for delay ± jitter; where the order need not be kept, packets overtake each other. `loss` and `twice` are
-shares of 1; `bytes_per_s` 0 is as fast as it goes. A path that was never named is passed on at once. What would wait
-behind more than `WAITING_MAX` packets is lost, as in any router. It ends with its input.
+Run as `python -m tests.chaos.forwarder SEED NAMESPACE=ADDRESS …`. It creates a device in each namespace, prints
+"ready", and reads one JSON path description per line (see `Paths.set_path`) until its input closes. Packets wait
+for delay ± jitter. `loss` and `twice` are probabilities, and `bytes_per_s` 0 is unlimited. Other paths have no
+delay.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ from typing import IO, NamedTuple
 
 DEVICE = "slow0"
 WAITING_MAX = 20_000
-"""Packets under way."""
+"""Packets in flight beyond this number are dropped."""
 _QUEUE_MAX_S = 1.0
-"""What a narrow path keeps; more is lost."""
+"""The buffer of a bandwidth-limited path."""
 _TUNSETIFF = 0x4004_54CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
 _PACKET_MAX = 65_536
 _SOURCE, _TARGET = slice(12, 16), slice(16, 20)
-"""Of an IPv4 header."""
+"""Offsets in an IPv4 header."""
 
 
 class Path(NamedTuple):
-    """How packets of one direction fare."""
+    """The properties of one direction of a link."""
 
     delay_s: float = 0.0
     jitter_s: float = 0.0
@@ -50,7 +49,7 @@ class Forwarder:
         self._rng = rng
         self._paths: dict[tuple[bytes, bytes], Path] = {}
         self._free_at: dict[tuple[bytes, bytes], float] = {}
-        """When a narrow path has sent what it has."""
+        """When each bandwidth-limited path has sent its backlog."""
         self._last_at: dict[tuple[bytes, bytes], float] = {}
         self._due: list[tuple[float, int, bytes]] = []
         self._number = 0
@@ -59,7 +58,7 @@ class Forwarder:
         self._paths[source, target] = path
 
     def take(self, packet: bytes, now: float) -> None:
-        """A packet has left its machine."""
+        """Schedule or drop an outgoing packet."""
         ends = packet[_SOURCE], packet[_TARGET]
         path = self._paths.get(ends, _STRAIGHT)
         if len(self._due) >= WAITING_MAX or self._rng.random() < path.loss:
@@ -97,14 +96,14 @@ _STRAIGHT = Path()
 
 
 class Paths:
-    """What tells the process of its paths."""
+    """Configures the forwarder process through its standard input."""
 
-    def __init__(self, told: IO[bytes]) -> None:
-        self._told = told
+    def __init__(self, pipe: IO[bytes]) -> None:
+        self._pipe = pipe
 
     def set_path(self, source: str, target: str, **path: float | bool) -> None:
-        """How packets fare from now on that go through the forwarder; by default they are passed on at once."""
-        facts: dict[str, object] = {
+        """Set a path's properties. Omitted ones take the values of a perfect link."""
+        params: dict[str, object] = {
             "source": source,
             "target": target,
             "delay_ms": 0,
@@ -114,8 +113,8 @@ class Paths:
             "twice": 0.0,
             "bytes_per_s": 0,
         }
-        self._told.write(json.dumps(facts | path).encode() + b"\n")
-        self._told.flush()
+        self._pipe.write(json.dumps(params | path).encode() + b"\n")
+        self._pipe.flush()
 
 
 def open_device() -> int:
@@ -128,10 +127,10 @@ def open_device() -> int:
 def main(arguments: list[str]) -> None:
     from tests.chaos.network import enter
 
-    seed, *places = arguments
+    seed, *endpoints = arguments
     devices: dict[bytes, int] = {}
-    for place in places:
-        namespace, _, address = place.partition("=")
+    for endpoint in endpoints:
+        namespace, _, address = endpoint.partition("=")
         enter(namespace)
         devices[_packed(address)] = open_device()
     print("ready", flush=True)
@@ -143,7 +142,7 @@ def _forward(forwarder: Forwarder, devices: dict[bytes, int]) -> None:
     for device in devices.values():
         poll.register(device, select.POLLIN)
     poll.register(0, select.POLLIN)
-    told = b""
+    buffer = b""
     while True:
         next_at = forwarder.next_at()
         left_ms = None if next_at is None else max(0.0, (next_at - time.monotonic()) * 1000)
@@ -152,7 +151,7 @@ def _forward(forwarder: Forwarder, devices: dict[bytes, int]) -> None:
                 read = os.read(0, _PACKET_MAX)
                 if not read:
                     return
-                *lines, told = (told + read).split(b"\n")
+                *lines, buffer = (buffer + read).split(b"\n")
                 for line in lines:
                     _configure(forwarder, line)
             else:
@@ -176,20 +175,20 @@ def _deliver(device: int, packet: bytes) -> None:
     try:
         os.write(device, packet)
     except BlockingIOError:
-        return  # its queue is full: lost, as any packet may be
+        return  # a full device queue drops the packet
 
 
 def _configure(forwarder: Forwarder, line: bytes) -> None:
-    told = json.loads(line)
+    spec = json.loads(line)
     path = Path(
-        told["delay_ms"] / 1000,
-        told["jitter_ms"] / 1000,
-        told["in_order"],
-        told["loss"],
-        told["twice"],
-        told["bytes_per_s"],
+        spec["delay_ms"] / 1000,
+        spec["jitter_ms"] / 1000,
+        spec["in_order"],
+        spec["loss"],
+        spec["twice"],
+        spec["bytes_per_s"],
     )
-    forwarder.set_path(_packed(told["source"]), _packed(told["target"]), path)
+    forwarder.set_path(_packed(spec["source"]), _packed(spec["target"]), path)
 
 
 def _packed(address: str) -> bytes:

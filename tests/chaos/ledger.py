@@ -1,8 +1,7 @@
-"""Fenced writes: what the programs do to the database under their locks, and what it says of them at the end.
+"""Fenced database writes, and the check of the database at the end of a run.
 
-Each write advances the key's mark and reads, computes and writes the key's row of `stock`, in one transaction; a row of
-`writes` says who did so. Numbers of `writes` are drawn while the mark's row is locked, so for each key they are in the
-order of the commits.
+One transaction advances the key's fencing mark, increments its `stock` row and logs itself in `writes`. The log's
+serial number is drawn while the mark is locked, so it gives the commit order for each key.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ CREATE TABLE writes (number bigserial PRIMARY KEY, key text COLLATE "C" NOT NULL
 
 
 class Write(NamedTuple):
-    """One row of `writes`, in the order of the commits of its key."""
+    """One row of `writes`."""
 
     key: str
     token: int
@@ -34,19 +33,19 @@ class Write(NamedTuple):
 
 
 def access(postgres: Postgres) -> str:
-    """How programs reach the database."""
+    """Return the connection string."""
     return f"host={postgres.folder} dbname={DATABASE} user={USER}"
 
 
 def prepare(dsn: str) -> None:
-    """Makes the tables."""
+    """Create the tables."""
     with psycopg.connect(dsn) as connection:
         create_marks(connection)
         connection.execute(_SCHEMA)
 
 
 async def sell(connection: psycopg.AsyncConnection[Any], key: str, token: int, program: str) -> None:
-    """One fenced write. Raises `StaleTokenError` where a later holder has written."""
+    """Make one fenced write. Raises `StaleTokenError` if a later holder has written."""
     async with connection.transaction():
         await advance_mark_async(connection, key, token)
         found = await connection.execute("SELECT sold FROM stock WHERE key = %s", (key,))
@@ -64,35 +63,35 @@ async def sell(connection: psycopg.AsyncConnection[Any], key: str, token: int, p
         )
 
 
-class Books(NamedTuple):
-    """All that the database says."""
+class Contents(NamedTuple):
+    """The contents of all tables."""
 
     writes: list[Write]
     stock: dict[str, int]
     marks: dict[str, int]
 
 
-def read(dsn: str) -> Books:
-    """Reads it when nobody writes any more."""
+def read(dsn: str) -> Contents:
+    """Read the database after all writers have stopped."""
     with psycopg.connect(dsn) as connection:
         rows = connection.execute("SELECT key, token, program, sold FROM writes ORDER BY number").fetchall()
         stock = connection.execute("SELECT key, sold FROM stock").fetchall()
         marks = connection.execute("SELECT key, token FROM ticketing_marks").fetchall()
-    return Books([Write(*row) for row in rows], dict(stock), dict(marks))
+    return Contents([Write(*row) for row in rows], dict(stock), dict(marks))
 
 
-def keep(books: Books, file: Path) -> None:
-    """Writes down what the database said, to be looked at later."""
-    file.write_bytes(msgspec.json.encode(books))
+def keep(contents: Contents, file: Path) -> None:
+    """Save the contents for later inspection."""
+    file.write_bytes(msgspec.json.encode(contents))
 
 
-def judge(books: Books, owners: Mapping[int, tuple[str, str]]) -> list[str]:
-    """What breaks the fence. `owners`: by token, key and program as the programs themselves saw it."""
-    return [*_in_turn(books.writes), *_by_owners(books.writes, owners), *_sums(books)]
+def violations(contents: Contents, owners: Mapping[int, tuple[str, str]]) -> list[str]:
+    """Return all fencing violations. `owners` maps each fencing token to the key and client that received it."""
+    return [*_check_order(contents.writes), *_check_owners(contents.writes, owners), *_check_totals(contents)]
 
 
-def _in_turn(writes: Iterable[Write]) -> Iterable[str]:
-    """For each key tokens never fall, so the writes of one ownership lie together; and no sale was lost."""
+def _check_order(writes: Iterable[Write]) -> Iterable[str]:
+    """For each key, fencing tokens never decrease and no update is lost."""
     last: dict[str, Write] = {}
     for write in writes:
         former = last.get(write.key)
@@ -103,19 +102,19 @@ def _in_turn(writes: Iterable[Write]) -> Iterable[str]:
         last[write.key] = write
 
 
-def _by_owners(writes: Iterable[Write], owners: Mapping[int, tuple[str, str]]) -> Iterable[str]:
+def _check_owners(writes: Iterable[Write], owners: Mapping[int, tuple[str, str]]) -> Iterable[str]:
     for write in writes:
         if owners.get(write.token) != (write.key, write.program):
             yield f"written by one who was not granted it: {write}, but {owners.get(write.token)}"
 
 
-def _sums(books: Books) -> Iterable[str]:
+def _check_totals(contents: Contents) -> Iterable[str]:
     highest: dict[str, int] = {}
     count: dict[str, int] = {}
-    for write in books.writes:
+    for write in contents.writes:
         highest[write.key] = max(write.token, highest.get(write.key, 0))
         count[write.key] = count.get(write.key, 0) + 1
-    if highest != books.marks:
-        yield f"marks are not the highest tokens that wrote: {highest} and {books.marks}"
-    if count != books.stock:
-        yield f"the stock is not the number of writes: {count} and {books.stock}"
+    if highest != contents.marks:
+        yield f"marks are not the highest tokens that wrote: {highest} and {contents.marks}"
+    if count != contents.stock:
+        yield f"the stock is not the number of writes: {count} and {contents.stock}"

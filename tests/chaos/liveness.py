@@ -1,9 +1,8 @@
-"""When a majority could serve, and how long nothing was granted then.
+"""Measures the time without grants while a majority could serve.
 
-A majority *could serve* while more than half of the places have a voter whose process runs, whose clocks are in
-range and that no limit chokes, each of which reaches each other of them in both directions, and all of which some
-clients reach. A leader that has such a majority stays, whoever reaches it: then it is one of those that clients have to
-reach. What it takes to notice a fault, to elect and to find the leader lies within such a time: it is what is measured.
+A majority *could serve* if its voters are running, have good clocks and no resource limit, are fully connected, and
+are each reachable by some client. A leader with such a majority keeps its role, so clients must reach it too.
+Failure detection, election and leader discovery all count towards the measured time.
 """
 
 from __future__ import annotations
@@ -13,16 +12,18 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import combinations, pairwise
 from typing import NamedTuple
 
+from ticketing.raft import quorum
+
 
 def majority(
     fit: Collection[str],
-    places: int,
+    nodes: int,
     connected: Callable[[str, str], bool],
     reached: Callable[[str], bool],
     leader: str | None = None,
 ) -> bool:
-    """Whether enough of those who are fit are all connected with each other, and reached by clients; `leader` leads."""
-    enough = places // 2 + 1
+    """Return whether a majority of the healthy (`fit`) nodes could serve."""
+    enough = quorum.majority(nodes)
     if leader is not None and leader in fit and not reached(leader):
         followers = sum(connected(leader, other) for other in fit if other != leader)
         if followers + 1 >= enough:
@@ -35,14 +36,14 @@ def majority(
 
 
 class Gap(NamedTuple):
-    """A time without a grant, in seconds of the run's clock."""
+    """A period without a grant, in seconds."""
 
     seconds: float
     began: float
 
 
 class Timeline:
-    """The times in which a majority could serve. Told in order."""
+    """The periods in which a majority could serve."""
 
     def __init__(self) -> None:
         self.spans: list[tuple[float, float]] = []
@@ -50,7 +51,7 @@ class Timeline:
         self._over = False
 
     def note(self, at: float, could_serve: bool) -> None:
-        """So it is from now on."""
+        """Record the state from this time on. Times must not decrease."""
         if self._over:
             return
         if could_serve and self._since is None:
@@ -60,7 +61,7 @@ class Timeline:
             self._since = None
 
     def finish(self, at: float) -> None:
-        """What comes later does not count."""
+        """Ignore everything after this time."""
         self.note(at, False)
         self._over = True
 
@@ -69,7 +70,7 @@ class Timeline:
         return sum(end - begin for begin, end in self.spans)
 
     def gaps(self, grants: Sequence[float]) -> list[Gap]:
-        """The times between grants (in order) that lie wholly within a span; the longest first."""
+        """Return the gaps between the sorted `grants` within those periods, longest first."""
         found: list[Gap] = []
         for begin, end in self.spans:
             inside = grants[bisect_left(grants, begin) : bisect_right(grants, end)]

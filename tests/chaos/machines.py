@@ -1,7 +1,6 @@
-"""Hosts with a disk, a wall clock, limits, and one service: a node, started again by what stands for a supervisor.
+"""Node hosts, each with a folder, an adjustable clock, resource limits and a supervised node process.
 
-Processes are signalled by the id of those that were started here and by nothing else. Should the run itself be
-killed, the kernel ends them.
+Only processes started here are signalled. The kernel kills them if the run itself is killed.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from tests.operations.machines import faked_wall_clock, forget_faked_clock
 from tests.operations.needs import faketime_library
 
 REMOVED = 12
-"""Another process fills the place: not to be started again."""
+"""The exit status of a replaced process, which must not be restarted."""
 WRONG_CONFIGURATION = 2
 RESTART_AFTER_S = 0.5
 
 
-class Ending(NamedTuple):
-    """How a process came to its end."""
+class ProcessExit(NamedTuple):
+    """The exit of a node process."""
 
     machine: str
     pid: int
     status: int
     """Negative: the signal."""
     cause: str
-    """What was done to it; empty where it ended by itself."""
+    """The injected faults that explain the exit; empty if it was unexpected."""
     at: float
 
 
 class Machine(Supervised):
-    """One host. `place` is what its service fills, None for a spare host."""
+    """One host. `node_name` is None for a spare host."""
 
     def __init__(self, name: str, folder: Path, network: Network) -> None:
         super().__init__()
@@ -47,26 +46,26 @@ class Machine(Supervised):
         self.folder = folder
         self.network = network
         self.address = network.address(name)
-        self.place: str | None = None
+        self.node_name: str | None = None
         self.causes: list[str] = []
-        """What has been done to the present process that may end it."""
+        """Injected faults that may make the current process exit."""
         self.offset_s = 0.0
-        """Of its wall clock, as far as it was set here."""
+        """The injected wall-clock offset."""
         self.clock_set_at = 0.0
         self.rate = 1.0
-        """Of all clocks of the present process."""
+        """The rate of all clocks of the current process."""
         self._limits: dict[int, tuple[int, int]] = {}
-        """What they were before."""
+        """The original resource limits."""
         self.limited = False
-        """A limit that keeps it from serving as it should is in force."""
-        self.lives = 0
+        """A resource limit is being injected."""
+        self.starts = 0
         self._ended_at: float | None = None
         self._clock = folder / "clock"
         folder.mkdir(parents=True)
         self.set_clock(0.0)
 
     def __repr__(self) -> str:
-        return f"{self.name} ({self.place or 'spare'})"
+        return f"{self.name} ({self.node_name or 'spare'})"
 
     @property
     def log(self) -> Path:
@@ -75,34 +74,34 @@ class Machine(Supervised):
     @property
     def home(self) -> Path:
         """The folder of the node."""
-        assert self.place is not None
-        return self.folder / self.place
+        assert self.node_name is not None
+        return self.folder / self.node_name
 
     @property
     def pid(self) -> int:
         assert self._process is not None
         return self._process.pid
 
-    def receive(self, place: str, source: Path) -> None:
-        """A node's folder is copied here, as by scp; whatever was here is thrown away."""
+    def receive(self, node_name: str, source: Path) -> None:
+        """Replace this host's node folder with a copy of `source`."""
         assert not self.running
-        if self.place is not None:
+        if self.node_name is not None:
             shutil.rmtree(self.home)
-        self.place = place
+        self.node_name = node_name
         shutil.copytree(source, self.home)
 
     def give_up(self) -> None:
-        """The host has no node any more."""
+        """Turn this host into a spare."""
         assert not self.running
         self.wanted = False
-        if self.place is not None:
+        if self.node_name is not None:
             shutil.rmtree(self.home)
-        self.place = None
+        self.node_name = None
 
     # --- the service
 
     def start(self, rate: float = 1.0) -> None:
-        """Starts the node; all clocks of the process run at a rate."""
+        """Start the node with all its clocks running at `rate`."""
         assert not self.running, f"{self} runs already"
         self.wanted = True
         self.paused = self.limited = False
@@ -118,18 +117,18 @@ class Machine(Supervised):
             self._process = start(
                 words, folder=self.home, environment=environment(**clocks), output=log, errors=log
             )
-        self.lives += 1
+        self.starts += 1
         self._ended_at = None
 
-    def supervise(self, now: float) -> Ending | None:
-        """Looks after the process; tells once of its end, and starts it again a little later."""
+    def supervise(self, now: float) -> ProcessExit | None:
+        """Report an exit once, and restart the process after a short delay."""
         if self._process is None or self._process.poll() is None:
             return None
         if self._ended_at is None:
             self._ended_at = now
             forget_faked_clock(self._process.pid)
             status = self._process.returncode
-            ending = Ending(self.name, self._process.pid, status, ", ".join(self.causes), now)
+            ending = ProcessExit(self.name, self._process.pid, status, ", ".join(self.causes), now)
             if status in (REMOVED, WRONG_CONFIGURATION):
                 self.wanted = False
             return ending
@@ -139,17 +138,17 @@ class Machine(Supervised):
 
     @contextlib.contextmanager
     def may_end(self, cause: str) -> Iterator[None]:
-        """While this lasts its process may end of it; the one that is there afterwards may not any more."""
+        """Accept `cause` as the explanation of an exit within the block."""
         self.causes.append(cause)
         try:
             yield
         finally:
-            # A process that was started meanwhile has no such cause; one that has ended is still to be judged.
+            # A restarted process never had the cause, and an exited one needs it until `supervise` reports it.
             if self.running and cause in self.causes:
                 self.causes.remove(cause)
 
     def kill(self, cause: str = "killed") -> None:
-        """SIGKILL, and the process is gone on return."""
+        """Send SIGKILL and wait for the exit."""
         if self.running:
             assert self._process is not None
             self.causes.append(cause)
@@ -170,26 +169,26 @@ class Machine(Supervised):
     # --- clocks and limits
 
     def set_clock(self, offset_s: float) -> None:
-        """Sets the wall clock off by so much; seen within a second or two."""
+        """Offset the wall clock. The process notices within two seconds."""
         self.offset_s = offset_s
         self.clock_set_at = time.monotonic()
-        # In one step: half a file would be another time.
+        # Replace the file atomically, because a partial one would read as a different offset.
         draft = self._clock.with_suffix(".new")
         draft.write_text(f"{offset_s:+.3f}s\n")
         draft.rename(self._clock)
 
-    def limit_files(self, room: int) -> None:
-        """Lets the process open only so many files more than it has."""
+    def limit_files(self, headroom: int) -> None:
+        """Allow the process only `headroom` more open files."""
         open_now = len(list(Path(f"/proc/{self.pid}/fd").iterdir()))
-        self._limit(resource.RLIMIT_NOFILE, open_now + room)
+        self._limit(resource.RLIMIT_NOFILE, open_now + headroom)
 
-    def limit_memory(self, room: int) -> None:
-        """Lets the process take only so many bytes more than it has."""
+    def limit_memory(self, headroom: int) -> None:
+        """Allow the process only `headroom` more bytes of address space."""
         pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[0])
-        self._limit(resource.RLIMIT_AS, pages * resource.getpagesize() + room)
+        self._limit(resource.RLIMIT_AS, pages * resource.getpagesize() + headroom)
 
     def lift_limits(self) -> None:
-        """As before, where it is still the same process."""
+        """Restore the limits, if the same process is still running."""
         if self.limited and self.running:
             for what, former in self._limits.items():
                 with contextlib.suppress(ProcessLookupError):
@@ -203,6 +202,6 @@ class Machine(Supervised):
         self.limited = True
 
     def log_end(self, lines: int = 30) -> str:
-        """What it said last."""
-        said = self.log.read_text(errors="replace") if self.log.exists() else ""
-        return "\n".join(said.splitlines()[-lines:])
+        """Return the last lines of the node's log."""
+        text = self.log.read_text(errors="replace") if self.log.exists() else ""
+        return "\n".join(text.splitlines()[-lines:])

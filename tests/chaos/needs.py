@@ -1,4 +1,4 @@
-"""What a run takes: root and namespaces, nftables, TUN devices, libfaketime, PostgreSQL."""
+"""Prerequisites of a run: root, network namespaces, nftables, TUN devices, libfaketime and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from tests.operations.needs import faketime_library, missing
 
 
 def lacking() -> list[str]:
-    """What this machine lacks, a line each, with how to get it."""
+    """Return one line per missing prerequisite, with how to install it."""
     found = []
     if os.geteuid() != 0:
         found.append("network namespaces need root")
     if shutil.which("ip") is None:
         found.append("network namespaces need the command `ip` (Debian: apt-get install iproute2)")
     if shutil.which("nft") is None:
-        found.append("cuts need the command `nft` (Debian: apt-get install nftables)")
+        found.append("partitions need the command `nft` (Debian: apt-get install nftables)")
     if not Path("/dev/net/tun").exists():
         found.append("slow paths need TUN devices (/dev/net/tun)")
     try:
@@ -26,11 +26,11 @@ def lacking() -> list[str]:
     except FileNotFoundError as error:
         found.append(str(error))
     if binaries() is None:
-        found.append("the fence needs a PostgreSQL server (Debian: apt-get install postgresql)")
+        found.append("fenced writes need a PostgreSQL server (Debian: apt-get install postgresql)")
     return found
 
 
 def need_chaos() -> None:
-    """For tests: skips with what is missing, or fails where everything is to be there."""
+    """Skip the test if a prerequisite is missing, or fail it in CI."""
     if found := lacking():
         missing("; ".join(found))

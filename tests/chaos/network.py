@@ -1,10 +1,8 @@
-"""Machines of a network of their own: a namespace each, one wire, and what can be wrong with it.
+"""A private network with one namespace per machine, and the faults that it can have.
 
-A cut, a loss or a reset is a rule of nftables where packets of a certain source arrive: it meets packets of standing
-connections and of new ones alike, and either direction can be cut alone. A slow path leads through a TUN device to
-`tests.chaos.forwarder`, which delays, overtakes, loses and doubles packets.
-
-Names hold the id of this process, so that runs can live beside each other; `remove` takes away all of them.
+Cuts, loss and resets are nftables input rules, so they affect both established and new connections, one direction
+at a time. Slow paths are routed through TUN devices to `tests.chaos.forwarder`. Namespace names contain this
+process's id, so several runs can coexist.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ SWITCH = "switch"
 """The machine that has the bridge, and nothing else."""
 CUT = "drop"
 RESET = "meta l4proto tcp reject with tcp reset"
-"""As by a firewall that has forgotten the connection."""
+"""Behaves like a firewall that has forgotten the connection."""
 _FOLDER = Path("/run/netns")
 _PREFIX = "ticketing-chaos-"
 
 
 def lost(percent: int) -> str:
-    """So many of a hundred packets are lost."""
+    """Return the action that drops this percentage of packets."""
     return f"numgen random mod 100 < {percent} drop"
 
 
@@ -41,7 +39,7 @@ class Network:
         self._run = f"{os.getpid()}.{next(_numbers)}"
         self._addresses = {name: f"10.91.7.{number}" for number, name in enumerate(machines, start=1)}
         self._rules: dict[str, Counter[tuple[str, str]]] = {name: Counter() for name in machines}
-        """By machine: source and action, and how many want it done to packets from there that arrive."""
+        """By target machine: a reference count for each (source, action) rule."""
         self._slow: Counter[tuple[str, str]] = Counter()
 
     @property
@@ -55,10 +53,10 @@ class Network:
         return f"{_PREFIX}{self._run}-{machine}"
 
     def prefix(self, machine: str) -> list[str]:
-        """What stands before a command that is to run there; the process it starts is the command's own."""
+        """Return the prefix that runs a command on a machine without an intermediate process."""
         return ["ip", "netns", "exec", self.namespace(machine)]
 
-    # --- made and removed
+    # --- setup and teardown
 
     def make(self) -> None:
         remove_left_over()
@@ -74,31 +72,29 @@ class Network:
             self._in(SWITCH, "link", "set", port, "master", "wire", "up")
             self._in(machine, "addr", "add", f"{address}/24", "dev", "eth0")
             self._in(machine, "link", "set", "eth0", "up")
-            # What comes by one way and is answered by another is not forged here.
+            # Slow paths make routes asymmetric, which reverse-path filtering would drop.
             for where in ("all", "default"):
                 self._write(machine, f"/proc/sys/net/ipv4/conf/{where}/rp_filter", "0")
             self._nft(machine, f"add table inet {_TABLE}; add chain inet {_TABLE} {_CHAIN} {_HOOK}")
 
     def remove(self) -> None:
-        """Whatever of it was made. The processes in it have to be over."""
+        """Delete the namespaces that exist. Their processes must have exited."""
         for machine in (*self._addresses, SWITCH):
             with contextlib.suppress(subprocess.CalledProcessError):
                 _ip("netns", "del", self.namespace(machine))
 
-    # --- what is wrong with the wire
+    # --- faults
 
     def rule(self, paths: Iterable[tuple[str, str]], action: str) -> None:
-        """Has it done (`CUT`, `RESET`, `lost(…)`) to packets of each source that arrive at its target; the other
-        direction is as it was.
-        """
+        """Apply `CUT`, `RESET` or `lost(…)` to each (source, target) direction."""
         touched = set()
         for source, target in paths:
             self._rules[target][source, action] += 1
             touched.add(target)
         self._apply(touched)
 
-    def mend(self, paths: Iterable[tuple[str, str]], action: str) -> None:
-        """Takes such a rule back. What others have done to the same path stays."""
+    def remove_rule(self, paths: Iterable[tuple[str, str]], action: str) -> None:
+        """Undo one `rule` call. Overlapping faults on the same path stay in effect."""
         touched = set()
         for source, target in paths:
             self._rules[target][source, action] -= 1
@@ -106,14 +102,14 @@ class Network:
         self._apply(touched)
 
     def slow(self, paths: Iterable[tuple[str, str]]) -> None:
-        """Packets of these directions go through the forwarder."""
+        """Route these directions through the forwarder."""
         for source, target in paths:
             self._slow[source, target] += 1
             if self._slow[source, target] == 1:
                 self._route("add", source, target)
 
     def quick(self, paths: Iterable[tuple[str, str]]) -> None:
-        """They go straight again, where nobody else slows them; what is under way still arrives."""
+        """Undo one `slow` call. Packets in flight still arrive."""
         for source, target in paths:
             self._slow[source, target] -= 1
             if self._slow[source, target] == 0:
@@ -130,13 +126,13 @@ class Network:
                 for (source, action), count in self._rules[target].items()
                 if count > 0
             )
-            # One transaction: there is no moment without the rules that stay.
+            # Use one transaction, so that the remaining rules never lapse.
             self._nft(target, f"flush chain inet {_TABLE} {_CHAIN}{rules}")
 
     # --- commands
 
     def device_up(self, machine: str) -> None:
-        """The forwarder has made its device there."""
+        """Bring up the device that the forwarder has created."""
         self._in(machine, "link", "set", DEVICE, "up")
 
     def _in(self, machine: str, *words: str) -> None:
@@ -165,7 +161,7 @@ def _run(words: Sequence[str]) -> None:
 
 
 def remove_left_over() -> None:
-    """Namespaces of runs that were killed before they could remove them."""
+    """Delete the namespaces of runs that were killed."""
     for file in _FOLDER.glob(f"{_PREFIX}*"):
         process = file.name.removeprefix(_PREFIX).partition(".")[0]
         if not Path(f"/proc/{process}").exists():
@@ -174,7 +170,7 @@ def remove_left_over() -> None:
 
 
 def enter(namespace: str) -> None:
-    """Moves the calling thread into a namespace."""
+    """Move the calling thread into a namespace."""
     descriptor = os.open(_FOLDER / namespace, os.O_RDONLY | os.O_CLOEXEC)
     try:
         enter_network(descriptor)
@@ -184,7 +180,7 @@ def enter(namespace: str) -> None:
 
 @contextlib.contextmanager
 def network(machines: Sequence[str]) -> Iterator[Network]:
-    """A network that is gone afterwards, whatever happens."""
+    """Create a network and always remove it afterwards."""
     made = Network(machines)
     try:
         made.make()

@@ -1,10 +1,7 @@
-"""The schedule of a run, drawn from its seed before anything runs: rounds of faults, each with its time and strength.
+"""The fault schedule of a run, which depends only on the seed and the options.
 
-The same seed, length and number of nodes give the same plan, whatever the machine does meanwhile. Who leads is not
-known beforehand, so victims are named by their part (`leader`, `follower-2`) and found when the time has come.
-
-Within a round faults overlap; at its end everything is mended, and the next one begins when every place has its voter.
-At most as many voters lose their state in a round as the domain survives.
+Victims are named by role (`leader`, `follower-2`), because the leader is not known in advance. Faults overlap
+within a round, and the cluster recovers fully between rounds. No round destroys the state of a majority.
 """
 
 from __future__ import annotations
@@ -26,7 +23,7 @@ LOSES_STATE = frozenset(
         "little_memory",
     }
 )
-"""Kinds by which processes end: one of them a round."""
+"""Faults that make nodes exit. A round has at most one."""
 
 _ONLY_FIVE = frozenset({"kill_two"})
 
@@ -65,22 +62,22 @@ WEIGHTS = {
 
 @dataclass(frozen=True)
 class Fault:
-    """One fault: when in its round it begins, how long it lasts, whom it meets and how strong it is."""
+    """One fault: its start within the round, duration, victim and parameters."""
 
     kind: str
     at_s: float
     for_s: float
     victim: str
-    facts: dict[str, Any] = field(default_factory=dict)
+    params: dict[str, Any] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        facts = "".join(f" {name}={value}" for name, value in self.facts.items())
-        return f"+{self.at_s:.2f} s {self.kind} {self.victim} for {self.for_s:.2f} s{facts}"
+        params = "".join(f" {name}={value}" for name, value in self.params.items())
+        return f"+{self.at_s:.2f} s {self.kind} {self.victim} for {self.for_s:.2f} s{params}"
 
 
 @dataclass(frozen=True)
 class Round:
-    """Faults that overlap, and how long it is calm afterwards."""
+    """Overlapping faults, and the pause after them."""
 
     number: int
     faults: tuple[Fault, ...]
@@ -88,12 +85,12 @@ class Round:
 
 
 class Plan:
-    """An endless row of rounds; a run takes as many as it has time for."""
+    """An endless sequence of rounds."""
 
     def __init__(
         self, seed: int, nodes: int, *, longest_s: float = 60.0, kinds: tuple[str, ...] = ()
     ) -> None:
-        """`longest_s` bounds every fault; `kinds`: these come first, one a round, so that a short run has them."""
+        """`longest_s` caps each fault's duration. `kinds` are scheduled first, one per round."""
         self._rng = Random(f"chaos {seed} {nodes}")
         self._nodes = nodes
         self._longest_s = longest_s
@@ -101,7 +98,7 @@ class Plan:
         self._number = 0
 
     def next_round(self) -> Round:
-        """The round that comes next."""
+        """Draw the next round."""
         rng = self._rng
         self._number += 1
         count = rng.choice((1, 1, 2, 2, 2, 3, 3, 4))
@@ -121,7 +118,7 @@ class Plan:
         at_s = rng.choice((0.0, rng.uniform(0, 1), rng.uniform(0, 6)))
         for_s = min(_length_s(rng, kind), self._longest_s)
         victim = rng.choice(("leader", "leader", "any", *(f"follower-{n}" for n in range(1, self._nodes))))
-        return Fault(kind, round(at_s, 3), round(for_s, 3), victim, _facts(rng, kind))
+        return Fault(kind, round(at_s, 3), round(for_s, 3), victim, _params(rng, kind))
 
 
 def _length_s(rng: Random, kind: str) -> float:
@@ -146,7 +143,7 @@ def _length_s(rng: Random, kind: str) -> float:
             return rng.choice((rng.uniform(0.2, 2), rng.uniform(1, 8), rng.uniform(5, 25)))
 
 
-def _facts(rng: Random, kind: str) -> dict[str, Any]:
+def _params(rng: Random, kind: str) -> dict[str, Any]:
     match kind:
         case "delay":
             return {
@@ -173,9 +170,9 @@ def _facts(rng: Random, kind: str) -> dict[str, Any]:
         case "one_way":
             return {"deaf": rng.random() < 0.5}
         case "few_files":
-            return {"room": rng.choice((0, 1, 3))}
+            return {"headroom": rng.choice((0, 1, 3))}
         case "little_memory":
-            return {"room": rng.choice((0, 1 << 16, 1 << 20))}
+            return {"headroom": rng.choice((0, 1 << 16, 1 << 20))}
         case "halves" | "kill_two" | "pause_majority":
             return {"draw": rng.randrange(1 << 16)}
         case "client_killed" | "client_paused" | "clients_cut":
@@ -185,4 +182,4 @@ def _facts(rng: Random, kind: str) -> dict[str, Any]:
 
 
 SHORT = ("isolated", "kill", "pause", "one_way", "stop", "clock_step")
-"""What a run of a minute has seen at least, a round each, in this order."""
+"""The faults that a short run schedules first."""

@@ -1,7 +1,6 @@
-"""The processes of a run: in a session of their own, ended with the run, served first; and the life that all lead.
+"""Starts the processes of a run at raised priority, and ties their lifetime to the run.
 
-What else the machine does must not look like a fault of the cluster: its own elections would hide those that the
-nemesis causes. All of a run together takes about a third of one core.
+Otherwise other load on the host would cause elections of its own. A whole run needs about a third of one core.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def start(
     errors: int | IO[bytes] | None = None,
     input_from: int = subprocess.DEVNULL,
 ) -> subprocess.Popen[bytes]:
-    """Starts a process; the kernel ends it should this one be killed."""
+    """Start a process in a new session. The kernel kills it if this process dies."""
     return subprocess.Popen(
         words,
         cwd=folder,
@@ -43,26 +42,26 @@ def start(
 
 def _prepare() -> None:
     die_with_parent()
-    served_first()
+    raise_priority()
 
 
-def served_first() -> None:
-    """Raises the priority of this process, where that is allowed."""
+def raise_priority() -> None:
+    """Raise this process's priority, if permitted."""
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, 0, NICE)
-    # Where the kernel shares the processor out between sessions first, what counts is the session's own value.
+    # With autogroup scheduling, the session's nice value is the one that matters.
     if os.getsid(0) == os.getpid():
         with contextlib.suppress(OSError):
             Path("/proc/self/autogroup").write_text(str(NICE))
 
 
 class Supervised:
-    """What is struck and started anew: one process at a time."""
+    """A service with at most one running process."""
 
     def __init__(self) -> None:
         self.paused = False
         self.wanted = False
-        """Whoever supervises starts it again when it ends."""
+        """The supervisor should restart the process when it exits."""
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -84,7 +83,7 @@ class Supervised:
         self.paused = False
 
     def end(self) -> None:
-        """Whatever it does, it is over."""
+        """Kill the process and do not restart it."""
         self.wanted = False
         if self._process is not None:
             if self._process.poll() is None:

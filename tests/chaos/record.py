@@ -1,12 +1,11 @@
-"""What a program that uses locks writes down, one JSON line a happening, and the history that is made of it.
+"""The clients' event log, one JSON line per event, and its conversion into a history for the checker.
 
-All times are CLOCK_MONOTONIC of the one machine, in nanoseconds, read before a call and after its return. A line is
-with the kernel before what it announces is done, so a process that is killed leaves nothing out.
+Times are CLOCK_MONOTONIC nanoseconds, read before a call and after it returns. Each line is written before its
+action, so killing a client loses nothing.
 
-A program sees calls of the library, not frames. A call is one request of the checker's (`tests.sim.history`); what a
-session is for the wire a *way* is here: a stretch of time in which this process's way to the leader stayed the same.
-A call whose way changed meanwhile may have been asked again, so it says nothing about order, and its `N` may be the
-effect of an earlier try.
+Clients see library calls, not frames. A call becomes one request, and an *epoch* (a period with no session loss or
+leader change) stands in for a session. A call that spans epochs may have been retried. It says nothing about order,
+and its `N` may result from its own earlier attempt.
 """
 
 from __future__ import annotations
@@ -23,29 +22,28 @@ from tests.sim.history import LOST, History, Hold, Request
 from tests.sim.world import MS, S
 
 ONE_TRY_NS = 1_400 * MS
-"""A release that was answered sooner was tried once (the library tries for 1.5 s)."""
+"""A faster release was sent only once, because the library retries after 1.5 s."""
 STALE_NS = 6 * S
-"""What a leader that a majority has left may say so late that a key is not free: it reads that it has lost the lead
-1.01 s after it heard of its majority last, and what it hears may have been under way for as long as a pause or a
-retransmission takes; clients lose patience with a silent session after 10 s.
+"""How long a deposed leader can still report a key as taken.
+
+It steps down about a second after last hearing a majority, but those messages may have been delayed by a pause or a
+retransmission.
 """
 
 NOT_ACQUIRED = {"timeout": "T", "busy": "B", "not_connected": "V", "closed": "V", "cancelled": "V"}
 """Refusals after which nothing is held."""
 UNKNOWN = frozenset({"indeterminate", "insufficient_lease"})
-"""It may be held, or was and is being given back."""
+"""Errors after which the lock may have been granted."""
 
 
 class Line(msgspec.Struct, omit_defaults=True):
-    """One happening. `n` numbers the calls of acquire of a process; the others name the call that theirs follows."""
+    """One event. `n` identifies the acquire call that it belongs to."""
 
     what: str
-    """`asked`, `granted`, `refused`; `releasing`, `released`; `extending`, `extended`; `wrote`, `stale`; `way`;
-    `fault`: something that must not happen.
-    """
+    """`asked`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale` or `fault`."""
     at: int
     n: int = 0
-    way: int = 0
+    epoch: int = 0
     key: str = ""
     wait: int = 0
     lease: int = 0
@@ -55,22 +53,22 @@ class Line(msgspec.Struct, omit_defaults=True):
     held: bool | None = None
     """How a release or an extension was answered; None without an answer."""
     kind: str = ""
-    """Of an error; of a fault, what is wrong."""
+    """The error kind, or for `fault` the unexpected exception."""
     left: float = 0.0
     """Seconds left before the conservative end, where a write was refused."""
 
 
 class Recorder:
-    """Writes lines."""
+    """Appends events to a file without buffering."""
 
     def __init__(self, file: Path) -> None:
         self._descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
         self._encoder = msgspec.json.Encoder()
-        self.way = 0
+        self.epoch = 0
 
-    def write(self, what: str, **facts: Any) -> None:
-        """One line, with the time now."""
-        line = Line(what, time.monotonic_ns(), way=self.way, **facts)
+    def write(self, what: str, **params: Any) -> None:
+        """Write one event with the current time."""
+        line = Line(what, time.monotonic_ns(), epoch=self.epoch, **params)
         os.write(self._descriptor, self._encoder.encode(line) + b"\n")
 
     def close(self) -> None:
@@ -78,7 +76,7 @@ class Recorder:
 
 
 def read_lines(file: Path, offset: int = 0) -> list[Line]:
-    """What was written from an offset on, whole lines only: a process that was killed may have left a part of one."""
+    """Return the events after `offset`, ignoring a line that a kill has truncated."""
     decoder = msgspec.json.Decoder(Line)
     with file.open("rb") as lines:
         lines.seek(offset)
@@ -87,7 +85,7 @@ def read_lines(file: Path, offset: int = 0) -> list[Line]:
 
 
 class Call:
-    """One acquire, and all that came of it."""
+    """One acquire and its resulting hold."""
 
     __slots__ = ("hold", "request")
 
@@ -96,25 +94,25 @@ class Call:
         self.hold: Hold | None = None
 
 
-class Witness:
-    """All that the programs of a run saw."""
+class ClientRecords:
+    """The combined observations of all clients."""
 
     def __init__(self) -> None:
         self.history = History()
         self.history.stale_ns = STALE_NS
-        self.faults: list[str] = []
-        """What programs said must not happen."""
+        self.errors: list[str] = []
+        """Violations that the clients noticed themselves."""
         self.grants_ns: list[int] = []
         """When grants were read, in order once `finish` was called."""
         self.outcomes: dict[str, int] = {}
-        """How many operations ended how."""
+        """Operation counts by outcome."""
         self.owners: dict[int, tuple[str, str]] = {}
         """By token: key, and the process that was granted it."""
         self._sessions = 0
         self._owner = 1 << 63
 
     def add(self, process: str, lines: Iterable[Line]) -> None:
-        """What one process wrote, in its order."""
+        """Add the events of one process, in order."""
         calls: dict[int, Call] = {}
         open_calls: dict[tuple[str, int], Line] = {}
         sessions: dict[int, int] = {}
@@ -138,9 +136,9 @@ class Witness:
                 case "stale":
                     self._count("write refused as stale")
                     if line.left > 0:
-                        self.faults.append(f"{process}: refused as stale with {line.left:.3f} s left: {line}")
+                        self.errors.append(f"{process}: refused as stale with {line.left:.3f} s left: {line}")
                 case "fault":
-                    self.faults.append(f"{process}: {line.kind}")
+                    self.errors.append(f"{process}: {line.kind}")
                 case _:
                     pass
         for call in calls.values():
@@ -149,21 +147,21 @@ class Witness:
                 self._count("acquire: process killed")
 
     def finish(self) -> None:
-        """Nothing is added any more."""
+        """Finish after the last `add`."""
         self.grants_ns.sort()
 
     def _count(self, outcome: str) -> None:
         self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1
 
-    def _session(self, sessions: dict[int, int], way: int) -> int:
-        if way not in sessions:
+    def _session(self, sessions: dict[int, int], epoch: int) -> int:
+        if epoch not in sessions:
             self._sessions += 1
-            sessions[way] = self._sessions
-        return sessions[way]
+            sessions[epoch] = self._sessions
+        return sessions[epoch]
 
     def _asked(self, line: Line, sessions: dict[int, int]) -> Call:
         self._owner += 1
-        session = self._session(sessions, line.way)
+        session = self._session(sessions, line.epoch)
         request = Request(
             "Q", line.key.encode(), self._owner, session, line.at, wait=line.wait, lease=line.lease
         )
@@ -172,13 +170,13 @@ class Witness:
 
     def _answered(self, request: Request, line: Line, sessions: dict[int, int]) -> None:
         request.answered_ns = line.at
-        if self._session(sessions, line.way) == request.session:
+        if self._session(sessions, line.epoch) == request.session:
             self.history.was_read(request, line.at)
         else:
-            self._wandered(request)
+            self._isolate(request)
 
-    def _wandered(self, request: Request) -> None:
-        """Its way changed meanwhile: nobody knows on which session it was asked."""
+    def _isolate(self, request: Request) -> None:
+        """Give a request that spans epochs a session of its own, since the real one is unknown."""
         self._sessions += 1
         request.session = self._sessions
         self.history.ended_sessions[request.session] = request.answered_ns
@@ -202,7 +200,7 @@ class Witness:
         else:
             request.answer = LOST
             if line.kind not in UNKNOWN:
-                self.faults.append(f"{process}: an acquire ended with {line.kind}: {line}")
+                self.errors.append(f"{process}: an acquire ended with {line.kind}: {line}")
 
     def _invoked(self, call: Call, line: Line) -> None:
         if line.what == "releasing" and call.hold is not None and call.hold.released_ns is None:
@@ -213,7 +211,7 @@ class Witness:
         assert hold is not None
         request = Request(op, hold.key, hold.token, 0, begun.at, lease=begun.lease)
         request.answered_ns = line.at
-        once = begun.way == line.way and line.at - begun.at < ONE_TRY_NS
+        once = begun.epoch == line.epoch and line.at - begun.at < ONE_TRY_NS
         name = "release" if op == "R" else "extend"
         if line.held is None:
             request.answer = LOST
@@ -224,15 +222,15 @@ class Witness:
             if op == "X":
                 hold.until_ns = max(hold.until_ns, line.until)
         else:
-            # Not held: a fact only where no earlier try of the same call can have done it, and the end was not near.
+            # `N` counts only for a release that was sent once. An extension can also fail near the lease's end.
             request.answer = "N" if once and op == "R" else LOST
             self._count(f"{name}: not held")
         self.history.add(request)
 
 
-def witness(files: Sequence[Path]) -> Witness:
-    """Reads what the processes of a run wrote."""
-    found = Witness()
+def read_records(files: Sequence[Path]) -> ClientRecords:
+    """Read the event logs of a run."""
+    found = ClientRecords()
     for file in files:
         found.add(file.stem, read_lines(file))
     found.finish()

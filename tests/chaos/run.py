@@ -1,4 +1,4 @@
-"""One run: machines, a cluster, programs and a nemesis, and at the end the judges."""
+"""One chaos run: set up the machines, cluster and clients, inject faults, then check the results."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.chaos.nemesis import Nemesis
 from tests.chaos.network import Network, enter, network
 from tests.chaos.plan import Plan
 from tests.chaos.processes import start
-from tests.chaos.record import Witness, read_lines, witness
+from tests.chaos.record import ClientRecords, read_lines, read_records
 from tests.chaos.report import LongGap, Report, read_node_logs
 from tests.chaos.stalls import Stalls
 from tests.chaos.workload import CONNECTIONS, HOT_KEYS
@@ -33,48 +33,48 @@ SPARES = 1
 PROGRAMS = 3
 FORMED_S = 60.0
 GRANTS_AGAIN_S = 30.0
-"""After the last fault every hot key is granted within this: the longest lease, an election, and room."""
-GAPS_TOLD = 5
+"""After the last fault, every hot key must be granted within the longest lease plus an election and a margin."""
+GAPS_REPORTED = 5
 BEFORE_GAP_S = 10.0
-"""What was struck so long before a time without a grant is told with it."""
+"""How much of the log before a gap is reported with it."""
 QUIET_S = 15.0
-"""No longer than this nothing is granted while a majority could serve."""
+"""The longest allowed time without a grant while a majority could serve."""
 
 
 @dataclass(frozen=True)
-class Wanted:
+class Options:
     """The options of a run."""
 
     seed: int
     seconds: float
     nodes: int
     folder: Path
-    """Where everything lies; made by the run."""
+    """The directory that the run creates for its files."""
     longest_s: float = 60.0
     kinds: tuple[str, ...] = ()
 
 
-async def run(wanted: Wanted) -> Report:
-    """Runs it. Everything but the folder is gone afterwards, whatever happens."""
+async def run(options: Options) -> Report:
+    """Perform a run, and always clean up everything except its directory."""
     found = binaries()
     if found is None:
-        raise FileNotFoundError("the fence needs PostgreSQL (Debian: apt-get install postgresql)")
-    nodes = [f"n{number}" for number in range(1, wanted.nodes + SPARES + 1)]
+        raise FileNotFoundError("fenced writes need PostgreSQL (Debian: apt-get install postgresql)")
+    nodes = [f"n{number}" for number in range(1, options.nodes + SPARES + 1)]
     programs = [f"c{number}" for number in range(1, PROGRAMS + 1)]
-    wanted.folder.mkdir(parents=True)
-    (wanted.folder / "programs").mkdir()
-    with network([OPERATOR, *nodes, *programs]) as wires, _database(found) as dsn:
-        enter(wires.namespace(OPERATOR))
-        cluster = ChaosCluster(wanted.folder, wires, wanted.nodes, SPARES)
+    options.folder.mkdir(parents=True)
+    (options.folder / "programs").mkdir()
+    with network([OPERATOR, *nodes, *programs]) as net, _database(found) as dsn:
+        enter(net.namespace(OPERATOR))
+        cluster = ChaosCluster(options.folder, net, options.nodes, SPARES)
         clients = [
-            Client(name, wanted.folder / "programs", wires, cluster.config / "client.toml", dsn, wanted.seed)
+            Client(name, options.folder / "programs", net, cluster.config / "client.toml", dsn, options.seed)
             for name in programs
         ]
-        report = Report(wanted.seed, wanted.nodes, wanted.seconds / 60, __version__)
+        report = Report(options.seed, options.nodes, options.seconds / 60, __version__)
         try:
-            with forwarder_process(wanted.seed, wires) as paths:
-                seen = await _torment(wanted, wires, cluster, clients, paths, report)
-            _judge(wanted.folder, cluster, seen, dsn, report)
+            with forwarder_process(options.seed, net) as paths:
+                seen = await _run_workload(options, net, cluster, clients, paths, report)
+            _check_database_and_logs(options.folder, cluster, seen, dsn, report)
         finally:
             for client in clients:
                 client.end()
@@ -84,52 +84,52 @@ async def run(wanted: Wanted) -> Report:
     return report
 
 
-async def _torment(
-    wanted: Wanted,
-    wires: Network,
+async def _run_workload(
+    options: Options,
+    net: Network,
     cluster: ChaosCluster,
     clients: list[Client],
     paths: Paths,
     report: Report,
-) -> Witness:
-    """The run itself, until every program has ended; what they saw."""
-    plan = Plan(wanted.seed, wanted.nodes, longest_s=wanted.longest_s, kinds=wanted.kinds)
-    with (wanted.folder / "chaos.log").open("w", buffering=1) as log, Stalls() as stalls:
-        nemesis = Nemesis(cluster, wires, clients, plan, paths, lambda line: print(line, file=log))
+) -> ClientRecords:
+    """Run the workload under faults until all clients have exited, and return their observations."""
+    plan = Plan(options.seed, options.nodes, longest_s=options.longest_s, kinds=options.kinds)
+    with (options.folder / "chaos.log").open("w", buffering=1) as log, Stalls() as stalls:
+        nemesis = Nemesis(cluster, net, clients, plan, paths, lambda line: print(line, file=log))
         await cluster.make()
-        for machine in cluster.placed:
+        for machine in cluster.node_hosts:
             machine.start()
         began = time.monotonic()
-        async with _meanwhile(cluster, nemesis):
-            assert await cluster.until_whole(FORMED_S), _logs(cluster)
+        async with _supervised(cluster, nemesis):
+            assert await cluster.until_complete(FORMED_S), _logs(cluster)
             for client in clients:
                 client.start()
             try:
-                await nemesis.rage(began + wanted.seconds)
+                await nemesis.inject_until(began + options.seconds)
                 nemesis.timeline.finish(time.monotonic())
-                await _calm_end(clients, nemesis, report)
+                await _wind_down(clients, nemesis, report)
             finally:
-                nemesis.going_on = False
+                nemesis.active = False
         for client in clients:
             client.finished(time.monotonic() + FINISH_S)
-        seen = witness([file for client in clients for file in client.files])
+        seen = read_records([file for client in clients for file in client.files])
         _liveness(nemesis, seen, stalls, report)
     report.seconds = time.monotonic() - began
     report.rounds = nemesis.rounds
-    report.faults = dict(nemesis.struck)
-    report.withheld = dict(nemesis.withheld)
-    report.longest_refill_s = nemesis.longest_refill_s
+    report.faults = dict(nemesis.injected)
+    report.skipped = dict(nemesis.skipped)
+    report.longest_recovery_s = nemesis.longest_recovery_s
     report.violations += nemesis.violations
-    report.violations += [fault for client in clients for fault in client.faults]
-    report.program_lives = sum(len(client.files) for client in clients)
-    report.node_lives = sum(machine.lives for machine in cluster.machines.values())
-    _judge_history(seen, report)
+    report.violations += [error for client in clients for error in client.errors]
+    report.client_starts = sum(len(client.files) for client in clients)
+    report.node_starts = sum(machine.starts for machine in cluster.machines.values())
+    _check_history(seen, report)
     return seen
 
 
 @contextlib.asynccontextmanager
-async def _meanwhile(cluster: ChaosCluster, nemesis: Nemesis) -> AsyncIterator[None]:
-    """The cluster is watched and supervised meanwhile; what goes wrong with that goes wrong here."""
+async def _supervised(cluster: ChaosCluster, nemesis: Nemesis) -> AsyncIterator[None]:
+    """Poll and supervise the cluster during the block, and propagate any failure of those tasks."""
     tasks = [asyncio.create_task(cluster.watch()), asyncio.create_task(nemesis.supervise())]
     main = asyncio.current_task()
     assert main is not None
@@ -154,8 +154,8 @@ async def _meanwhile(cluster: ChaosCluster, nemesis: Nemesis) -> AsyncIterator[N
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _calm_end(clients: list[Client], nemesis: Nemesis, report: Report) -> None:
-    """All is well again: every key is granted again, and the programs give back what they have."""
+async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) -> None:
+    """Check that every hot key is granted again after the faults, then stop the clients."""
     if nemesis.violations:
         for client in clients:
             client.tell_to_finish()
@@ -173,20 +173,20 @@ async def _calm_end(clients: list[Client], nemesis: Nemesis, report: Report) -> 
             wanting -= {line.key for line in read_lines(file, offset) if line.what == "granted"}
     if wanting:
         report.violations.append(
-            f"not granted within {GRANTS_AGAIN_S:g} s after all was mended: {sorted(wanting)}"
+            f"not granted within {GRANTS_AGAIN_S:g} s after the last fault: {sorted(wanting)}"
         )
     for client in clients:
         client.tell_to_finish()
-    with contextlib.suppress(AssertionError):  # who does not end is told of when it is waited for
+    with contextlib.suppress(AssertionError):  # `Client.finished` reports a client that hangs
         await until(lambda: not any(client.running for client in clients), "the programs end", FINISH_S)
 
 
-# --- what a run stands on
+# --- supporting services
 
 
 @contextlib.contextmanager
 def _database(found: Path) -> Iterator[str]:
-    """A PostgreSQL server of this run's own."""
+    """Run a private PostgreSQL server."""
     server = Postgres(found, connections=CONNECTIONS * PROGRAMS + 20)
     try:
         server.start()
@@ -198,11 +198,11 @@ def _database(found: Path) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def forwarder_process(seed: int, wires: Network) -> Iterator[Paths]:
-    """The process through which slow paths lead, until the block ends."""
-    places = [f"{wires.namespace(machine)}={wires.address(machine)}" for machine in wires.machines]
+def forwarder_process(seed: int, net: Network) -> Iterator[Paths]:
+    """Run the slow-path forwarder during the block."""
+    endpoints = [f"{net.namespace(machine)}={net.address(machine)}" for machine in net.machines]
     process = start(
-        [sys.executable, "-m", "tests.chaos.forwarder", str(seed), *places],
+        [sys.executable, "-m", "tests.chaos.forwarder", str(seed), *endpoints],
         folder=PROJECT,
         environment=environment(),
         output=subprocess.PIPE,
@@ -212,18 +212,18 @@ def forwarder_process(seed: int, wires: Network) -> Iterator[Paths]:
         assert process.stdin is not None
         assert process.stdout is not None
         assert process.stdout.readline() == b"ready\n"
-        for machine in wires.machines:
-            wires.device_up(machine)
+        for machine in net.machines:
+            net.device_up(machine)
         yield Paths(process.stdin)
     finally:
         process.kill()
         process.communicate()
 
 
-# --- the judges
+# --- checks
 
 
-def _liveness(nemesis: Nemesis, seen: Witness, stalls: Stalls, report: Report) -> None:
+def _liveness(nemesis: Nemesis, seen: ClientRecords, stalls: Stalls, report: Report) -> None:
     timeline = nemesis.timeline
     gaps = timeline.gaps([at / S for at in seen.grants_ns])
     report.majority_could_serve_s = round(timeline.total, 1)
@@ -234,7 +234,7 @@ def _liveness(nemesis: Nemesis, seen: Witness, stalls: Stalls, report: Report) -
     report.gaps_over_1_s = sum(gap.seconds > 1 for gap in gaps)
     report.gaps_over_3_s = sum(gap.seconds > 3 for gap in gaps)
     report.longest_stall_s = round(stalls.longest_s, 2)
-    for gap in gaps[:GAPS_TOLD]:
+    for gap in gaps[:GAPS_REPORTED]:
         end = gap.began + gap.seconds
         stalled_s = stalls.within(gap.began, end)
         lines = nemesis.noted(gap.began - BEFORE_GAP_S, end)
@@ -242,7 +242,7 @@ def _liveness(nemesis: Nemesis, seen: Witness, stalls: Stalls, report: Report) -
         nemesis.note_at(
             gap.began,
             f"nothing was granted for {gap.seconds:.3f} s while a majority could serve"
-            f" (the machine served others for {stalled_s:.3f} s of it)",
+            f" (the host stalled for {stalled_s:.3f} s of it)",
         )
     if gaps[0].seconds > QUIET_S:
         report.violations.append(
@@ -251,9 +251,9 @@ def _liveness(nemesis: Nemesis, seen: Witness, stalls: Stalls, report: Report) -
         )
 
 
-def _judge_history(seen: Witness, report: Report) -> None:
+def _check_history(seen: ClientRecords, report: Report) -> None:
     report.operations = seen.outcomes
-    report.violations += seen.faults
+    report.violations += seen.errors
     try:
         seen.history.check()
     except Violation as violation:
@@ -262,18 +262,20 @@ def _judge_history(seen: Witness, report: Report) -> None:
         report.violations.append("nothing was ever granted")
 
 
-def _judge(folder: Path, cluster: ChaosCluster, seen: Witness, dsn: str, report: Report) -> None:
-    books = ledger.read(dsn)
-    report.fenced_writes = len(books.writes)
+def _check_database_and_logs(
+    folder: Path, cluster: ChaosCluster, seen: ClientRecords, dsn: str, report: Report
+) -> None:
+    contents = ledger.read(dsn)
+    report.fenced_writes = len(contents.writes)
     report.stale_writes_refused = seen.outcomes.get("write refused as stale", 0)
-    report.violations += ledger.judge(books, seen.owners)
+    report.violations += ledger.violations(contents, seen.owners)
     terms, report.gate_closings, bad = read_node_logs(folder.glob("hosts/*/node.log"))
     report.elections = len(terms)
     report.terms = max(terms, default=0)
     report.violations += bad
-    (folder / "operator.log").write_text("\n".join(cluster.told) + "\n")
+    (folder / "operator.log").write_text("\n".join(cluster.failed_commands) + "\n")
     if report.violations:
-        ledger.keep(books, folder / "writes.json")
+        ledger.keep(contents, folder / "writes.json")
 
 
 def _logs(cluster: ChaosCluster) -> str:

@@ -1,4 +1,4 @@
-"""When the machine served somebody else: what stood still then is no fault of the cluster's."""
+"""Detects stalls of the host, so that a report can tell them from cluster outages."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from types import TracebackType
 
 EVERY_S = 0.05
 STALL_S = 0.3
-"""What is shorter is told of in no report."""
+"""Shorter delays are ignored."""
 
 
 class Stalls:
-    """A thread that sleeps and looks how late it wakes, as long as the block lasts."""
+    """A context manager whose thread sleeps repeatedly and measures how late it wakes."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[float, float]] = []
-        """When it was to wake, and how late it did."""
+        """(planned wake time, delay) of each stall."""
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="stalls", daemon=True)
 
@@ -39,7 +39,7 @@ class Stalls:
                 self.seen.append((due, late_s))
 
     def within(self, begin: float, end: float) -> float:
-        """How many seconds of that time are known as stalls."""
+        """Return the stalled seconds within an interval."""
         return sum(max(0.0, min(end, due + late_s) - max(begin, due)) for due, late_s in self.seen)
 
     @property

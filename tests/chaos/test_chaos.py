@@ -1,4 +1,4 @@
-"""The short profile, as anybody can run it: a real cluster of three, a minute of faults, every judge (issue 8)."""
+"""The short chaos profile: three real nodes, under a minute of faults, and all checks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def command(folder: Path, *words: str) -> list[str]:
 
 
 def left_of(pid: int) -> list[str]:
-    """What a run has not taken away: namespaces, and processes that it started."""
+    """Return the namespaces and processes that a run has left behind."""
     namespaces = [path.name for path in Path("/run/netns").glob(f"ticketing-chaos-{pid}.*")]
     processes = [
         path.parent.name
@@ -51,7 +51,7 @@ def _read(path: Path) -> str:
         return ""
 
 
-def test_no_promise_is_broken_by_a_minute_of_faults(tmp_path: Path) -> None:
+def test_short_run_has_no_violation(tmp_path: Path) -> None:
     folder = tmp_path / "run"
     words = command(folder, "--seed", str(SEED), "--minutes", str(MINUTES))
     ended = subprocess.run(
@@ -67,7 +67,7 @@ def test_no_promise_is_broken_by_a_minute_of_faults(tmp_path: Path) -> None:
     report = json.loads((folder / "report.json").read_text())
     print(ended.stdout)
     assert report["violations"] == []
-    assert report["faults"].keys() & set(SHORT), "the nemesis struck"
+    assert report["faults"].keys() & set(SHORT), "no fault was injected"
     assert report["operations"]["acquire: granted"] > 100
     assert report["fenced_writes"] > 20
     assert report["majority_could_serve_s"] > 5

@@ -1,7 +1,7 @@
-"""A program that uses locks all the time: `python -m tests.chaos.workload NAME CLIENT_TOML DATABASE HISTORY SEED`.
+"""The client program: `python -m tests.chaos.workload NAME CLIENT_TOML DATABASE HISTORY SEED`.
 
-Workers take, hold, extend, release, cancel, abandon and overstay locks over the library, and write under them. SIGTERM
-has it give everything back and end. Being killed is part of its life.
+Workers acquire, extend, release, cancel, abandon and overstay locks through the library, and make fenced writes. On
+SIGTERM they finish their current action and exit.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ COLD_KEYS = 300
 HOT_SHARE = 0.45
 CONNECTIONS = 3
 PAUSE_S = 0.06
-"""On average, between two turns of a worker."""
+"""The mean pause between a worker's actions."""
 WRITE_SHARE = 0.35
 S = 1e9
 
 
-class WayWatcher(logging.Handler):
-    """Counts what changes a program's way to the leader: sessions that end, and leaders that are named anew."""
+class EpochWatcher(logging.Handler):
+    """Starts a new epoch whenever a session ends or a leader is announced."""
 
     def __init__(self, record: Recorder) -> None:
         super().__init__(logging.INFO)
@@ -47,12 +47,12 @@ class WayWatcher(logging.Handler):
         if "as the leader" in record.msg:
             self._changed()
 
-    def told(self, event: Event) -> None:
+    def on_event(self, event: Event) -> None:
         if event.kind is EventKind.SESSION_ENDED:
             self._changed()
 
     def _changed(self) -> None:
-        self._record.way += 1
+        self._record.epoch += 1
 
 
 class Program:
@@ -66,8 +66,8 @@ class Program:
         self._number = 0
         self._over = asyncio.Event()
         self._connections: asyncio.Queue[psycopg.AsyncConnection[Any]] = asyncio.Queue()
-        self._deeds: dict[Callable[[Random], Awaitable[None]], int] = {
-            self._turn: 66,
+        self._actions: dict[Callable[[Random], Awaitable[None]], int] = {
+            self._acquire_and_release: 66,
             self._try: 12,
             self._cancel: 7,
             self._extend: 6,
@@ -75,8 +75,8 @@ class Program:
             self._abandon: 2,
             self._overstay: 3,
         }
-        """What a worker does next, and how often."""
-        watcher = WayWatcher(record)
+        """The actions and their weights."""
+        watcher = EpochWatcher(record)
         logger = logging.getLogger(f"tests.chaos.{name}")
         logger.setLevel(logging.INFO)
         logger.propagate = False
@@ -88,7 +88,7 @@ class Program:
             tls=found.tls,
             name=name,
             logger=logger,
-            on_event=watcher.told,
+            on_event=watcher.on_event,
         )
 
     async def run(self) -> None:
@@ -106,17 +106,17 @@ class Program:
 
     async def _work(self, rng: Random) -> None:
         while not self._over.is_set():
-            deed = rng.choices(list(self._deeds), list(self._deeds.values()))[0]
+            action = rng.choices(list(self._actions), list(self._actions.values()))[0]
             try:
-                await deed(rng)
+                await action(rng)
             except Exception as error:
-                self.record.write("fault", kind=f"{deed.__name__}: {error!r}")
+                self.record.write("fault", kind=f"{action.__name__}: {error!r}")
                 raise
             await asyncio.sleep(rng.expovariate(1 / PAUSE_S))
 
-    # --- what workers do
+    # --- actions
 
-    async def _turn(self, rng: Random) -> None:
+    async def _acquire_and_release(self, rng: Random) -> None:
         ticket = await self._acquire(_key(rng), rng.randint(2, 12), rng.choice((2, 3, 5, 10)))
         if ticket is not None:
             if rng.random() < WRITE_SHARE:
@@ -131,7 +131,7 @@ class Program:
             await self._release(*ticket)
 
     async def _cancel(self, rng: Random) -> None:
-        """An acquire that is left somewhere between its beginning and its end."""
+        """Cancel an acquire at a random moment."""
         task = asyncio.ensure_future(self._acquire(_hot(rng), rng.randint(1, 10), 3))
         await asyncio.sleep(rng.choice((0, rng.uniform(0, 0.01), rng.uniform(0, 0.5))))
         task.cancel()
@@ -154,7 +154,7 @@ class Program:
         await self._release(*ticket)
 
     async def _long(self, rng: Random) -> None:
-        """LockRecord for most of its lease."""
+        """Hold a lock for most of its lease."""
         lease = rng.randint(1, 5)
         ticket = await self._acquire(_key(rng), rng.randint(2, 8), lease)
         if ticket is not None:
@@ -163,20 +163,20 @@ class Program:
             await self._release(*ticket)
 
     async def _abandon(self, rng: Random) -> None:
-        """Never released: its lease is the net."""
+        """Let a lock expire without releasing it."""
         ticket = await self._acquire(_key(rng), rng.randint(2, 8), rng.randint(1, 3))
         if ticket is not None:
             await ticket[1].lost
 
     async def _overstay(self, rng: Random) -> None:
-        """Writes after its end, as one who froze: only the fence can stop it."""
+        """Write after the lease has ended, like a paused client. Only fencing can stop this."""
         ticket = await self._acquire(_hot(rng), rng.randint(2, 8), 1)
         if ticket is not None:
             await asyncio.sleep(ticket[1].conservative_remaining() + rng.uniform(0, 1.0))
             await self._write(*ticket)
             await self._release(*ticket)
 
-    # --- single calls, written down
+    # --- recorded calls
 
     async def _acquire(self, key: str, wait: int, lease: int) -> tuple[int, Ticket] | None:
         self._number += 1
@@ -222,7 +222,7 @@ class Program:
         try:
             await sell(connection, ticket.key, ticket.token, self.name)
         except StaleTokenError:
-            # Read after the refusal: what is still left now was left then.
+            # Sampled after the refusal, so at least this much was left at the time.
             self.record.write("stale", n=number, left=ticket.conservative_remaining())
         else:
             self.record.write("wrote", n=number)
@@ -231,7 +231,7 @@ class Program:
 
 
 def _end(ticket: Ticket) -> int:
-    """The conservative end by CLOCK_MONOTONIC, or a little before: the clock is read first."""
+    """Return the conservative lease end in CLOCK_MONOTONIC time. Reading the clock first errs on the early side."""
     now = time.monotonic_ns()
     return now + int(ticket.conservative_remaining() * S)
 
@@ -246,7 +246,7 @@ def _key(rng: Random) -> str:
 
 def main(arguments: list[str]) -> None:
     name, client_file, dsn, history, seed = arguments
-    warnings.simplefilter("ignore", ResourceWarning)  # who abandons tickets is told so
+    warnings.simplefilter("ignore", ResourceWarning)  # tickets are abandoned on purpose
     record = Recorder(Path(history))
     asyncio.run(Program(name, Path(client_file), dsn, record, seed).run())
     record.close()

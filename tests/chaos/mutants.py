@@ -1,7 +1,7 @@
-"""Whether a run finds what it is there to find: `python -m tests.chaos.planted [NAME …]` plants a bug and strikes.
+"""Check that chaos runs catch deliberate bugs.
 
-Each bug goes into a copy of the tree, in which a short run must end with a violation. Some are of those that the
-simulator is tried with (`tests/mutants`); the others are in what the simulator does not have: library and fence.
+Each mutant is applied to a copy of the source, where a short run must report a violation. Some are shared with
+`tests/mutants`. The others affect the client library and fencing, which the simulator does not cover.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.e2e.cluster import environment
-from tests.mutants.catalog import MUTANTS
+from tests.mutants.catalog import MUTANTS as SIMULATOR_MUTANTS
 from tests.mutants.mutant import Mutant
 from tests.mutants.search import ROOT
 
@@ -38,7 +38,7 @@ OWN = (
         "    by_answer = read_ns + lease_ns * 998 // 1000",
         "by_request = sent_ns + (lease_ns + waited_ms * MS) * 15 // 10\n"
         "    by_answer = read_ns + lease_ns * 15 // 10",
-        "the library believes in its lease for half as long again",
+        "the library overestimates its lease by 50 %",
         "one holder",
     ),
     Mutant(
@@ -46,18 +46,19 @@ OWN = (
         "tests/chaos/ledger.py",
         "        await advance_mark_async(connection, key, token)\n",
         "",
-        "the programs write without the fence",
+        "clients write without fencing",
         "writes of one key went backwards",
     ),
 )
-PLANTED = (*(mutation for mutation in MUTANTS if mutation.name in SHARED), *OWN)
+BY_NAME = {mutant.name: mutant for mutant in SIMULATOR_MUTANTS}
+MUTANTS = (*(BY_NAME[name] for name in SHARED), *OWN)
 RUN_S = 600.0
 
 
 @contextlib.contextmanager
 def copy_of_the_tree() -> Iterator[Path]:
-    """A copy of all that a run is made of."""
-    with tempfile.TemporaryDirectory(prefix="planted-") as name:
+    """Yield a temporary copy of the source and tests."""
+    with tempfile.TemporaryDirectory(prefix="mutant-") as name:
         root = Path(name)
         for part in NEEDED:
             if (ROOT / part).is_dir():
@@ -67,8 +68,8 @@ def copy_of_the_tree() -> Iterator[Path]:
         yield root
 
 
-def struck(root: Path, seed: int, minutes: float) -> list[str]:
-    """The violations of a short run in a tree."""
+def violations_of(root: Path, seed: int, minutes: float) -> list[str]:
+    """Return the violations of a short run on the source under `root`."""
     words = ["--nodes", "3", "--short", "--seed", str(seed), "--minutes", str(minutes)]
     done = subprocess.run(
         [sys.executable, "-m", "tests.chaos", *words, "--folder", str(root / "run")],
@@ -81,29 +82,35 @@ def struck(root: Path, seed: int, minutes: float) -> list[str]:
     )
     report = root / "run" / "report.json"
     if not report.exists():
-        return [f"the run itself broke: {done.stderr.strip().splitlines()[-1]}"]
+        # A broken harness must not count as a caught mutant.
+        raise RuntimeError(f"the run exited with {done.returncode} and no report: {done.stderr[-2000:]}")
     found: list[str] = json.loads(report.read_text())["violations"]
     return found
 
 
 def main() -> int:
-    names = [mutation.name for mutation in PLANTED]
-    parser = argparse.ArgumentParser(prog="python -m tests.chaos.planted", description=__doc__)
+    names = [mutant.name for mutant in MUTANTS]
+    parser = argparse.ArgumentParser(prog="python -m tests.chaos.mutants", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(names))
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--minutes", type=float, default=1.0)
+    parser.add_argument("--check", action="store_true", help="only check that the mutants match the source")
     arguments = parser.parse_args()
+    if stale := [mutant.name for mutant in MUTANTS if not mutant.matches(ROOT)]:
+        sys.exit(f"the source has changed: update the text of {', '.join(stale)}")
+    if arguments.check:
+        return 0
     if unknown := set(arguments.names) - set(names):
-        parser.error(f"no such bug: {', '.join(sorted(unknown))}")
+        parser.error(f"unknown mutant: {', '.join(sorted(unknown))}")
     missed = 0
-    for mutation in PLANTED:
-        if arguments.names and mutation.name not in arguments.names:
+    for mutant in MUTANTS:
+        if arguments.names and mutant.name not in arguments.names:
             continue
         with copy_of_the_tree() as root:
-            mutation.apply(root)
-            found = struck(root, arguments.seed, arguments.minutes)
+            mutant.apply(root)
+            found = violations_of(root, arguments.seed, arguments.minutes)
         missed += not found
-        print(f"{mutation.name}: {mutation.why}: {found[0][:160] if found else 'not found'}", flush=True)
+        print(f"{mutant.name}: {mutant.why}: {found[0][:160] if found else 'SURVIVED'}", flush=True)
     return 1 if missed else 0
 
 

@@ -1,4 +1,4 @@
-"""The schedule: its seed alone decides it, and it never takes more states than the domain survives."""
+"""The schedule depends only on its seed, and never destroys the state of a majority."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_the_same_seed_is_the_same_schedule(nodes: int) -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_one_fault_of_a_round_at_most_ends_processes(nodes: int) -> None:
+def test_at_most_one_fault_per_round_ends_processes(nodes: int) -> None:
     for seed in range(50):
         for planned in rounds(Plan(seed, nodes), 50):
             lossy = [fault.kind for fault in planned.faults if fault.kind in LOSES_STATE]
@@ -35,7 +35,7 @@ def test_every_kind_of_fault_can_be_carried_out_and_comes_up() -> None:
     assert drawn == set(WEIGHTS)
 
 
-def test_a_short_run_has_the_telling_faults_first_and_none_that_lasts() -> None:
+def test_short_run_starts_with_the_important_faults_and_caps_their_length() -> None:
     planned = rounds(Plan(1, 3, longest_s=4.0, kinds=SHORT), 100)
     assert all(
         kind in {fault.kind for fault in one.faults} for kind, one in zip(SHORT, planned, strict=False)

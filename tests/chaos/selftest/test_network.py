@@ -1,4 +1,4 @@
-"""What is done to the wire reaches packets of standing connections and of new ones, one way or both."""
+"""Network faults affect established and new connections, in the chosen direction."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from tests.e2e.cluster import PROJECT
 
 PORT = 7000
 SOON_S = 0.3
-"""What is not there after so long was cut; what is there comes within a millisecond on a good wire."""
+"""A healthy link delivers within a millisecond, so a packet missing after this long was dropped."""
 PATIENCE_S = 20.0
 
 
 @pytest.fixture
-def wires() -> Iterator[Network]:
+def net() -> Iterator[Network]:
     need_chaos()
     with network(["a", "b"]) as made:
         yield made
@@ -38,7 +38,7 @@ def opened() -> Iterator[contextlib.ExitStack]:
 
 
 def socket_in(
-    wires: Network,
+    net: Network,
     machine: str,
     opened: contextlib.ExitStack,
     kind: socket.SocketKind = socket.SOCK_STREAM,
@@ -47,7 +47,7 @@ def socket_in(
     made: list[socket.socket] = []
 
     def make() -> None:
-        enter(wires.namespace(machine))
+        enter(net.namespace(machine))
         made.append(socket.socket(socket.AF_INET, kind))
 
     thread = threading.Thread(target=make)
@@ -61,19 +61,19 @@ def socket_in(
 class Pair:
     """A connection from a to b."""
 
-    def __init__(self, wires: Network, opened: contextlib.ExitStack) -> None:
-        listener = socket_in(wires, "b", opened)
-        listener.bind((wires.address("b"), PORT))
+    def __init__(self, net: Network, opened: contextlib.ExitStack) -> None:
+        listener = socket_in(net, "b", opened)
+        listener.bind((net.address("b"), PORT))
         listener.listen()
-        self.a = socket_in(wires, "a", opened)
-        self.a.connect((wires.address("b"), PORT))
+        self.a = socket_in(net, "a", opened)
+        self.a.connect((net.address("b"), PORT))
         accepted, _ = listener.accept()
         self.b = opened.enter_context(accepted)
         self.b.settimeout(PATIENCE_S)
 
 
 def arrives(source: socket.socket, target: socket.socket, within_s: float = PATIENCE_S) -> bool:
-    """Whether one more byte does."""
+    """Return whether one more byte arrives."""
     source.send(b".")
     target.settimeout(within_s)
     try:
@@ -82,12 +82,12 @@ def arrives(source: socket.socket, target: socket.socket, within_s: float = PATI
         return False
 
 
-def connects(wires: Network, opened: contextlib.ExitStack, source: str, target: str) -> bool:
-    """Whether a new connection reaches the other machine, where nobody listens: it is refused then."""
-    fresh = socket_in(wires, source, opened)
+def connects(net: Network, opened: contextlib.ExitStack, source: str, target: str) -> bool:
+    """Return whether a connection attempt reaches the other machine, which refuses it."""
+    fresh = socket_in(net, source, opened)
     fresh.settimeout(SOON_S)
     try:
-        fresh.connect((wires.address(target), PORT + 1))
+        fresh.connect((net.address(target), PORT + 1))
     except ConnectionRefusedError:
         return True
     except TimeoutError:
@@ -95,31 +95,31 @@ def connects(wires: Network, opened: contextlib.ExitStack, source: str, target: 
     raise AssertionError("somebody listens there")
 
 
-def test_a_cut_drops_what_stands_and_what_is_new_and_one_way_only(
-    wires: Network, opened: contextlib.ExitStack
+def test_cut_affects_old_and_new_connections_in_one_direction(
+    net: Network, opened: contextlib.ExitStack
 ) -> None:
-    pair = Pair(wires, opened)
+    pair = Pair(net, opened)
     assert arrives(pair.a, pair.b)
-    wires.rule([("a", "b")], CUT)
+    net.rule([("a", "b")], CUT)
     assert not arrives(pair.a, pair.b, SOON_S)
     assert arrives(pair.b, pair.a), "the other way is as it was"
-    assert not connects(wires, opened, "a", "b")
-    assert not connects(wires, opened, "b", "a"), "nor can it answer"
-    wires.rule([("a", "b")], CUT)
-    wires.mend([("a", "b")], CUT)
-    assert not connects(wires, opened, "a", "b"), "two have cut it, and one of them has mended it"
-    wires.mend([("a", "b")], CUT)
+    assert not connects(net, opened, "a", "b")
+    assert not connects(net, opened, "b", "a"), "nor can it answer"
+    net.rule([("a", "b")], CUT)
+    net.remove_rule([("a", "b")], CUT)
+    assert not connects(net, opened, "a", "b"), "one of two overlapping cuts remains"
+    net.remove_rule([("a", "b")], CUT)
     pair.b.settimeout(PATIENCE_S)
     assert pair.b.recv(1) == b".", "what was sent meanwhile comes after all"
-    assert connects(wires, opened, "a", "b")
+    assert connects(net, opened, "a", "b")
 
 
-def test_a_share_of_the_packets_is_lost(wires: Network, opened: contextlib.ExitStack) -> None:
-    wires.rule([("a", "b")], lost(50))
-    target = socket_in(wires, "b", opened, socket.SOCK_DGRAM)
-    target.bind((wires.address("b"), PORT))
-    source = socket_in(wires, "a", opened, socket.SOCK_DGRAM)
-    source.connect((wires.address("b"), PORT))
+def test_a_share_of_the_packets_is_lost(net: Network, opened: contextlib.ExitStack) -> None:
+    net.rule([("a", "b")], lost(50))
+    target = socket_in(net, "b", opened, socket.SOCK_DGRAM)
+    target.bind((net.address("b"), PORT))
+    source = socket_in(net, "a", opened, socket.SOCK_DGRAM)
+    source.connect((net.address("b"), PORT))
     for _ in range(400):
         source.send(b".")
     target.setblocking(False)
@@ -130,39 +130,39 @@ def test_a_share_of_the_packets_is_lost(wires: Network, opened: contextlib.ExitS
     assert 120 < count < 280
 
 
-def test_a_reset_ends_connections(wires: Network, opened: contextlib.ExitStack) -> None:
-    pair = Pair(wires, opened)
-    wires.rule([("a", "b")], RESET)
+def test_a_reset_ends_connections(net: Network, opened: contextlib.ExitStack) -> None:
+    pair = Pair(net, opened)
+    net.rule([("a", "b")], RESET)
     pair.a.send(b".")
     with pytest.raises(ConnectionResetError):
         pair.a.recv(1)
-    wires.mend([("a", "b")], RESET)
-    assert connects(wires, opened, "a", "b")
+    net.remove_rule([("a", "b")], RESET)
+    assert connects(net, opened, "a", "b")
 
 
-def test_a_slow_path_takes_its_time_one_way(wires: Network, opened: contextlib.ExitStack) -> None:
-    pair = Pair(wires, opened)
-    with forwarder_process(1, wires) as forwarder:
-        forwarder.set_path(wires.address("a"), wires.address("b"), delay_ms=200)
-        wires.slow([("a", "b")])
+def test_a_slow_path_takes_its_time_one_way(net: Network, opened: contextlib.ExitStack) -> None:
+    pair = Pair(net, opened)
+    with forwarder_process(1, net) as forwarder:
+        forwarder.set_path(net.address("a"), net.address("b"), delay_ms=200)
+        net.slow([("a", "b")])
         began = time.monotonic()
         assert arrives(pair.a, pair.b)
         assert time.monotonic() - began >= 0.2
         began = time.monotonic()
-        assert connects_slowly(wires, opened)
+        assert connects_slowly(net, opened)
         assert time.monotonic() - began >= 0.2
-        wires.quick([("a", "b")])
+        net.quick([("a", "b")])
     assert arrives(pair.a, pair.b), "it goes straight again, without the forwarder"
 
 
-def connects_slowly(wires: Network, opened: contextlib.ExitStack) -> bool:
-    fresh = socket_in(wires, "a", opened)
+def connects_slowly(net: Network, opened: contextlib.ExitStack) -> bool:
+    fresh = socket_in(net, "a", opened)
     with pytest.raises(ConnectionRefusedError):
-        fresh.connect((wires.address("b"), PORT + 1))
+        fresh.connect((net.address("b"), PORT + 1))
     return True
 
 
-def test_namespaces_of_a_run_that_was_killed_are_removed_by_the_next(wires: Network) -> None:
+def test_namespaces_of_a_run_that_was_killed_are_removed_by_the_next(net: Network) -> None:
     program = (
         "import os, signal\n"
         "from tests.chaos.network import Network\n"
@@ -180,5 +180,5 @@ def test_namespaces_of_a_run_that_was_killed_are_removed_by_the_next(wires: Netw
     with network(["c"]) as other:
         assert not left.exists()
         assert Path("/run/netns", other.namespace("c")).exists()
-        assert Path("/run/netns", wires.namespace("a")).exists(), "those of runs that live stay"
+        assert Path("/run/netns", net.namespace("a")).exists(), "those of runs that live stay"
     assert not Path("/run/netns", other.namespace("c")).exists()

@@ -29,7 +29,7 @@ def sent(path: Path, count: int = 500, every_s: float = 0.001) -> list[tuple[flo
     return found
 
 
-def test_an_unnamed_path_is_straight() -> None:
+def test_unconfigured_path_has_no_delay() -> None:
     forwarder = Forwarder(Random(1))
     forwarder.set_path(A, B, Path(delay_s=1))
     forwarder.take(packet(1, C, B), 5.0)
@@ -43,7 +43,7 @@ def test_a_delay_with_jitter_keeps_the_order() -> None:
     assert all(0.009 < at - number * 0.001 < 0.2 for at, number in arrived)
 
 
-def test_packets_overtake_each_other_and_come_twice_where_told_so() -> None:
+def test_packets_can_be_reordered_and_duplicated() -> None:
     numbers = [number for _, number in sent(Path(0.05, 0.04, in_order=False, twice=0.1))]
     assert numbers != sorted(numbers)
     assert set(numbers) == set(range(500))
@@ -60,5 +60,5 @@ def test_a_narrow_path_takes_its_time_and_drops_what_does_not_fit() -> None:
     assert [number for _, number in arrived] == sorted(number for _, number in arrived)
 
 
-def test_what_is_under_way_is_bounded() -> None:
+def test_packets_in_flight_are_bounded() -> None:
     assert len(sent(Path(delay_s=1000), count=WAITING_MAX + 100)) == WAITING_MAX

@@ -1,4 +1,4 @@
-"""A run says what was under way while nobody was served for long."""
+"""A report shows the faults around each long outage."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ def report(*gaps: LongGap) -> Report:
     )
 
 
-def test_a_long_time_without_a_grant_is_printed_with_what_was_struck_then() -> None:
+def test_long_gap_is_printed_with_its_faults() -> None:
     told = report(LongGap(7.25, 60.5, ["   58.000 isolated leader"]), LongGap(2.0, 90.0, ["   89.000 kill"]))
     lines = told.text().splitlines()
-    at = lines.index("  7.25 s from second 60.50 on, of which the log says:")
+    at = lines.index("  7.25 s from second 60.50 on:")
     assert lines[at + 1] == "       58.000 isolated leader"
     assert not any("kill" in line for line in lines)
 
 
-def test_a_run_that_says_nothing_new_is_not_kept() -> None:
-    assert not report(LongGap(2.9, 1.0, [])).telling
-    assert report(LongGap(3.1, 1.0, [])).telling
+def test_uneventful_run_is_not_kept() -> None:
+    assert not report(LongGap(2.9, 1.0, [])).noteworthy
+    assert report(LongGap(3.1, 1.0, [])).noteworthy
     broken = report()
     broken.violations.append("one holder")
-    assert broken.telling
+    assert broken.noteworthy

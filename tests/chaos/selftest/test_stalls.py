@@ -1,4 +1,4 @@
-"""Stalls are seen by whoever wakes late."""
+"""Detection of host stalls."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ print(stalls.longest_s)
 """
 
 
-def test_a_process_that_stood_still_sees_it() -> None:
+def test_paused_process_detects_its_stall() -> None:
     process = subprocess.Popen(
         [sys.executable, "-c", PROGRAM],
         cwd=PROJECT,
@@ -41,7 +41,7 @@ def test_a_process_that_stood_still_sees_it() -> None:
     assert float(said) > STALL_S
 
 
-def test_only_what_lies_within_a_time_counts() -> None:
+def test_only_the_overlap_with_an_interval_counts() -> None:
     stalls = Stalls()
     stalls.seen = [(10.0, 2.0), (20.0, 1.0)]
     assert stalls.within(11.0, 30.0) == 2.0

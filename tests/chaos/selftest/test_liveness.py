@@ -11,13 +11,13 @@ def everybody(_one: str, _other: str = "") -> bool:
     return True
 
 
-def test_more_than_half_of_the_places_have_to_be_fit() -> None:
+def test_majority_must_be_healthy() -> None:
     assert majority(FIVE[:3], 5, everybody, everybody)
     assert not majority(FIVE[:2], 5, everybody, everybody)
     assert majority(FIVE[:2], 3, everybody, everybody)
 
 
-def test_each_of_them_reaches_each_other_one() -> None:
+def test_majority_must_be_fully_connected() -> None:
     assert not majority(FIVE[:3], 5, lambda one, other: {one, other} != {"a", "b"}, everybody)
     assert majority(FIVE[:4], 5, lambda one, other: {one, other} != {"a", "b"}, everybody)
     halves = ({"a", "b"}, {"c", "d", "e"})
@@ -26,12 +26,12 @@ def test_each_of_them_reaches_each_other_one() -> None:
     assert not majority(FIVE, 5, lambda one, other: (one, other) in chain, everybody)
 
 
-def test_clients_reach_them() -> None:
+def test_majority_must_be_reachable_by_clients() -> None:
     assert majority(FIVE, 5, everybody, lambda node: node in "abc")
     assert not majority(FIVE, 5, everybody, lambda node: node in "ab")
 
 
-def test_they_reach_the_leader_unless_it_has_lost_its_majority() -> None:
+def test_leader_must_be_reachable_unless_it_has_lost_its_majority() -> None:
     def reached(node: str) -> bool:
         return node != "a"
 
@@ -42,7 +42,7 @@ def test_they_reach_the_leader_unless_it_has_lost_its_majority() -> None:
     assert majority(FIVE[1:], 5, everybody, reached, leader="a"), "it is not fit: another will be elected"
 
 
-def test_only_what_lies_within_such_a_time_is_a_gap() -> None:
+def test_gaps_count_only_while_a_majority_could_serve() -> None:
     timeline = Timeline()
     timeline.note(10, True)
     timeline.note(12, True)

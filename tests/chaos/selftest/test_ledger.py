@@ -1,4 +1,4 @@
-"""What the database says: the fence holds against who is late, and the judge finds what breaks it."""
+"""Fencing refuses a late writer, and the database check detects each kind of violation."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from tests.chaos import ledger
-from tests.chaos.ledger import Books, Write
+from tests.chaos.ledger import Contents, Write
 from tests.fencing.conftest import postgres
 from tests.fencing.postgres import Postgres
 from ticketing.fencing import StaleTokenError
@@ -20,10 +20,10 @@ GOOD = [Write("a", 10, "c1", 1), Write("b", 12, "c1", 1), Write("a", 10, "c1", 2
 def verdict(writes: list[Write]) -> list[str]:
     stock = {key: sum(write.key == key for write in writes) for key in ("a", "b")}
     marks = {key: max(write.token for write in writes if write.key == key) for key in ("a", "b")}
-    return ledger.judge(Books(writes, stock, marks), OWNERS)
+    return ledger.violations(Contents(writes, stock, marks), OWNERS)
 
 
-def test_writes_in_turn_are_fine() -> None:
+def test_sequential_writes_are_valid() -> None:
     assert verdict(GOOD) == []
 
 
@@ -42,7 +42,7 @@ def test_each_breach_is_found(writes: list[Write], found: str) -> None:
 
 
 def test_marks_and_stock_have_to_agree_with_the_writes() -> None:
-    faults = ledger.judge(Books(GOOD, {"a": 3, "b": 2}, {"a": 10, "b": 12}), OWNERS)
+    faults = ledger.violations(Contents(GOOD, {"a": 3, "b": 2}, {"a": 10, "b": 12}), OWNERS)
     assert len(faults) == 2
     assert "marks" in faults[0]
     assert "stock" in faults[1]
@@ -59,11 +59,11 @@ async def test_a_late_writer_changes_nothing(postgres: Postgres) -> None:
         with pytest.raises(StaleTokenError):
             await ledger.sell(connection, "a", 10, "c1")
         await ledger.sell(connection, "b", 12, "c1")
-    books = ledger.read(dsn)
-    assert [(write.key, write.token, write.sold) for write in books.writes] == [
+    contents = ledger.read(dsn)
+    assert [(write.key, write.token, write.sold) for write in contents.writes] == [
         ("a", 10, 1),
         ("a", 10, 2),
         ("a", 11, 3),
         ("b", 12, 1),
     ]
-    assert ledger.judge(books, OWNERS) == []
+    assert ledger.violations(contents, OWNERS) == []
