@@ -1,1 +1,1 @@
-"""Benchmarks: each a command (`python -m benchmarks.<name>`). They print figures and never judge."""
+"""Benchmarks, each run as `python -m benchmarks.<name>`. See docs/performance.md."""

@@ -1,9 +1,7 @@
-"""`ticketing acquire` as a whole process, against `python -c 'import typer'` and a bare interpreter.
+"""Compare the run time of `ticketing acquire` with `import typer` and with a bare interpreter.
 
-On a cluster of three node processes on this machine. The commands take turns, so that whatever else the machine does
-meets all of them alike. The bytecode is cached, as it is for installed programs, whatever the environment says.
-
-The goal: at most 1.3 times `import typer`, plus one round trip (an acquire on a session that stands already).
+The commands alternate against a local three-node cluster, so background load affects all alike. Bytecode is cached,
+as in an installed package. The goal is at most 1.3 times `import typer`, plus one round trip.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarks.figures import percentile, table
+from benchmarks.tables import percentile, table
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.client import TicketBroker
 from ticketing.inputs.client_file import Access, read_client_file
@@ -35,7 +33,7 @@ def run_once(words: list[str], environment: dict[str, str]) -> float:
 
 
 async def round_trips(access: Access) -> list[float]:
-    """Acquires on a session that stands."""
+    """Time acquires on an established session."""
     found = []
     async with TicketBroker(list(access.addrs), token=access.token) as broker:
         assert await broker.wait_ready(10)

@@ -1,8 +1,7 @@
-"""What an acquire and its release cost the client: ours beside the published 0.3.0, on the same server.
+"""Compare this client's cost per acquire and release with the published 0.3.0 client's.
 
-Both run in a process of their own, take turns, and do the same number of pairs each turn; of a pair of turns the
-ratio is taken, and of all ratios the median. So a machine that others use as well changes both alike. The published
-package comes from the package index into a folder that is thrown away (`--published` names one that has it).
+Each runs in its own process against the same server. They alternate, and the result is the median ratio of adjacent
+samples. The published package is installed into a temporary folder unless `--published` is given.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from types import TracebackType
 from typing import NamedTuple
 
 from benchmarks.cluster import BenchCluster
-from benchmarks.figures import table
+from benchmarks.tables import table
 
 PUBLISHED = "ticketing==0.3.0"
 JOB = Path(__file__).with_name("client_job.py")
 
 
-class Turn(NamedTuple):
-    """What one turn of one client took."""
+class Sample(NamedTuple):
+    """One measurement of one client."""
 
     cpu_ns: int
     took_ns: int
@@ -41,7 +40,7 @@ class Turn(NamedTuple):
 
 
 class Client:
-    """A child process with one broker; leaving the context ends it."""
+    """A context manager for a child process with one broker."""
 
     def __init__(self, name: str, cluster: BenchCluster, folder: Path | None) -> None:
         environment = dict(os.environ)
@@ -52,7 +51,7 @@ class Client:
             command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 
-    def turn(self, workers: int, pairs: int) -> Turn:
+    def sample(self, workers: int, pairs: int) -> Sample:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{workers} {pairs}\n")
@@ -60,7 +59,7 @@ class Client:
         line = self._process.stdout.readline()
         if not line:
             raise RuntimeError(f"a client ended with status {self._process.wait()}")
-        return Turn(*(int(word) for word in line.split()))
+        return Sample(*(int(word) for word in line.split()))
 
     def __enter__(self) -> Client:
         return self
@@ -71,29 +70,29 @@ class Client:
         self._process.communicate(timeout=20)
 
 
-def measure(ours: Client, published: Client, workers: int, pairs: int, turns: int) -> list[str]:
+def measure(ours: Client, published: Client, workers: int, pairs: int, samples: int) -> list[str]:
     each = max(1, pairs // workers)
     for client in (ours, published):
-        client.turn(workers, each)  # to warm up
+        client.sample(workers, each)  # to warm up
     mine, theirs = [], []
-    for number in range(turns):
-        # Who goes first changes as well.
+    for number in range(samples):
+        # Alternate which client goes first.
         for which in ("mine", "theirs") if number % 2 else ("theirs", "mine"):
             if which == "mine":
-                mine.append(ours.turn(workers, each))
+                mine.append(ours.sample(workers, each))
             else:
-                theirs.append(published.turn(workers, each))
+                theirs.append(published.sample(workers, each))
     ratios = [one.cpu_ns / other.cpu_ns for one, other in zip(mine, theirs, strict=True)]
     rates = [one.rate / other.rate for one, other in zip(mine, theirs, strict=True)]
     low, _, high = statistics.quantiles(ratios, n=4)
     return [
         str(workers),
-        f"{statistics.median(turn.cpu_us for turn in mine):.1f}",
-        f"{statistics.median(turn.cpu_us for turn in theirs):.1f}",
+        f"{statistics.median(sample.cpu_us for sample in mine):.1f}",
+        f"{statistics.median(sample.cpu_us for sample in theirs):.1f}",
         f"{statistics.median(ratios):.3f}",
         f"{low:.3f}..{high:.3f}",
-        f"{statistics.median(turn.rate for turn in mine):,.0f}",
-        f"{statistics.median(turn.rate for turn in theirs):,.0f}",
+        f"{statistics.median(sample.rate for sample in mine):,.0f}",
+        f"{statistics.median(sample.rate for sample in theirs):,.0f}",
         f"{statistics.median(rates):.3f}",
     ]
 
@@ -107,8 +106,8 @@ def install(folder: Path) -> Path:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--workers", type=int, nargs="*", default=[1, 16, 64])
-    parser.add_argument("--pairs", type=int, default=1000, help="in one turn, all workers together")
-    parser.add_argument("--turns", type=int, default=31, help="of each client")
+    parser.add_argument("--pairs", type=int, default=1000, help="per sample, all workers together")
+    parser.add_argument("--samples", "--turns", type=int, default=31, help="per client")
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--published", type=Path, help="a folder with the published package")
     arguments = parser.parse_args()
@@ -116,7 +115,7 @@ def main() -> None:
         folder = arguments.published or install(Path(temporary))
         with Client("ours", cluster, None) as ours, Client("published", cluster, folder) as published:
             rows = [
-                measure(ours, published, workers, arguments.pairs, arguments.turns)
+                measure(ours, published, workers, arguments.pairs, arguments.samples)
                 for workers in arguments.workers
             ]
     header = [

@@ -1,8 +1,8 @@
-"""One client for `benchmarks.client`, in a process of its own. Run as a file, so that PYTHONPATH decides whose it is.
+"""The client process of `benchmarks.client`. It runs as a file, so that PYTHONPATH selects the library.
 
-Arguments: `ours` or `published`, token, addresses. Each line of its input is `<workers> <pairs a worker>`; each line
-of its output what that took: CPU nanoseconds of this process, nanoseconds, pairs. With `timed` behind these two numbers
-each pair is timed, and a fourth number is their median in nanoseconds.
+Arguments: `ours` or `published`, the client token, addresses. Each input line is `<workers> <pairs per worker>`.
+Each output line is CPU nanoseconds, elapsed nanoseconds and pairs. Appending `timed` to the input adds the median
+nanoseconds per pair.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ async def timed_work(
 
 async def serve(client: str, token: str, addresses: list[str]) -> None:
     broker_type = importlib.import_module("ticketing" if client == "ours" else "saro_ticketing").TicketBroker
-    # The published client waits for ever where ours is asked for the longest wait, and knows no budget.
+    # The published client has no `min_work_budget` argument.
     arguments = (255, LEASE_S, 2) if client == "ours" else (255, LEASE_S)
     broker = broker_type(addresses, token=token)
     if not await broker.wait_ready(10):

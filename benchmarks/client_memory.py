@@ -1,8 +1,7 @@
-"""Whether the client's memory stays flat: a million acquires, each on a key that was never used before.
+"""Check that the client's memory stays flat over a million acquires of distinct keys.
 
-64 workers on one broker against a standalone node. Told are the resident memory of the client's process and the
-blocks that Python has allocated, every tenth of the way. Exit status 1 where one of them grew from the first tenth
-to the last by more than 1 % and more than 1 MiB, or 1,000 blocks.
+64 workers share one broker against a standalone node. Resident memory and allocated blocks are printed ten times.
+Exits 1 if either grew after the first reading by more than 1 % and more than 1 MiB or 1,000 blocks.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ import time
 from pathlib import Path
 
 from benchmarks.cluster import BenchCluster
-from benchmarks.figures import table
+from benchmarks.tables import table
 from ticketing.client import TicketBroker
 
 WORKERS = 64
@@ -37,7 +36,7 @@ async def work(broker: TicketBroker, first: int, count: int) -> None:
 
 
 async def run(cluster: BenchCluster, acquires: int) -> tuple[list[list[str]], bool]:
-    rows, figures = [], []
+    rows, stats = [], []
     each = acquires // 10 // WORKERS
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         await broker.wait_ready(10)
@@ -49,11 +48,11 @@ async def run(cluster: BenchCluster, acquires: int) -> tuple[list[list[str]], bo
             took = time.perf_counter() - began
             gc.collect()
             resident, blocks = resident_bytes(), sys.getallocatedblocks()
-            figures.append((resident, blocks))
+            stats.append((resident, blocks))
             rate = each * WORKERS / took
             done = each * WORKERS * (tenth + 1)
             rows.append([f"{done:,}", f"{resident / MIB:.2f}", f"{blocks:,}", f"{rate:,.0f}"])
-    (first, first_blocks), (last, last_blocks) = figures[0], figures[-1]
+    (first, first_blocks), (last, last_blocks) = stats[0], stats[-1]
     flat = last - first <= max(first // 100, MIB) and last_blocks - first_blocks <= max(
         first_blocks // 100, 1000
     )

@@ -1,4 +1,4 @@
-"""A throw-away cluster for a benchmark, and what its node processes cost."""
+"""A temporary cluster for benchmarks, and the CPU time of its nodes."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Systems side by side: `python -m benchmarks.compare ours`, or `single replicated open` for all of them.
+"""Compare lock services side by side, for example `python -m benchmarks.compare single replicated open`.
 
-Acts: `ours` (the product and the reference servers), `single` (the same, with Redis and dflockd), `replicated` (three
-nodes: the product, etcd, ZooKeeper, PySyncObj), `open` (open loop; needs the closed-loop figures of the others in the
-results). Client and all servers share the machine's cores; nothing is pinned. Each figure of each round is kept in
-the results; medians are shown.
+Suites: `ours` (Ticketing and the reference servers), `single` (adds Redis and dflockd), `replicated` (three nodes
+of Ticketing, etcd, ZooKeeper and PySyncObj), `compiled`, and `open` (open loop, at rates taken from earlier
+closed-loop results). Every round is saved, and medians are printed.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks import plan
-from benchmarks.figures import table
-from benchmarks.load.figures import Figures
 from benchmarks.load.process import LoadProcess
+from benchmarks.load.stats import RunStats
 from benchmarks.peers import MissingError, install
-from benchmarks.plan import Act, Entrant, Workload
+from benchmarks.plan import Subject, Suite, Workload
 from benchmarks.published import TOOLS, published_client
 from benchmarks.results import Results
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import System
+from benchmarks.tables import table
 
 WARM_UP_S = 0.2
 OPEN_WARM_UP_S = 0.5
@@ -35,18 +34,18 @@ IDLE_S = 2.0
 OPEN = "open"
 
 
-class Stage:
-    """The running systems of an act, with a connected client process for each entrant."""
+class Testbed:
+    """The running systems of a suite, with one connected client process per subject."""
 
-    def __init__(self, entrants: Sequence[Entrant], stack: contextlib.ExitStack) -> None:
+    def __init__(self, subjects: Sequence[Subject], stack: contextlib.ExitStack) -> None:
         self.systems: dict[str, System] = {}
-        self.loads: dict[Entrant, LoadProcess] = {}
-        self.failed: dict[Entrant, str] = {}
-        """Entrants whose client has ended, and why. The others go on; the whole ends with an error."""
+        self.loads: dict[Subject, LoadProcess] = {}
+        self.failed: dict[Subject, str] = {}
+        """The error of each failed subject. The others continue, and the command fails at the end."""
         published = {"published": str(published_client())}
-        for name in dict.fromkeys(one.system for one in entrants):
+        for name in dict.fromkeys(one.system for one in subjects):
             self.systems[name] = stack.enter_context(plan.SYSTEMS[name]())
-        for one in entrants:
+        for one in subjects:
             load = LoadProcess(
                 self.systems[one.system],
                 plan.CLIENTS[one.system][one.client],
@@ -60,8 +59,8 @@ class Stage:
             if warm_up_s:
                 load.closed(WARMING_WORKERS, WARMING_WORKERS, warm_up_s, 0.0)
 
-    def run(self, one: Entrant, job: Callable[[LoadProcess], Figures]) -> Figures | None:
-        """The figures of a job; None where it fails, as all further ones of that entrant will."""
+    def run(self, one: Subject, job: Callable[[LoadProcess], RunStats]) -> RunStats | None:
+        """Run a job. Return None if this subject fails now or has failed before."""
         if one in self.failed:
             return None
         try:
@@ -72,7 +71,7 @@ class Stage:
             return None
 
     def idle_share(self) -> float:
-        """The share of one core that all systems together take while nobody asks."""
+        """Return the share of one core that all systems use together while idle."""
         pids = [pid for system in self.systems.values() for pid in system.pids()]
         before = cpu_ns(pids)
         time.sleep(IDLE_S)
@@ -80,91 +79,93 @@ class Stage:
 
 
 @contextlib.contextmanager
-def staged(entrants: Sequence[Entrant]) -> Iterator[Stage]:
+def running_testbed(subjects: Sequence[Subject]) -> Iterator[Testbed]:
     with contextlib.ExitStack() as stack:
-        yield Stage(entrants, stack)
+        yield Testbed(subjects, stack)
 
 
-def run_act(
-    act: Act, results: Results, rounds: int, seconds: float, say: Callable[[str], None]
-) -> dict[Entrant, str]:
-    """Every workload of the act in each round; who failed, and how."""
-    results.forget(act.name)
-    with staged(act.entrants()) as stage:
-        share = stage.idle_share()
-        results.note(act.name, {name: one.version() for name, one in stage.systems.items()}, share)
-        say(f"{act.name}: {len(stage.systems)} systems, idle {share:.1%} of a core together")
+def run_suite(
+    suite: Suite, results: Results, rounds: int, seconds: float, say: Callable[[str], None]
+) -> dict[Subject, str]:
+    """Run every workload of a suite in each round, and return the failures."""
+    results.forget(suite.name)
+    with running_testbed(suite.subjects()) as testbed:
+        share = testbed.idle_share()
+        results.note(suite.name, {name: one.version() for name, one in testbed.systems.items()}, share)
+        say(f"{suite.name}: {len(testbed.systems)} systems, idle {share:.1%} of a core together")
         for number in range(rounds):
-            for workload in act.workloads:
-                for one in in_turn(workload.entrants, number):
-                    figures = stage.run(one, partial(run_workload, workload=workload, seconds=seconds))
-                    if figures is None:
+            for workload in suite.workloads:
+                for one in alternating(workload.subjects, number):
+                    stats = testbed.run(one, partial(run_workload, workload=workload, seconds=seconds))
+                    if stats is None:
                         continue
-                    results.add_run(act.name, workload.name, *one, number, figures)
+                    results.add_run(suite.name, workload.name, *one, number, stats)
                     say(
-                        f"  {number + 1}/{rounds} {workload.name:10} {one.system:16} {one.client:16} {told(figures)}"
+                        f"  {number + 1}/{rounds} {workload.name:10} {one.system:16} {one.client:16} {describe(stats)}"
                     )
-        return stage.failed
+        return testbed.failed
 
 
-def run_workload(load: LoadProcess, workload: Workload, seconds: float) -> Figures:
+def run_workload(load: LoadProcess, workload: Workload, seconds: float) -> RunStats:
     if workload.keys:
         return load.closed(workload.workers, workload.keys, seconds, WARM_UP_S)
-    return load.burst(workload.workers, plan.HEADLINE_KEYS)
+    return load.burst(workload.workers, plan.BURST_KEYS)
 
 
 def run_open(
-    entrants: Sequence[Entrant], results: Results, rounds: int, seconds: float, say: Callable[[str], None]
-) -> dict[Entrant, str]:
-    """Every rate in each round; who failed, and how."""
+    subjects: Sequence[Subject], results: Results, rounds: int, seconds: float, say: Callable[[str], None]
+) -> dict[Subject, str]:
+    """Run every open-loop rate in each round, and return the failures."""
     results.forget(OPEN)
-    with staged(entrants) as stage:
-        results.note(OPEN, {name: one.version() for name, one in stage.systems.items()}, stage.idle_share())
+    with running_testbed(subjects) as testbed:
+        results.note(
+            OPEN, {name: one.version() for name, one in testbed.systems.items()}, testbed.idle_share()
+        )
         for number in range(rounds):
             for share in plan.OPEN_SHARES:
-                for one in in_turn(entrants, number):
+                for one in alternating(subjects, number):
                     closed = results.median_of(("replicated", "single", "ours"), plan.OWN_64, one, "rate")
                     if closed is None:
-                        raise SystemExit(f"no closed-loop figure of {one}: run the act that has it first")
+                        raise SystemExit(f"no closed-loop result for {one}: run its suite first")
                     rate = closed * share / 100
-                    figures = stage.run(one, partial(run_rate, rate=rate, seconds=seconds))
-                    if figures is None:
+                    stats = testbed.run(one, partial(run_rate, rate=rate, seconds=seconds))
+                    if stats is None:
                         continue
-                    results.add_run(OPEN, f"open-{share}", *one, number, figures, rate)
+                    results.add_run(OPEN, f"open-{share}", *one, number, stats, rate)
                     say(
-                        f"  {number + 1}/{rounds} open {share} %  {one.system:16} {one.client:16} {told(figures)}"
+                        f"  {number + 1}/{rounds} open {share} %  {one.system:16} {one.client:16} {describe(stats)}"
                     )
-        return stage.failed
+        return testbed.failed
 
 
-def run_rate(load: LoadProcess, rate: float, seconds: float) -> Figures:
+def run_rate(load: LoadProcess, rate: float, seconds: float) -> RunStats:
     return load.open(rate, seconds, OPEN_WARM_UP_S)
 
 
-def in_turn(entrants: Sequence[Entrant], number: int) -> list[Entrant]:
-    """Who goes first changes from round to round."""
-    return list(entrants) if number % 2 == 0 else list(reversed(entrants))
+def alternating(subjects: Sequence[Subject], number: int) -> list[Subject]:
+    """Alternate the order of the subjects between rounds."""
+    return list(subjects) if number % 2 == 0 else list(reversed(subjects))
 
 
-def told(figures: Figures) -> str:
+def describe(stats: RunStats) -> str:
     return (
-        f"{figures['rate']:>10,.0f}/s  p50 {figures['p50_us']:>9,.0f} µs  p99 {figures['p99_us']:>9,.0f} µs"
-        f"  server {figures['server_cpu_us']:>7.1f} µs/pair  client {figures['client_cpu_us']:>6.1f}"
+        f"{stats['rate']:>10,.0f}/s  p50 {stats['p50_us']:>9,.0f} µs  p99 {stats['p99_us']:>9,.0f} µs"
+        f"  server {stats['server_cpu_us']:>7.1f} µs/pair  client {stats['client_cpu_us']:>6.1f}"
     )
 
 
-def summary(results: Results, act: str) -> str:
-    """Medians of an act, for the terminal."""
+def summary(results: Results, suite: str) -> str:
+    """Format the medians of a suite."""
     rows = []
     seen = {
         (one["workload"], one["system"], one["client"]): None
         for one in results.facts["runs"]
-        if one["act"] == act
+        if one["act"] == suite
     }
     for workload, system, client in seen:
-        runs = list(results.runs(act, workload, Entrant(system, client)).values())
+        runs = list(results.runs(suite, workload, Subject(system, client)).values())
 
-        def median(name: str, runs: list[Figures] = runs) -> float:
+        def median(name: str, runs: list[RunStats] = runs) -> float:
             return statistics.median(float(run[name]) for run in runs)  # type: ignore[literal-required]
 
         rows.append(
@@ -192,17 +193,17 @@ def summary(results: Results, act: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("acts", nargs="+", choices=[*plan.ACTS, OPEN])
+    parser.add_argument("suites", nargs="+", choices=[*plan.SUITES, OPEN])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.0, help="measured time of each closed-loop run")
-    parser.add_argument("--open-seconds", type=float, default=2.0, help="and of each open-loop run")
+    parser.add_argument("--open-seconds", type=float, default=2.0, help="measured time of each open-loop run")
     parser.add_argument("--open-rounds", type=int, default=2)
     parser.add_argument(
         "--without", nargs="*", default=[], choices=list(plan.SYSTEMS), help="systems to leave out"
     )
     parser.add_argument("--results", type=Path, default=TOOLS / "results.json", help="the file to add to")
     arguments = parser.parse_args()
-    if set(arguments.acts) != {"ours"}:
+    if set(arguments.suites) != {"ours"}:
         try:
             install(without=arguments.without)
         except MissingError as missing:
@@ -211,15 +212,15 @@ def main() -> None:
     def say(line: str) -> None:
         print(line, flush=True)
 
-    failed: dict[Entrant, str] = {}
-    for name in arguments.acts:
+    failed: dict[Subject, str] = {}
+    for name in arguments.suites:
         with Results.extend(arguments.results) as results:
             if name == OPEN:
-                entrants = [one for one in plan.OPEN_ENTRANTS if one.system not in arguments.without]
-                failed |= run_open(entrants, results, arguments.open_rounds, arguments.open_seconds, say)
+                subjects = [one for one in plan.OPEN_SUBJECTS if one.system not in arguments.without]
+                failed |= run_open(subjects, results, arguments.open_rounds, arguments.open_seconds, say)
             else:
-                act = plan.ACTS[name].without(arguments.without)
-                failed |= run_act(act, results, arguments.rounds, arguments.seconds, say)
+                suite = plan.SUITES[name].without(arguments.without)
+                failed |= run_suite(suite, results, arguments.rounds, arguments.seconds, say)
         print(summary(results, name))
     if failed:
         sys.exit("\n".join(f"{one.system}, {one.client}: {why}" for one, why in failed.items()))

@@ -1,7 +1,6 @@
-"""The dashboard's cost: its own CPU at many held locks, and what it adds to the leader's.
+"""Measure the CPU use of `ticketing top`, and the load that it adds to the leader.
 
-`python -m benchmarks.dashboard` holds 100,000 locks and a queue of 1,000 on one key of a fresh cluster, measures the
-leader's CPU without a dashboard, opens `ticketing top` on a terminal of its own, and measures both again.
+The cluster holds 100,000 locks and one queue of 1,000. The leader is measured without and with the dashboard.
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.cluster import BenchCluster
-from benchmarks.figures import table
 from benchmarks.rawclient import connect_to_leader, frames, owner
+from benchmarks.tables import table
 from ticketing.admin.client import AdminAccess, ask_all
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.protocol.decoder import Reply
@@ -38,7 +37,7 @@ ROWS, COLUMNS = 40, 120
 
 
 async def hold(cluster: BenchCluster, locks: int) -> None:
-    """Acquires so many keys, and queues behind the first; returns when all of it stands. Sessions stay open."""
+    """Acquire the keys and queue behind the first one. The sessions stay open."""
     session = await connect_to_leader(cluster.addresses, cluster.token)
     done = asyncio.get_running_loop().create_future()
     granted = sent = 0
@@ -67,7 +66,7 @@ async def hold(cluster: BenchCluster, locks: int) -> None:
 
 
 def leader_pid(cluster: BenchCluster) -> int:
-    """Of the node that serves."""
+    """Return the leader's process id."""
     facts = read_admin_file(Path(cluster.view["admin_config"]))
     answers = ask_all(AdminAccess(facts.nodes, facts.token, facts.tls), "/v1/status")
     place = next(answer.place for answer in answers if answer.facts is not None and answer.facts["serving"])
@@ -76,7 +75,7 @@ def leader_pid(cluster: BenchCluster) -> int:
 
 @contextlib.contextmanager
 def dashboard(cluster: BenchCluster, locks: int, *options: str) -> Iterator[int]:
-    """`ticketing top` on a terminal whose other end reads; its process id."""
+    """Run `ticketing top` on a drained pseudo-terminal, and yield its process id."""
     master, slave = pty.openpty()
     fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
     command = [sys.executable, "-m", "ticketing", "top", "--config", cluster.view["config"], *options]
@@ -100,7 +99,7 @@ def dashboard(cluster: BenchCluster, locks: int, *options: str) -> Iterator[int]
     threading.Thread(target=drain, daemon=True).start()
     try:
         yield process.pid
-        # A dashboard that shows nothing would cost nothing.
+        # Make sure that the dashboard was really running and drawing.
         assert process.poll() is None
         assert f"{locks:,}".encode() in drawn
         assert b"seat/" in drawn
@@ -111,7 +110,7 @@ def dashboard(cluster: BenchCluster, locks: int, *options: str) -> Iterator[int]
 
 
 def cpu_ns(pid: int) -> int:
-    """What all threads of a process have used, by the scheduler's own clock: counting by ticks misses short bursts."""
+    """Return the scheduler's CPU time for all threads of a process. Tick counts would miss short bursts."""
     return sum(int(file.read_text().split()[0]) for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
 

@@ -1,9 +1,8 @@
-"""Failover: a new acquire every 10 ms while the leader goes away; how long nobody is granted anything.
+"""Measure the longest gap between grants while the leader fails, with one acquire every 10 ms.
 
-A fresh cluster of three a trial. The leader's process is killed; or told to stop (SIGTERM); or its host is cut off:
-every node on a host of its own (network namespaces, TLS as `ticketing init --tls` makes it), and the cable of the
-leader's is pulled, so that nothing is refused and nothing is answered. `--systems` names others whose leader is killed
-as well, asked by their own client. The outage is the longest time between two grants around the strike.
+Each trial uses a new three-node cluster. The leader is killed, stopped with SIGTERM, or cut off. For a cut, each
+node runs with TLS in its own network namespace, and the leader's link goes silent. `--systems` also kills the
+leaders of other systems, measured with their own clients.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import plan
-from benchmarks.figures import percentile, table
 from benchmarks.load.outage import Outage
 from benchmarks.load.process import LoadProcess
 from benchmarks.published import published_client
 from benchmarks.results import Results
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesTls
 from benchmarks.systems.system import System
+from benchmarks.tables import percentile, table
 from tests.operations.namespaces import Network, network
 
 CLIENTS = {
@@ -44,26 +43,26 @@ def signalled(number: int, client: str) -> Outage:
     """One trial on loopback."""
     with ThreeNodes() as cluster, load(cluster, client) as callers:
 
-        def strike(leader: str | None) -> None:
+        def inject(leader: str | None) -> None:
             assert leader is not None
             os.kill(cluster.processes[leader].pid, number)
 
-        return callers.outage(strike)
+        return callers.outage(inject)
 
 
 def cut_off(wire: Network, client: str) -> Outage:
-    """One trial on hosts of their own; the cable is put back afterwards."""
+    """Run one trial in network namespaces, and restore the link afterwards."""
     prefix = tuple(wire.prefix(OPERATOR))
     with ThreeNodesTls(HOSTS, wire.prefix) as cluster, load(cluster, client, prefix) as callers:
         cut: list[str] = []
 
-        def strike(leader: str | None) -> None:
+        def inject(leader: str | None) -> None:
             assert leader is not None
             cut.append(leader.rpartition(":")[0])
             wire.cut(cut[0])
 
         try:
-            return callers.outage(strike)
+            return callers.outage(inject)
         finally:
             for host in cut:
                 wire.mend(host)
@@ -81,19 +80,19 @@ def load(cluster: System, client: str, before: tuple[str, ...] = ()) -> Iterator
 
 
 def peer_killed(name: str) -> Outage:
-    """One trial of another system: the leader's process is killed. Its own client asks."""
+    """Run one trial that kills another system's leader."""
     with plan.SYSTEMS[name]() as system:
         (client,) = plan.CLIENTS[name].values()
         callers = LoadProcess(system, client)
 
-        def strike(_leader: str | None) -> None:
+        def inject(_leader: str | None) -> None:
             leader = system.leader()
             assert leader is not None, f"{name} has no leader"
             leader.signal(signal.SIGKILL)
 
         try:
             callers.ready()
-            return callers.outage(strike)
+            return callers.outage(inject)
         finally:
             callers.close()
 
@@ -105,7 +104,7 @@ def trials(kind: str, client: str, count: int) -> list[Outage]:
         return [cut_off(wire, client) for _ in range(count)]
 
 
-HEADER = ["system, asked by, the leader", "trials", "median ms", "p90", "min", "max", "answered grants lost"]
+HEADER = ["system, client, fault", "trials", "median ms", "p90", "min", "max", "answered grants lost"]
 
 
 def row(system: str, client: str, kind: str, outages: Sequence[Outage]) -> list[str]:
@@ -123,28 +122,28 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=20)
     parser.add_argument("--kinds", nargs="*", choices=KINDS, default=list(KINDS))
     parser.add_argument(
-        "--client", choices=CLIENTS, default="probe", help="probe: by the wire alone, nothing is repeated"
+        "--client", choices=CLIENTS, default="probe", help="probe: a minimal client without retries"
     )
     parser.add_argument("--systems", nargs="*", choices=PEERS, default=[], help="others, SIGKILL alone")
-    parser.add_argument("--peer-trials", type=int, default=5, help="of each of them")
+    parser.add_argument("--peer-trials", type=int, default=5, help="trials for each other system")
     parser.add_argument("--results", type=Path, help="a file to add the trials to")
     arguments = parser.parse_args()
     if CUT in arguments.kinds and os.geteuid() != 0:
         parser.error(
             f"{CUT!r} makes network namespaces, which needs root: run it as root, or name other --kinds"
         )
-    struck = [
+    fault_at = [
         ("cluster", arguments.client, kind, trials(kind, arguments.client, arguments.trials))
         for kind in arguments.kinds
     ]
     for name in arguments.systems:
         (client,) = plan.CLIENTS[name]
-        struck.append((name, client, SIGKILL, [peer_killed(name) for _ in range(arguments.peer_trials)]))
+        fault_at.append((name, client, SIGKILL, [peer_killed(name) for _ in range(arguments.peer_trials)]))
     if arguments.results:
         with Results.extend(arguments.results) as results:
-            for system, client, kind, outages in struck:
+            for system, client, kind, outages in fault_at:
                 results.add_failovers(system, client, kind, outages)
-    print(table(HEADER, [row(*one) for one in struck]))
+    print(table(HEADER, [row(*one) for one in fault_at]))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,4 @@
-"""The other systems and their clients: from Debian and the package index, into places of their own.
-
-`python -m benchmarks.peers` installs what is missing. They are never a dependency of the project.
-"""
+"""Installs the other lock services and their clients, outside the project's environment."""
 
 from __future__ import annotations
 
@@ -19,18 +16,15 @@ ENVIRONMENT = TOOLS / "peers"
 PYTHON = ENVIRONMENT / "bin" / "python"
 CLIENTS = ("redis==8.1.0", "grpcio==1.85.3", "kazoo==2.11.0", "pysyncobj==0.3.17", "uvloop>=0.21")
 DFLOCKD = "dflockd==0.5.0"
-"""Says that it wants Python 3.13; runs on 3.11 as it is."""
+"""It declares Python 3.13, but runs unchanged on 3.11."""
 
 
 class MissingError(Exception):
-    """Something is not here and cannot be installed; the text says what to do."""
+    """A system is missing and cannot be installed automatically."""
 
 
 def install(without: Collection[str] = ()) -> None:
-    """Installs what is missing, but for the systems named (as in `plan.SYSTEMS`).
-
-    MissingError where Debian's packages are missing and this is not root.
-    """
+    """Install the missing systems, except those in `without`. Raises MissingError if that would need root."""
     _install_debian(without)
     if not PYTHON.exists():
         subprocess.run([sys.executable, "-m", "venv", str(ENVIRONMENT)], check=True)
@@ -65,7 +59,7 @@ def _install_debian(without: Collection[str]) -> None:
 
 
 def package_version(package: str) -> str:
-    """Of a package in the environment of the peers."""
+    """Return the version of a package in the benchmark environment."""
     code = f"import importlib.metadata as m; print(m.version({package!r}))"
     return subprocess.run(
         [str(PYTHON), "-c", code], check=True, capture_output=True, text=True

@@ -1,7 +1,6 @@
-"""Who runs what: systems, their clients, and the acts of a comparison.
+"""The systems, clients and suites of a comparison.
 
-The systems of an act all run at the same time, and their turns alternate within each round, so that what changes on
-the machine changes for all. Ratios are taken within a round.
+All systems of a suite stay running and are measured alternately, so that changes in machine speed affect all alike.
 """
 
 from __future__ import annotations
@@ -53,10 +52,10 @@ CLIENTS: dict[str, dict[str, str]] = {
     "zookeeper": {"kazoo": "benchmarks.systems.zookeeper:LockClient"},
     "pysyncobj": {"line protocol": "benchmarks.systems.pysyncobj:LockClient"},
 }
-"""By system: clients and the classes that they are."""
+"""The client classes of each system."""
 
 
-class Entrant(NamedTuple):
+class Subject(NamedTuple):
     """A client on a system."""
 
     system: str
@@ -64,89 +63,89 @@ class Entrant(NamedTuple):
 
 
 class Workload(NamedTuple):
-    """`keys` 0: the headline job, `workers` acquires at once on 4 keys."""
+    """With `keys` 0 this is the burst: `workers` simultaneous acquires on 4 keys."""
 
     name: str
     workers: int
     keys: int
-    entrants: tuple[Entrant, ...]
+    subjects: tuple[Subject, ...]
 
 
-class Act(NamedTuple):
+class Suite(NamedTuple):
     """Workloads that are run side by side."""
 
     name: str
     workloads: tuple[Workload, ...]
 
-    def without(self, systems: Collection[str]) -> Act:
-        """Some systems left out."""
+    def without(self, systems: Collection[str]) -> Suite:
+        """Return the suite without these systems."""
         return self._replace(
             workloads=tuple(
                 workload._replace(
-                    entrants=tuple(one for one in workload.entrants if one.system not in systems)
+                    subjects=tuple(one for one in workload.subjects if one.system not in systems)
                 )
                 for workload in self.workloads
             )
         )
 
-    def entrants(self) -> list[Entrant]:
-        """All of them, each once."""
-        return list(dict.fromkeys(one for workload in self.workloads for one in workload.entrants))
+    def subjects(self) -> list[Subject]:
+        """Return each subject once."""
+        return list(dict.fromkeys(one for workload in self.workloads for one in workload.subjects))
 
 
-OWN_1, OWN_16, OWN_64, HAND_OVER, HEADLINE = "own-1", "own-16", "own-64", "hand-over", "headline"
-HEADLINE_REQUESTS, HEADLINE_KEYS = 40_000, 4
+OWN_1, OWN_16, OWN_64, HAND_OVER, BURST = "own-1", "own-16", "own-64", "hand-over", "headline"
+BURST_REQUESTS, BURST_KEYS = 40_000, 4
 
-NULL = Entrant("null", "published")
-BARE = Entrant("bare", "published")
-BARE_REPLICATED = Entrant("bare-replicated", "published")
-STANDALONE = Entrant("standalone", "published")
-CLUSTER = Entrant("cluster", "published")
-CLUSTER_TLS = Entrant("cluster-tls", "published")
-CLUSTER_OURS = Entrant("cluster", "ours")
-CLUSTER_TLS_OURS = Entrant("cluster-tls", "ours")
-STANDALONE_OURS = Entrant("standalone", "ours")
-NULL_RAW = Entrant("null", "raw")
-BARE_RAW = Entrant("bare", "raw")
-BARE_REPLICATED_RAW = Entrant("bare-replicated", "raw")
-STANDALONE_RAW = Entrant("standalone", "raw")
-CLUSTER_RAW = Entrant("cluster", "raw")
-STANDALONE_COMPILED = Entrant("standalone-compiled", "published")
-CLUSTER_COMPILED = Entrant("cluster-compiled", "published")
-STANDALONE_COMPILED_RAW = Entrant("standalone-compiled", "raw")
-CLUSTER_COMPILED_RAW = Entrant("cluster-compiled", "raw")
-REDIS = Entrant("redis", "redis-py")
-REDIS_RAW = Entrant("redis", "raw")
-REDIS_RAW_OWNER = Entrant("redis", "raw, owner only")
-DFLOCKD = Entrant("dflockd", "its own")
-ETCD = Entrant("etcd-memory", "Lock RPC")
-ETCD_FSYNC = Entrant("etcd-fsync", "Lock RPC")
-ZOOKEEPER = Entrant("zookeeper", "kazoo")
-PYSYNCOBJ = Entrant("pysyncobj", "line protocol")
+NULL = Subject("null", "published")
+BARE = Subject("bare", "published")
+BARE_REPLICATED = Subject("bare-replicated", "published")
+STANDALONE = Subject("standalone", "published")
+CLUSTER = Subject("cluster", "published")
+CLUSTER_TLS = Subject("cluster-tls", "published")
+CLUSTER_OURS = Subject("cluster", "ours")
+CLUSTER_TLS_OURS = Subject("cluster-tls", "ours")
+STANDALONE_OURS = Subject("standalone", "ours")
+NULL_RAW = Subject("null", "raw")
+BARE_RAW = Subject("bare", "raw")
+BARE_REPLICATED_RAW = Subject("bare-replicated", "raw")
+STANDALONE_RAW = Subject("standalone", "raw")
+CLUSTER_RAW = Subject("cluster", "raw")
+STANDALONE_COMPILED = Subject("standalone-compiled", "published")
+CLUSTER_COMPILED = Subject("cluster-compiled", "published")
+STANDALONE_COMPILED_RAW = Subject("standalone-compiled", "raw")
+CLUSTER_COMPILED_RAW = Subject("cluster-compiled", "raw")
+REDIS = Subject("redis", "redis-py")
+REDIS_RAW = Subject("redis", "raw")
+REDIS_RAW_OWNER = Subject("redis", "raw, owner only")
+DFLOCKD = Subject("dflockd", "its own")
+ETCD = Subject("etcd-memory", "Lock RPC")
+ETCD_FSYNC = Subject("etcd-fsync", "Lock RPC")
+ZOOKEEPER = Subject("zookeeper", "kazoo")
+PYSYNCOBJ = Subject("pysyncobj", "line protocol")
 
 _PUBLISHED = (NULL, BARE, BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS)
 _OURS = (STANDALONE_OURS, CLUSTER_OURS, CLUSTER_TLS_OURS)
 _RAW = (NULL_RAW, BARE_RAW, BARE_REPLICATED_RAW, STANDALONE_RAW, CLUSTER_RAW)
 
-OURS = Act(
+OURS = Suite(
     "ours",
     (
         Workload(OWN_1, 1, 1, (*_PUBLISHED, CLUSTER_OURS, *_RAW)),
         Workload(OWN_16, 16, 16, _PUBLISHED),
         Workload(OWN_64, 64, 64, (*_PUBLISHED, *_OURS, *_RAW)),
         Workload(HAND_OVER, 64, 4, (*_PUBLISHED[1:], CLUSTER_OURS, BARE_REPLICATED_RAW, CLUSTER_RAW)),
-        Workload(HEADLINE, HEADLINE_REQUESTS, 0, (BARE, BARE_REPLICATED, STANDALONE, CLUSTER)),
+        Workload(BURST, BURST_REQUESTS, 0, (BARE, BARE_REPLICATED, STANDALONE, CLUSTER)),
     ),
 )
-"""The product beside the reference servers: needs nothing but the project."""
+"""Ticketing and the reference servers."""
 
 _SINGLE = (REDIS, DFLOCKD)
-SINGLE = Act(
+SINGLE = Suite(
     "single",
     tuple(
         workload._replace(
-            entrants=(
-                *workload.entrants,
+            subjects=(
+                *workload.subjects,
                 *(_SINGLE if workload.keys else ()),
                 *((REDIS_RAW, REDIS_RAW_OWNER) if workload.name in (OWN_1, OWN_64) else ()),
             )
@@ -154,10 +153,10 @@ SINGLE = Act(
         for workload in OURS.workloads
     ),
 )
-"""The same, with the systems of one node among them."""
+"""The same, plus the single-node systems."""
 
 _REPLICATED = (CLUSTER, BARE_REPLICATED, ETCD, ETCD_FSYNC, ZOOKEEPER, PYSYNCOBJ)
-REPLICATED = Act(
+REPLICATED = Suite(
     "replicated",
     (
         Workload(OWN_1, 1, 1, _REPLICATED),
@@ -166,9 +165,9 @@ REPLICATED = Act(
         Workload(HAND_OVER, 64, 4, _REPLICATED),
     ),
 )
-"""The systems of three nodes."""
+"""The three-node systems."""
 
-COMPILED = Act(
+COMPILED = Suite(
     "compiled",
     (
         Workload(
@@ -196,6 +195,6 @@ COMPILED = Act(
 
 OPEN_SHARES = (25, 50, 75)
 """Arrivals of the open loop, in percent of the closed loop's rate at 64 workers."""
-OPEN_ENTRANTS = (BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS, REDIS, DFLOCKD, ETCD, ZOOKEEPER)
+OPEN_SUBJECTS = (BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS, REDIS, DFLOCKD, ETCD, ZOOKEEPER)
 
-ACTS = {act.name: act for act in (OURS, SINGLE, REPLICATED, COMPILED)}
+SUITES = {suite.name: suite for suite in (OURS, SINGLE, REPLICATED, COMPILED)}

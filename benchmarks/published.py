@@ -1,4 +1,4 @@
-"""The published client (PyPI `ticketing` 0.3.0) in a folder of its own: its import name is also our alias package's."""
+"""Installs the published 0.3.0 client in a separate folder, because our alias package has the same import name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from benchmarks.systems.processes import PROJECT
 
 PACKAGE = "ticketing==0.3.0"
 TOOLS = PROJECT / ".bench"
-"""What benchmarks install; never part of the project's environment."""
+"""The folder for everything that benchmarks install."""
 
 
 def published_client() -> Path:

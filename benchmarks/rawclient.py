@@ -1,4 +1,4 @@
-"""A client of callbacks alone: the wire without a library, so that the server is what is measured."""
+"""A minimal callback client, so that measurements show the server's cost and not the library's."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ReplyHandler = Callable[[Reply], None]
 
 
 class RawSession(asyncio.Protocol):
-    """One authenticated session; frames of one loop turn leave in one write."""
+    """An authenticated session that makes one write per loop iteration."""
 
     def __init__(self, token: str) -> None:
         self._handshake: ClientHandshake | None = ClientHandshake(token)
@@ -26,12 +26,12 @@ class RawSession(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
         self.ready: asyncio.Future[str | None] = self._loop.create_future()
-        """Done with the leader's address once the session stands."""
+        """Resolves to the leader's address after the handshake."""
         self.lost: asyncio.Future[None] = self._loop.create_future()
         self.on_reply: ReplyHandler = lambda _reply: None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is none by inheritance
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's does not inherit from it
 
     def data_received(self, data: bytes) -> None:
         handshake = self._handshake
@@ -58,7 +58,7 @@ class RawSession(asyncio.Protocol):
             self.lost.set_result(None)
 
     def send(self, frame: bytes) -> None:
-        """Queues a frame for this turn's write."""
+        """Queue a frame for this iteration's write."""
         if not self._out:
             self._loop.call_soon(self._flush)
         self._out.append(frame)
@@ -75,7 +75,7 @@ class RawSession(asyncio.Protocol):
 
 
 async def connect(address: str, token: str, tls: ssl.SSLContext | None = None) -> RawSession:
-    """A session to one node."""
+    """Open a session to one node."""
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
     _transport, session = await loop.create_connection(lambda: RawSession(token), host, port, ssl=tls)
@@ -86,7 +86,7 @@ async def connect(address: str, token: str, tls: ssl.SSLContext | None = None) -
 async def connect_to_leader(
     addresses: list[str], token: str, within_s: float = 10.0, tls: ssl.SSLContext | None = None
 ) -> RawSession:
-    """A session to the node that serves."""
+    """Open a session to the leader."""
     async with asyncio.timeout(within_s):
         while True:
             for address in addresses:

@@ -1,4 +1,4 @@
-"""The file of results: what was run, on what, and every single figure. Tables and plots are made from it alone."""
+"""The results file, which records the machine and every measurement. Tables and plots are derived from it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from benchmarks.load.figures import Figures
 from benchmarks.load.outage import Outage
-from benchmarks.plan import Entrant
+from benchmarks.load.stats import RunStats
+from benchmarks.plan import Subject
 from benchmarks.systems.processes import PROJECT
 
 FOLDER = PROJECT / "docs" / "performance"
@@ -37,7 +37,7 @@ class Results:
     @classmethod
     @contextlib.contextmanager
     def extend(cls, path: Path) -> Iterator[Results]:
-        """What is in the file (nothing, if there is none), written back at the end."""
+        """Yield the file's results, or empty ones, and write them back afterwards."""
         results = cls.read(path) if path.exists() else cls()
         yield results
         results.write(path)
@@ -47,33 +47,33 @@ class Results:
         lines = [f'"{name}": {_rows(content)}' for name, content in self.facts.items()]
         path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
-    def forget(self, act: str) -> None:
-        """Drops the runs of an act: it is about to be run anew."""
-        self.facts["runs"] = [one for one in self.facts["runs"] if one["act"] != act]
+    def forget(self, suite: str) -> None:
+        """Drop a suite's runs before repeating it."""
+        self.facts["runs"] = [one for one in self.facts["runs"] if one["suite"] != suite]
 
-    def note(self, act: str, versions: dict[str, str], idle_share: float) -> None:
-        """What ran in an act, and the share of a core that it took when nobody asked."""
-        said = {name: version for name, version in versions.items() if version}
+    def note(self, suite: str, versions: dict[str, str], idle_share: float) -> None:
+        """Record the versions and the idle CPU share of a suite's systems."""
+        known = {name: version for name, version in versions.items() if version}
         self.facts["run"] = machine() | {
-            "versions": self.facts["run"].get("versions", {}) | said,
-            "idle": self.facts["run"].get("idle", {}) | {act: round(idle_share, 4)},
+            "versions": self.facts["run"].get("versions", {}) | known,
+            "idle": self.facts["run"].get("idle", {}) | {suite: round(idle_share, 4)},
         }
 
     def add_run(
         self,
-        act: str,
+        suite: str,
         workload: str,
         system: str,
         client: str,
         number: int,
-        figures: Figures,
+        stats: RunStats,
         arrivals: float | None = None,
     ) -> None:
-        """One run of one workload; `number` of the round; `arrivals` a second, of an open loop."""
-        record = {"act": act, "workload": workload, "system": system, "client": client, "round": number}
+        """Record one run. `number` is the round, and `arrivals` the rate of an open loop."""
+        record = {"suite": suite, "workload": workload, "system": system, "client": client, "round": number}
         if arrivals is not None:
             record["arrivals"] = round(arrivals, 1)
-        self.facts["runs"].append(record | figures)
+        self.facts["runs"].append(record | stats)
 
     def add_failovers(self, system: str, client: str, kind: str, outages: Sequence[Outage]) -> None:
         """Replaces the trials of that kind, if there are any."""
@@ -83,34 +83,34 @@ class Results:
             {"system": system, "client": client, "kind": kind, **outage} for outage in outages
         ]
 
-    def runs(self, act: str, workload: str, entrant: Entrant) -> dict[int, Figures]:
-        """By round."""
+    def runs(self, suite: str, workload: str, subject: Subject) -> dict[int, RunStats]:
+        """Return the matching runs by round."""
         return {
-            one["round"]: cast("Figures", one)
+            one["round"]: cast("RunStats", one)
             for one in self.facts["runs"]
-            if (one["act"], one["workload"], one["system"], one["client"]) == (act, workload, *entrant)
+            if (one["suite"], one["workload"], one["system"], one["client"]) == (suite, workload, *subject)
         }
 
-    def arrivals(self, act: str, workload: str, entrant: Entrant) -> float:
-        """The rate that an open loop was asked for: the same in all rounds."""
+    def arrivals(self, suite: str, workload: str, subject: Subject) -> float:
+        """Return an open loop's requested rate, which is the same in all rounds."""
         (found,) = {
             one["arrivals"]
             for one in self.facts["runs"]
-            if (one["act"], one["workload"], one["system"], one["client"]) == (act, workload, *entrant)
+            if (one["suite"], one["workload"], one["system"], one["client"]) == (suite, workload, *subject)
         }
         return float(found)
 
-    def median_of(self, acts: Sequence[str], workload: str, entrant: Entrant, figure: str) -> float | None:
-        """The median over the rounds, from the first of the acts that has any; None where none has."""
-        for act in acts:
-            runs = self.runs(act, workload, entrant)
+    def median_of(self, suites: Sequence[str], workload: str, subject: Subject, figure: str) -> float | None:
+        """Return the median over the rounds of the first suite that has the subject, or None."""
+        for suite in suites:
+            runs = self.runs(suite, workload, subject)
             if runs:
                 return statistics.median(_figure(run, figure) for run in runs.values())
         return None
 
-    def ratio(self, act: str, workload: str, one: Entrant, other: Entrant, figure: str) -> float | None:
+    def ratio(self, suite: str, workload: str, one: Subject, other: Subject, figure: str) -> float | None:
         """The median over the rounds of the ratio within a round; None where there is no round with both."""
-        ours, theirs = self.runs(act, workload, one), self.runs(act, workload, other)
+        ours, theirs = self.runs(suite, workload, one), self.runs(suite, workload, other)
         ratios = [_figure(ours[n], figure) / _figure(theirs[n], figure) for n in ours if n in theirs]
         return statistics.median(ratios) if ratios else None
 
@@ -131,19 +131,19 @@ class Results:
         )
 
 
-def _figure(run: Figures, name: str) -> float:
+def _figure(run: RunStats, name: str) -> float:
     return float(cast("dict[str, float]", run)[name])
 
 
 def _rows(content: Any) -> str:
-    """A list has one line an element, so that versions of the file can be compared."""
+    """Serialize a list with one element per line, for readable diffs."""
     if not isinstance(content, list):
         return json.dumps(content)
     return "[\n" + ",\n".join(json.dumps(one) for one in content) + "\n]"
 
 
 def machine() -> dict[str, Any]:
-    """What the figures were made on."""
+    """Describe this machine and commit."""
     return {
         "date": time.strftime("%Y-%m-%d", time.gmtime()),
         "commit": _commit(),

@@ -1,8 +1,6 @@
-"""Pairs of acquire and release by the Rust library, beside the Python library on the same server.
+"""Compare the Rust and Python clients on the same server. Needs Cargo.
 
-Both run in a process of their own and take turns of the same number of pairs; what is printed are medians over the
-turns, so a machine that others use as well changes both alike. Each task has a key of its own: nobody waits for
-anybody. The Rust side is built first (`cargo build --release --example bench`), which needs Cargo.
+Each runs in its own process with one key per task. They alternate, and the results are medians.
 """
 
 from __future__ import annotations
@@ -18,14 +16,14 @@ from types import TracebackType
 from typing import NamedTuple
 
 from benchmarks.cluster import BenchCluster
-from benchmarks.figures import table
+from benchmarks.tables import table
 
 PYTHON_JOB = Path(__file__).with_name("client_job.py")
 CRATE = Path(__file__).parents[1] / "clients" / "rust"
 
 
-class Turn(NamedTuple):
-    """What one turn of one library took."""
+class Sample(NamedTuple):
+    """One measurement of one library."""
 
     cpu_ns: int
     took_ns: int
@@ -34,7 +32,7 @@ class Turn(NamedTuple):
 
 
 class Library:
-    """A child process with one broker; leaving the context ends it."""
+    """A context manager for a child process with one broker."""
 
     def __init__(self, command: Sequence[str], cluster: BenchCluster, order: str) -> None:
         self._order = order
@@ -45,7 +43,7 @@ class Library:
             text=True,
         )
 
-    def turn(self, tasks: int, pairs: int) -> Turn:
+    def sample(self, tasks: int, pairs: int) -> Sample:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(self._order.format(tasks=tasks, pairs=pairs))
@@ -53,7 +51,7 @@ class Library:
         line = self._process.stdout.readline()
         if not line:
             raise RuntimeError(f"a library's process ended with status {self._process.wait()}")
-        return Turn(*(int(word) for word in line.split()))
+        return Sample(*(int(word) for word in line.split()))
 
     def __enter__(self) -> Library:
         return self
@@ -65,7 +63,7 @@ class Library:
 
 
 def built() -> str:
-    """The Rust side, built as services build it."""
+    """Build the Rust benchmark in release mode."""
     cargo = shutil.which("cargo")
     if cargo is None:
         raise SystemExit("benchmarks.rust needs cargo, which is not installed (https://rustup.rs)")
@@ -73,23 +71,23 @@ def built() -> str:
     return str(CRATE / "target" / "release" / "examples" / "bench")
 
 
-def measure(libraries: dict[str, Library], tasks: int, pairs: int, turns: int) -> list[list[str]]:
-    """A row for each library."""
+def measure(libraries: dict[str, Library], tasks: int, pairs: int, samples: int) -> list[list[str]]:
+    """Return one table row per library."""
     each = max(1, pairs // tasks)
-    seen: dict[str, list[Turn]] = {name: [] for name in libraries}
-    for number in range(-1, turns):
-        # Who goes first changes from turn to turn.
+    seen: dict[str, list[Sample]] = {name: [] for name in libraries}
+    for number in range(-1, samples):
+        # Alternate which library goes first.
         names = list(libraries) if number % 2 else list(reversed(libraries))
         for name in names:
-            turn = libraries[name].turn(tasks, each)
+            sample = libraries[name].sample(tasks, each)
             if number >= 0:  # the first one warms up
-                seen[name].append(turn)
+                seen[name].append(sample)
     return [
         [
             f"{tasks} {name}",
-            f"{statistics.median(turn.pairs / turn.took_ns * 1e9 for turn in taken):,.0f}",
-            f"{statistics.median(turn.median_ns for turn in taken) / 1000:,.0f}",
-            f"{statistics.median(turn.cpu_ns / turn.pairs for turn in taken) / 1000:.1f}",
+            f"{statistics.median(sample.pairs / sample.took_ns * 1e9 for sample in taken):,.0f}",
+            f"{statistics.median(sample.median_ns for sample in taken) / 1000:,.0f}",
+            f"{statistics.median(sample.cpu_ns / sample.pairs for sample in taken) / 1000:.1f}",
         ]
         for name, taken in seen.items()
     ]
@@ -98,8 +96,8 @@ def measure(libraries: dict[str, Library], tasks: int, pairs: int, turns: int) -
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tasks", type=int, nargs="*", default=[1, 16, 64])
-    parser.add_argument("--pairs", type=int, default=2000, help="in one turn, all tasks together")
-    parser.add_argument("--turns", type=int, default=15, help="of each library")
+    parser.add_argument("--pairs", type=int, default=2000, help="per sample, all tasks together")
+    parser.add_argument("--samples", "--turns", type=int, default=15, help="per library")
     parser.add_argument("--nodes", type=int, default=1, help="1 is a standalone node")
     parser.add_argument("--threads", type=int, default=2, help="worker threads of the Rust side's runtime")
     arguments = parser.parse_args()
@@ -114,7 +112,7 @@ def main() -> None:
         rows = [
             row
             for tasks in arguments.tasks
-            for row in measure(libraries, tasks, arguments.pairs, arguments.turns)
+            for row in measure(libraries, tasks, arguments.pairs, arguments.samples)
         ]
     print(table(["tasks", "pairs/s", "p50 µs", "client CPU µs/pair"], rows))
 

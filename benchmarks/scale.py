@@ -1,9 +1,7 @@
-"""Many idle sessions, held locks and waiters: what they cost the throughput of others, and how long a turn becomes.
+"""Measure throughput and the longest loop iteration on a heavily loaded three-node cluster.
 
-Three nodes on this machine. Throughput is measured as `benchmarks.throughput` does it, in turn on the empty cluster
-and on the loaded one: 10,000 idle sessions, 100,000 held locks, 20,000 waiters on one key, all on the leader. The idle
-sessions never read, so that they cost this machine what they cost a server, and no client. Then one key is handed on
-with 20 and with 20,000 in its queue.
+Runs alternate between an empty cluster and one with 10,000 idle sessions, 100,000 held locks and 20,000 waiters.
+The idle sessions never read, so they cost only the server. Hand-over is then measured with queues of 20 and 20,000.
 """
 
 from __future__ import annotations
@@ -17,11 +15,11 @@ from typing import NamedTuple
 
 import uvloop
 
-from benchmarks.figures import table
+from benchmarks.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, WAIT_S, ask_many
+from benchmarks.tables import table
 from benchmarks.throughput import WARM_UP_S, Load
-from benchmarks.turns import FORGOTTEN_S, TurnWatch
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.protocol.decoder import Reply
 from ticketing.protocol.fields import split_address
@@ -35,14 +33,14 @@ SETTLE_S = 0.5
 
 
 class Size(NamedTuple):
-    """How much is loaded."""
+    """The size of the background load."""
 
     sessions: int
     locks: int
     waiters: int
 
 
-class Ballast:
+class BackgroundLoad:
     """Idle sessions, held locks and waiters on one key."""
 
     def __init__(self, addresses: list[str], token: str, size: Size) -> None:
@@ -88,7 +86,7 @@ class Ballast:
         await ask_many(holder, self._size.locks, frame, answered=True, granted=granted)
 
     async def unload(self) -> None:
-        """Back to an empty cluster; the key that is waited for is released last, by then nobody waits."""
+        """Remove the load. The contended key is released last, when it has no waiters left."""
         assert self._holder is not None
         assert self._waiting is not None
         self._waiting.close()
@@ -105,7 +103,7 @@ class Ballast:
             def reply(reply: Reply, done: asyncio.Future[None] = done) -> None:
                 nonlocal left
                 if reply[0] != frames.RELEASED:
-                    raise RuntimeError(f"the lead or a lease is over: {reply!r}")
+                    raise RuntimeError(f"the leader changed or a lease expired: {reply!r}")
                 left -= 1
                 if not left:
                     done.set_result(None)
@@ -119,7 +117,7 @@ class Ballast:
 
 
 async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int, seconds: float) -> float:
-    """Each run has keys of its own: it ends by closing its session, and what it holds by then it holds for a while."""
+    """Measure throughput on new keys, because an earlier run may have left some held."""
     session = await connect_to_leader(addresses, token)
     run = owner()
     load = Load(session, [b"bench-%d-%d" % (run, number % keys) for number in range(workers)])
@@ -138,7 +136,7 @@ async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int,
 async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) -> list[str]:
     addresses = [node.place.client for node in cluster.nodes]
     token = cluster.cluster.client_token
-    ballast = Ballast(addresses, token, size)
+    background = BackgroundLoad(addresses, token, size)
 
     async def own_keys() -> float:
         return await pairs_per_s(addresses, token, WORKERS, WORKERS, seconds)
@@ -156,23 +154,23 @@ async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) 
     for _ in range(rounds):
         for name, run in workloads.items():
             rates.setdefault((name, False), []).append(await run())
-        with TurnWatch(cluster) as watch:
-            await ballast.load()
+        with LoopWatch(cluster) as watch:
+            await background.load()
             for name, run in workloads.items():
                 rates.setdefault((name, True), []).append(await run())
-            await asyncio.to_thread(watch.look)
-            lines.append(f"loading and loaded: {watch.told()}")
-        with TurnWatch(cluster) as watch:
-            await ballast.unload()
-            await asyncio.to_thread(watch.look)
-            lines.append(f"all of it closed and released at once: {watch.told()}")
+            await asyncio.to_thread(watch.poll)
+            lines.append(f"loading and loaded: {watch.summary()}")
+        with LoopWatch(cluster) as watch:
+            await background.unload()
+            await asyncio.to_thread(watch.poll)
+            lines.append(f"all of it closed and released at once: {watch.summary()}")
         await asyncio.sleep(FORGOTTEN_S)
-    with TurnWatch(cluster) as watch:
+    with LoopWatch(cluster) as watch:
         for _ in range(rounds):
             for depth in (SHALLOW, size.waiters):
                 deep.setdefault(depth, []).append(await pairs_per_s(addresses, token, depth, 1, seconds))
-        await asyncio.to_thread(watch.look)
-        lines.append(f"{size.waiters:,} in one queue: {watch.told()}")
+        await asyncio.to_thread(watch.poll)
+        lines.append(f"{size.waiters:,} in one queue: {watch.summary()}")
     rows = []
     for name in workloads:
         empty, full = (statistics.median(rates[name, loaded]) for loaded in (False, True))
@@ -194,7 +192,7 @@ def main() -> None:
     parser.add_argument("--sessions", type=int, default=10_000)
     parser.add_argument("--locks", type=int, default=100_000)
     parser.add_argument("--waiters", type=int, default=20_000)
-    parser.add_argument("--rounds", type=int, default=2, help="empty and loaded, so often in turn")
+    parser.add_argument("--rounds", type=int, default=2, help="number of empty and loaded runs")
     parser.add_argument("--seconds", type=float, default=2.0, help="measured time of each run")
     wanted = parser.parse_args()
     size = Size(wanted.sessions, wanted.locks, wanted.waiters)

@@ -1,10 +1,7 @@
-"""What a node needs for each lock, waiter and session: memory, CPU and descriptors (the table in
-docs/operations/runbook.md).
+"""Measure memory, CPU and descriptors per lock, waiter and session, for docs/operations/sizing.md.
 
-Three nodes on this machine. Told is by how much the resident memory of the leader and of a follower grew, divided by
-how many there are; the CPU time of all three processes for each one made, many at a time; and the descriptors of the
-leader. Memory that Python keeps for its next use counts, so small numbers of things show large figures: ask for many.
-Sessions with TLS are measured on a standalone node.
+Memory is the growth in resident size of the leader and of a follower, divided by the count. It includes Python's
+free pools, so use large counts. CPU covers all three nodes. TLS sessions are measured on a standalone node.
 """
 
 from __future__ import annotations
@@ -27,8 +24,8 @@ from typing import NamedTuple, TypeVar
 import uvloop
 
 from benchmarks.cluster import BenchCluster, BenchNode, process_cpu_s
-from benchmarks.figures import table
 from benchmarks.rawclient import RawSession, connect, connect_to_leader, frames, owner
+from benchmarks.tables import table
 from ticketing.protocol.decoder import Reply
 from ticketing.protocol.fields import split_address
 
@@ -45,8 +42,8 @@ WAITERS_A_SESSION = 40_000
 OPENED_AT_ONCE = 50
 
 
-class Sight(NamedTuple):
-    """A node process at a moment."""
+class Usage(NamedTuple):
+    """A process's resource use at one moment."""
 
     resident: int
     descriptors: int
@@ -54,9 +51,9 @@ class Sight(NamedTuple):
     at_s: float
 
 
-def look(pid: int) -> Sight:
+def usage_of(pid: int) -> Usage:
     resident = int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[1]) * PAGE
-    return Sight(resident, len(os.listdir(f"/proc/{pid}/fd")), process_cpu_s(pid), time.monotonic())  # noqa: PTH208
+    return Usage(resident, len(os.listdir(f"/proc/{pid}/fd")), process_cpu_s(pid), time.monotonic())  # noqa: PTH208
 
 
 class Watched:
@@ -65,12 +62,12 @@ class Watched:
     def __init__(self, nodes: list[BenchNode], leader: str) -> None:
         self.pids = [node.pid for node in sorted(nodes, key=lambda node: node.address != leader)]
 
-    async def settled(self) -> list[Sight]:
+    async def settled(self) -> list[Usage]:
         await asyncio.sleep(SETTLE_S)
-        return [look(pid) for pid in self.pids]
+        return [usage_of(pid) for pid in self.pids]
 
 
-def row(what: str, count: int, before: list[Sight], after: list[Sight]) -> list[str]:
+def row(what: str, count: int, before: list[Usage], after: list[Usage]) -> list[str]:
     """Growth and cost for each of `count`."""
     grown = [(b.resident - a.resident) / count for a, b in zip(before, after, strict=True)]
     cpu_us = sum(b.cpu_s - a.cpu_s for a, b in zip(before, after, strict=True)) / count * 1e6
@@ -87,7 +84,7 @@ async def ask_many(
     answered: bool,
     granted: Callable[[Reply], None] = lambda _reply: None,
 ) -> None:
-    """Sends so many requests; where each is answered at once, no more than `IN_FLIGHT` are open."""
+    """Send `count` requests, with at most `IN_FLIGHT` open if they are answered at once."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[None] = loop.create_future()
     sent = replies = 0
@@ -119,13 +116,13 @@ async def ask_many(
 
 
 class Bench(NamedTuple):
-    """A fresh cluster of three: what was freed for one figure must not be used again for the next."""
+    """A new cluster for each measurement, so that it cannot reuse freed memory."""
 
     token: str
     leader: str
     session: RawSession
     watched: Watched
-    empty: list[Sight]
+    empty: list[Usage]
 
 
 async def locks(bench: Bench, count: int) -> list[str]:
@@ -137,7 +134,7 @@ async def locks(bench: Bench, count: int) -> list[str]:
 
 
 async def waiters(bench: Bench, count: int, *, alone: bool) -> list[str]:
-    """On one key all together, or each alone on a key of its own; what the held keys take is not counted."""
+    """Measure waiters that share one key, or have one each. The held keys are not counted."""
 
     def frame(number: int) -> bytes:
         return frames.encode_q(
@@ -157,7 +154,7 @@ async def waiters(bench: Bench, count: int, *, alone: bool) -> list[str]:
 async def idle_sessions(
     watched: Watched, address: str, token: str, count: int, what: str, context: ssl.SSLContext | None = None
 ) -> tuple[list[str], float]:
-    """Also what a thousand idle ones cost the node, as a share of one core."""
+    """Measure sessions, and the share of a core that 1,000 idle ones use."""
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
 
@@ -172,7 +169,7 @@ async def idle_sessions(
         opened += await asyncio.gather(*(open_one() for _ in range(min(OPENED_AT_ONCE, count - len(opened)))))
     after = await watched.settled()
     await asyncio.sleep(IDLE_S)
-    later = look(watched.pids[0])
+    later = usage_of(watched.pids[0])
     idle = (later.cpu_s - after[0].cpu_s) / (later.at_s - after[0].at_s) * 1000 / count
     for session in opened:
         session.close()
@@ -191,10 +188,10 @@ async def on_three_nodes(measure: Callable[[Bench], Awaitable[T]]) -> T:
 async def nothing(bench: Bench) -> str:
     empty = bench.empty[0]
     await asyncio.sleep(IDLE_S)
-    calm = look(bench.watched.pids[0])
+    calm = usage_of(bench.watched.pids[0])
     share = (calm.cpu_s - empty.cpu_s) / (calm.at_s - empty.at_s)
     size = f"{empty.resident / MIB:.0f} MiB, {empty.descriptors} descriptors"
-    return f"an empty node that leads: {size}, {share:.1%} of a core"
+    return f"an idle leader: {size}, {share:.1%} of a core"
 
 
 class SecuredNode(NamedTuple):
@@ -237,7 +234,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description="Memory, CPU and descriptors for each lock, waiter and session."
     )
-    # At 740,000 the dicts of the key table have just grown: so much memory a lock is the most.
+    # At 740,000 keys the table's dicts have just grown, which is the worst case per lock.
     parser.add_argument("--locks", type=int, nargs="*", default=[740_000, 1_000_000])
     parser.add_argument("--waiters", type=int, default=80_000)
     parser.add_argument("--sessions", type=int, default=5_000)

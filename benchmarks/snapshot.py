@@ -1,8 +1,7 @@
-"""A snapshot of a million held locks under load: how long it takes, and how long the nodes' loops stand still.
+"""Measure the duration of a snapshot of a million locks, and the event-loop stalls that it causes.
 
-Three nodes on this machine. `rejoin`: a follower is killed, started again, taken in anew and given the state by a
-snapshot. `lag`: a follower with all of that state stands still until the log has moved past it; the snapshot that it
-then gets takes the place of what it has, which is freed. Meanwhile somebody acquires and releases every 10 ms.
+`rejoin` kills and restarts a follower. `lag` pauses one until the log has moved on, so that it must also free its
+old state. A client acquires and releases every 10 ms throughout.
 """
 
 from __future__ import annotations
@@ -17,28 +16,28 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.figures import percentile
+from benchmarks.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, ask_many
+from benchmarks.tables import percentile
 from benchmarks.throughput import Load
-from benchmarks.turns import FORGOTTEN_S, TurnWatch
 from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.protocol.decoder import Reply
 
 KEYS_FREE = 100
-"""Below the bound on keys, for those who acquire meanwhile."""
+"""Keys left below the key limit for that client."""
 INTERVAL_S = 0.01
-LOOK_S = 0.2
+POLL_S = 0.2
 WITHIN_S = 120.0
 LAG_BYTES = 40 * 1024 * 1024
-"""Of log, written while the follower stands still: more than twice what is kept for it."""
+"""The log written while the follower is paused: more than twice the retained amount."""
 PAIR_BYTES = 130
-"""What a pair adds to the log at least, shares of entries included."""
+"""A lower bound on the log bytes per pair."""
 LAG_WORKERS = 64
 
 
 class Probe:
-    """One client that acquires and releases all the time, at a calm pace."""
+    """A client that acquires and releases at a low, steady rate."""
 
     def __init__(self, session: RawSession) -> None:
         self.latencies: list[float] = []
@@ -56,7 +55,7 @@ class Probe:
             await asyncio.sleep(INTERVAL_S)
 
     async def finish(self) -> None:
-        """Until nothing is asked for any more, so that no key stays held for the next one."""
+        """Wait for open requests, so that no key stays held for the next measurement."""
         async with asyncio.timeout(WITHIN_S):
             while self._asked:
                 await asyncio.sleep(INTERVAL_S)
@@ -68,7 +67,7 @@ class Probe:
             self._session.send(frames.encode_release(token, key))
 
 
-class Scene:
+class LoadedCluster:
     """A cluster with its locks."""
 
     def __init__(self, cluster: DevCluster, count: int) -> None:
@@ -88,18 +87,18 @@ class Scene:
         )
 
     def follower(self) -> DevNode:
-        """Some node that does not lead."""
+        """Return any follower."""
         return next(node for node in self.cluster.nodes if node.place.client != self.session.ready.result())
 
     async def until(self, node: DevNode, ready: Callable[[dict[str, Any]], bool]) -> float:
-        """Seconds until the node's status is as wanted."""
+        """Return the seconds until the node's status satisfies `ready`."""
         began = time.perf_counter()
         async with asyncio.timeout(WITHIN_S):
             while True:
                 facts = (await asyncio.to_thread(self.cluster.statuses)).get(node.place.name)
                 if facts is not None and ready(facts):
                     return time.perf_counter() - began
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     def has_all(self, facts: dict[str, Any]) -> bool:
         """Whether a voter has the whole state."""
@@ -111,8 +110,8 @@ class Scene:
 
 
 @contextlib.asynccontextmanager
-async def probing(scene: Scene) -> AsyncIterator[Probe]:
-    session = await connect_to_leader(scene.addresses, scene.token)
+async def probing(loaded: LoadedCluster) -> AsyncIterator[Probe]:
+    session = await connect_to_leader(loaded.addresses, loaded.token)
     probe = Probe(session)
     running = asyncio.create_task(probe.run())
     try:
@@ -124,62 +123,62 @@ async def probing(scene: Scene) -> AsyncIterator[Probe]:
         session.close()
 
 
-async def rejoin(scene: Scene) -> str:
-    node = scene.follower()
+async def rejoin(loaded: LoadedCluster) -> str:
+    node = loaded.follower()
     node.send(signal.SIGKILL)
     assert node.process is not None
     await asyncio.to_thread(node.process.wait)
     node.start()
     return (
-        f"{await scene.until(node, scene.has_all):.1f} s from its start until it votes with the whole state"
+        f"{await loaded.until(node, loaded.has_all):.1f} s from its start until it votes with the whole state"
     )
 
 
-async def lag(scene: Scene) -> str:
-    node = scene.follower()
+async def lag(loaded: LoadedCluster) -> str:
+    node = loaded.follower()
     node.send(signal.SIGSTOP)
     try:
-        session = await connect_to_leader(scene.addresses, scene.token)
+        session = await connect_to_leader(loaded.addresses, loaded.token)
         load = Load(session, [b"lag-%d" % number for number in range(LAG_WORKERS)])
         for worker in load.workers:
             worker.ask()
         while load.pairs * PAIR_BYTES < LAG_BYTES:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         load.stopping = True
         await asyncio.wait_for(load.idle, 10)
         session.close()
-        statuses = await asyncio.to_thread(scene.cluster.statuses)
+        statuses = await asyncio.to_thread(loaded.cluster.statuses)
         written = max(int(facts["raft"]["last_index"]) for facts in statuses.values())
     finally:
         node.send(signal.SIGCONT)
 
     def caught_up(facts: dict[str, Any]) -> bool:
-        return scene.has_all(facts) and int(facts["raft"]["applied_index"]) >= written
+        return loaded.has_all(facts) and int(facts["raft"]["applied_index"]) >= written
 
-    took = await scene.until(node, caught_up)
+    took = await loaded.until(node, caught_up)
     installed = node.log.read_text(errors="replace").count("snapshot installed")
     return f"{took:.1f} s from its waking until it has caught up, {installed} snapshot(s) installed there"
 
 
 async def measure(cluster: DevCluster, count: int) -> list[str]:
-    scene = Scene(cluster, count)
+    loaded = LoadedCluster(cluster, count)
     lines = []
     began = time.perf_counter()
-    with TurnWatch(cluster) as watch:
-        await scene.fill()
-        await asyncio.to_thread(watch.look)
-        lines.append(f"filled: {count:,} locks in {time.perf_counter() - began:.1f} s; {watch.told()}")
-    for name, act in (("rejoin", rejoin), ("lag", lag)):
+    with LoopWatch(cluster) as watch:
+        await loaded.fill()
+        await asyncio.to_thread(watch.poll)
+        lines.append(f"filled: {count:,} locks in {time.perf_counter() - began:.1f} s; {watch.summary()}")
+    for name, suite in (("rejoin", rejoin), ("lag", lag)):
         await asyncio.sleep(FORGOTTEN_S)
-        with TurnWatch(cluster) as watch:
-            async with probing(scene) as probe:
-                what = await act(scene)
-                # Whatever is freed afterwards counts as well.
+        with LoopWatch(cluster) as watch:
+            async with probing(loaded) as probe:
+                what = await suite(loaded)
+                # Include the stalls from freeing memory afterwards.
                 await asyncio.sleep(5)
-            await asyncio.to_thread(watch.look)
-            lines.append(f"{name}: {what}; {watch.told()}")
+            await asyncio.to_thread(watch.poll)
+            lines.append(f"{name}: {what}; {watch.summary()}")
             lines.append(
-                f"{name}: terms seen: {len(watch.terms)}; a calm client's acquire takes at most"
+                f"{name}: terms seen: {len(watch.terms)}; the probe's acquire takes at most"
                 f" {max(probe.latencies) * 1e3:.1f} ms, p99 {percentile(probe.latencies, 0.99) * 1e3:.1f} ms"
             )
     return lines

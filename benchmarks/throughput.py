@@ -13,8 +13,8 @@ import time
 import uvloop
 
 from benchmarks.cluster import BenchCluster
-from benchmarks.figures import percentile, table
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
+from benchmarks.tables import percentile, table
 from ticketing.protocol.decoder import Reply
 
 WARM_UP_S = 0.5
@@ -107,10 +107,10 @@ def main() -> None:
         with BenchCluster(nodes) as cluster:
             name = "standalone" if nodes == 1 else f"{nodes} nodes"
             for workers in arguments.workers:
-                figures = uvloop.run(run(cluster, workers, workers, arguments.seconds))
-                rows.append([f"{name}, own keys", str(workers), *figures])
-            figures = uvloop.run(run(cluster, 64, 4, arguments.seconds))
-            rows.append([f"{name}, hand-over on 4 keys", "64", *figures])
+                stats = uvloop.run(run(cluster, workers, workers, arguments.seconds))
+                rows.append([f"{name}, own keys", str(workers), *stats])
+            stats = uvloop.run(run(cluster, 64, 4, arguments.seconds))
+            rows.append([f"{name}, hand-over on 4 keys", "64", *stats])
     header = [
         "workload",
         "workers",

@@ -1,12 +1,11 @@
-"""The nodes for `benchmarks.turn`, all in one process. Run as a file, so that PYTHONPATH decides whose logic it is.
+"""Runs one or three nodes in one process, without sockets, for `benchmarks.turn`.
 
-Arguments: how many nodes, 1 or 3. Each line of its input is `<workload> <rounds>`; each line of its output is JSON: for
-each part of a round the median nanoseconds that it took. There are no sockets: what a node writes is handed to whom it
-is for, one node at a time, so no part is interrupted by another. Clocks are the real ones.
+The argument is the number of nodes. Each input line is `<workload> <rounds>`. Each output line is JSON with the
+median cost of each part of a round, read from `time.perf_counter_ns`. Keep this file's name and interface stable,
+because `--against` runs the copy in another checkout.
 
-Workloads: `one` (1 worker, own key), `many` (64 workers, own keys), `queue` (4 keys, 16 workers each). A round is an
-acquire and its release of each worker, one after the other (of `queue`: a hand-over of each key, in which the former
-holder asks again); what it takes is told for the round, all workers together.
+The workloads are `one` (1 worker), `many` (64 workers with their own keys) and `queue` (16 workers on each of 4
+keys). A round is one acquire and release by every worker, or for `queue` one hand-over of every key.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ from ticketing.node.shell import Link
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
+from ticketing.units import MS
 
-PLACES = tuple(NodeSpec(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in "abc")
+NODES = tuple(NodeSpec(name, f"{name}:5225", f"{name}:6225", f"{name}:7225") for name in "abc")
 LEASE_S = 30
 WAIT_S = 255
-MS = 1_000_000
 OWNERS_FROM = 1 << 63
 READY_WITHIN_NS = 10_000 * MS
 FOREVER_NS = 1 << 62
@@ -53,7 +52,7 @@ class Wire(Link):
 
 
 class Client:
-    """The one client session: all workers speak on it, as they do on a broker's."""
+    """The session that all workers share, as they would share a broker's."""
 
     def __init__(self) -> None:
         self.session: ClientSession | None = None
@@ -107,7 +106,7 @@ class Process:
     # --- the loop
 
     def run(self, spent: dict[str, int]) -> None:
-        """Hands in all that has come, then the flush; adds to `spent` what each took, by what came first."""
+        """Run one iteration and add its cost to `spent`. The flush is named after the first input."""
         clock = time.perf_counter_ns
         inbox, node = self.inbox, self.node
         first = inbox[0][0]
@@ -145,7 +144,7 @@ class Process:
     refuse = finish
 
     def admitted(self, session: ClientSession) -> None:
-        """There is no door."""
+        """Do nothing: there is no admission control."""
 
     def dial(self, address: str, purpose: str) -> Wire:
         own = Wire(self, address, inbound=False, purpose=purpose)
@@ -166,7 +165,11 @@ class Process:
 
     @property
     def leads(self) -> bool:
-        return self.node.lead is not None
+        return self.leader is not None
+
+    @property
+    def leader(self):
+        return self.node.leadership.leader if hasattr(self.node, "leadership") else self.node.lead
 
     def buffered(self, link: Link) -> int:
         del link
@@ -186,20 +189,20 @@ class Process:
             done()
 
     def remove(self, name: str) -> None:
-        """There is no disk."""
+        """Do nothing: there is no disk."""
 
     def stop(self, status: int, reason: str) -> None:
         raise AssertionError(f"a node stops with {status}: {reason}")
 
     def log(self, level: str, event: str, **facts: object) -> None:
-        """Nobody reads it."""
+        """Discard the log line."""
 
 
 class World:
-    """All nodes, and the client of the one that leads."""
+    """All nodes, and a client connected to the leader."""
 
     def __init__(self, nodes: int) -> None:
-        places = PLACES[:nodes]
+        places = NODES[:nodes]
         self.client = Client()
         self.out: deque[Callable[[], None]] = deque()
         self.processes: dict[str, Process] = {}
@@ -220,7 +223,7 @@ class World:
 
     def leader(self) -> Process | None:
         for process in self.processes.values():
-            lead = process.node.lead
+            lead = process.leader
             if lead is not None and lead.serving and lead.lock_manager.gate_open:
                 return process
         return None
@@ -231,7 +234,7 @@ class World:
         spent: dict[str, int] | None = None,
         within_ns: int = READY_WITHIN_NS,
     ) -> None:
-        """Lets the nodes run until something is true. `spent`: what each part took, ticks not among it."""
+        """Run the nodes until a condition holds. `spent` collects the cost of each part, excluding ticks."""
         spent = {} if spent is None else spent
         end_ns = elapsed_ns() + within_ns
         while not true():
@@ -242,23 +245,23 @@ class World:
                     self.out.popleft()()
             now_ns = elapsed_ns()
             if now_ns > end_ns:
-                raise SystemExit("the nodes do not go on")
+                raise SystemExit("the nodes made no progress")
             for process in self.processes.values():
                 if process.deadline_ns <= now_ns:
                     process.tick()
 
     def wait_for(self, source: TextIO) -> None:
-        """Until there is something to read: the nodes hear of each other meanwhile, or they would part."""
+        """Wait for input while running the nodes, so that their links stay up."""
         self.until(lambda: select.select([source], [], [], IDLE_S)[0], within_ns=FOREVER_NS)
 
     def answered(self, count: int, spent: dict[str, int]) -> None:
-        """Until so many answers have come, and whatever else that set going is done."""
+        """Run until `count` replies have arrived and all nodes are idle."""
         replies, processes = self.client.replies, self.processes.values()
         self.until(lambda: len(replies) >= count and not any(process.inbox for process in processes), spent)
 
 
 def steps(client: Client, keys: list[bytes], workers: int) -> Iterator[tuple[bytes, int]]:
-    """What the workers send next, and how many answers that has: acquires, then releases of what was granted."""
+    """Yield each batch of requests with the number of replies to expect."""
     owner = OWNERS_FROM + elapsed_ns()
     of_worker = {owner + worker: keys[worker % len(keys)] for worker in range(workers)}
     yield b"".join(frames.encode_q(WAIT_S, LEASE_S, mine, key) for mine, key in of_worker.items()), len(keys)
@@ -285,7 +288,7 @@ def steps(client: Client, keys: list[bytes], workers: int) -> Iterator[tuple[byt
 def measure(world: World, workload: str, rounds: int) -> dict[str, float]:
     workers = 1 if workload == "one" else 64
     count = 4 if workload == "queue" else workers
-    mark = elapsed_ns()  # what former rounds left waiting is on other keys
+    mark = elapsed_ns()  # new keys avoid the waiters of earlier runs
     keys = [b"%d-%d" % (mark, number) for number in range(count)]
     client = world.client
     client.replies.clear()

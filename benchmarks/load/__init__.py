@@ -1,1 +1,1 @@
-"""Load on a system, from a process of its own: workloads, and what is measured of them."""
+"""Load generators, which run in a separate client process."""

@@ -1,7 +1,6 @@
-"""A client process: `python -m benchmarks.load MODULE:CLIENT TARGET`, the target as JSON.
+"""A client process: `python -m benchmarks.load MODULE:CLIENT TARGET_JSON`.
 
-Each line of its input is a job as JSON, each line of its output the figures of that job, or `{"error": …}`. The first
-line, `{}`, says that the client is connected.
+It prints `{}` once connected. It then reads one JSON job per line, and prints its statistics or `{"error": …}`.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ async def run_on_loop(client: Any, job: dict[str, Any]) -> Any:
         case "burst":
             return await run_burst(client, **job)
         case "outage":
-            return await run_outage(client, tell)
+            return await run_outage(client, emit)
         case other:
             raise ValueError(f"no such job: {other}")
 
@@ -48,32 +47,32 @@ def run_on_threads(client: BlockingClient, job: dict[str, Any]) -> Any:
         case "open":
             return open_loop.run_blocking(client, open_loop.OpenLoop(**job))
         case "outage":
-            return asyncio.run(run_outage(Threaded(client), tell))
+            return asyncio.run(run_outage(Threaded(client), emit))
         case other:
             raise ValueError(f"no such job for threads: {other}")
 
 
-def tell(line: object) -> None:
+def emit(line: object) -> None:
     print(json.dumps(line), flush=True)
 
 
 async def serve_on_loop(client: AsyncClient | CallbackClient) -> None:
     loop = asyncio.get_running_loop()
     await client.open()
-    tell({})
+    emit({})
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         gc.collect()
-        tell(await run_on_loop(client, json.loads(line)))
+        emit(await run_on_loop(client, json.loads(line)))
     await client.close()
 
 
 def serve_on_threads(client: BlockingClient) -> None:
     client.open()
-    tell({})
-    # Not by iterating over lines, which would read ahead of a job that reads a line itself.
+    emit({})
+    # Iterating over stdin would read ahead, and some jobs read a line themselves.
     while line := sys.stdin.readline():
         gc.collect()
-        tell(run_on_threads(client, json.loads(line)))
+        emit(run_on_threads(client, json.loads(line)))
     client.close()
 
 
@@ -97,7 +96,7 @@ def main() -> None:
         else:
             uvloop.run(serve())
     except Exception as error:
-        tell({"error": f"{type(error).__name__}: {_innermost(error)}"})
+        emit({"error": f"{type(error).__name__}: {_innermost(error)}"})
         sys.exit(1)
 
 

@@ -1,4 +1,4 @@
-"""When the requests of an open loop are due, and a clock that wakes for them."""
+"""Arrival times for an open loop, and a precise timer for them."""
 
 from __future__ import annotations
 
@@ -16,10 +16,7 @@ _TFD_TIMER_ABSTIME = 1
 
 
 def poisson(rate: float, seconds: float, seed: int = 1) -> list[float]:
-    """Arrivals of independent callers, `rate` a second on average: seconds from the start, rising.
-
-    They depend on nothing that the system does: a slow answer delays no later request.
-    """
+    """Return Poisson arrival times in seconds, at `rate` per second. A slow reply delays no later arrival."""
     source = random.Random(seed)
     due, at = [], source.expovariate(rate)
     while at < seconds:
@@ -37,13 +34,13 @@ class _TimerSpec(ctypes.Structure):
 
 
 class Pacer:
-    """Calls back at each moment that is due, to some ten µs (timerfd(2)); a loop's own timers know milliseconds.
+    """Calls back at given times using timerfd(2), because event-loop timers have only millisecond resolution.
 
-    What has become due while the loop was busy is called at once, one after the other.
+    Calls that became due while the loop was busy are made at once, in order.
     """
 
     def __init__(self, due: Sequence[float], call: Callable[[int], None]) -> None:
-        """`due` on `time.perf_counter`, rising; `call` gets the number of the moment."""
+        """`due` holds increasing `time.perf_counter` values. `call` receives the index of each."""
         self._due = due
         self._call = call
         self._next = 0

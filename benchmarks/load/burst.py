@@ -1,4 +1,4 @@
-"""The headline job: everybody asks at once, a few keys, queues thousands deep, until all have had their turn."""
+"""The burst workload: thousands of simultaneous acquires on a few keys, timed until all are served."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import asyncio
 import time
 from collections.abc import Sequence
 
-from benchmarks.load.figures import Figures, figures
 from benchmarks.load.order import Order
+from benchmarks.load.stats import RunStats, summarize
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import AsyncClient
 
 
-async def run_burst(client: AsyncClient, requests: int, keys: int, pids: Sequence[int]) -> Figures:
+async def run_burst(client: AsyncClient, requests: int, keys: int, pids: Sequence[int]) -> RunStats:
     """`requests` acquires at once, spread over `keys`; each releases as soon as it is granted."""
     orders = [Order() for _ in range(keys)]
     latencies: list[float] = []
@@ -32,4 +32,4 @@ async def run_burst(client: AsyncClient, requests: int, keys: int, pids: Sequenc
     took_s = time.perf_counter() - began
     server_ns, client_ns = cpu_ns(pids) - server_ns, time.process_time_ns() - client_ns
     overtaken = sum(order.overtaken for order in orders)
-    return figures(latencies, requests, took_s, server_ns, client_ns, overtaken)
+    return summarize(latencies, requests, took_s, server_ns, client_ns, overtaken)

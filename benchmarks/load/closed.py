@@ -1,7 +1,7 @@
-"""Closed loop: each worker acquires, releases at once, and acquires again.
+"""Closed loop: each worker acquires, releases at once and repeats.
 
-Worker `n` of `workers` takes key `n % keys`: with as many keys as workers each has its own, with fewer every grant is
-a hand-over to the next in line. Measured is a window after a warm-up; a pair counts in the window in which it ends.
+Worker `n` uses key `n % keys`, so with fewer keys than workers every grant is a hand-over. Only pairs that finish
+in the window after the warm-up count.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from benchmarks.load.figures import Figures, figures
 from benchmarks.load.order import Order
+from benchmarks.load.stats import RunStats, summarize
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import AsyncClient, BlockingClient, CallbackClient
 
@@ -32,7 +32,7 @@ class ClosedLoop(NamedTuple):
 
 
 class Tally:
-    """What the workers of one run have done."""
+    """The counts and latencies of one run."""
 
     def __init__(self, run: ClosedLoop) -> None:
         self.run = run
@@ -44,17 +44,17 @@ class Tally:
         self._begun = (0, 0, 0, 0.0)
 
     def begin(self) -> None:
-        """The warm-up is over."""
+        """Start the measured window."""
         self.latencies.clear()
         for order in self.orders:
             order.overtaken = 0
         self._begun = (self.pairs, cpu_ns(self.run.pids), time.process_time_ns(), time.perf_counter())
 
-    def end(self) -> Figures:
-        """The window is over."""
+    def end(self) -> RunStats:
+        """End the measured window."""
         pairs, server_ns, client_ns, began = self._begun
         took_s = time.perf_counter() - began
-        result = figures(
+        result = summarize(
             list(self.latencies),
             self.pairs - pairs,
             took_s,
@@ -66,7 +66,7 @@ class Tally:
         return result
 
 
-async def run_async(client: AsyncClient, run: ClosedLoop) -> Figures:
+async def run_async(client: AsyncClient, run: ClosedLoop) -> RunStats:
     tally = Tally(run)
 
     async def work(number: int) -> None:
@@ -125,7 +125,7 @@ class CallbackWorker:
             self.ask()
 
 
-async def run_callbacks(client: CallbackClient, run: ClosedLoop) -> Figures:
+async def run_callbacks(client: CallbackClient, run: ClosedLoop) -> RunStats:
     tally = Tally(run)
     workers = [CallbackWorker(client, tally, number) for number in range(run.workers)]
     for worker in workers:
@@ -139,10 +139,10 @@ async def run_callbacks(client: CallbackClient, run: ClosedLoop) -> Figures:
     return result
 
 
-def run_blocking(client: BlockingClient, run: ClosedLoop) -> Figures:
+def run_blocking(client: BlockingClient, run: ClosedLoop) -> RunStats:
     tally = Tally(run)
     guard = threading.Lock()
-    """Asking has to be one step with taking a number; it is as good as free beside a blocking client's own work."""
+    """Protects the order tracking. Its cost is negligible beside a blocking client's."""
     failures: list[BaseException] = []
 
     def work(number: int) -> None:

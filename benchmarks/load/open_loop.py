@@ -1,7 +1,6 @@
-"""Open loop: requests arrive at a given rate whatever became of the former ones.
+"""Open loop: requests on uncontended keys arrive at a fixed rate, regardless of replies.
 
-The latency of an acquire counts from the moment it was due, so that a system that stalls is charged for everybody who
-would have asked meanwhile (no coordinated omission). Keys are uncontended: what is measured is the system's own queue.
+Latency counts from the time a request was due, which avoids coordinated omission.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from benchmarks.load.arrivals import Pacer, poisson
-from benchmarks.load.figures import Figures, figures
+from benchmarks.load.stats import RunStats, summarize
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import AsyncClient, BlockingClient, CallbackClient
 
 KEYS = 4096
-"""Taken in turn: a key comes round again only when the grant before is long over."""
+"""Keys are used round-robin, so each has long been released when it comes up again."""
 END_S = 60.0
-"""How long what is still under way after the last arrival may take."""
+"""The time allowed for open requests after the last arrival."""
 THREADS = 64
 
 
@@ -50,11 +49,11 @@ class _Window:
         if due >= self._counted_from:
             self._latencies.append(time.perf_counter() - due)
 
-    def end(self) -> Figures:
+    def end(self) -> RunStats:
         server_ns, client_ns = self._began
         took_s = time.perf_counter() - self.due[0]
         share = len(self._latencies) / len(self.due)
-        return figures(
+        return summarize(
             self._latencies,
             len(self._latencies),
             took_s * share,
@@ -64,7 +63,7 @@ class _Window:
         )
 
 
-async def run_async(client: AsyncClient, run: OpenLoop) -> Figures:
+async def run_async(client: AsyncClient, run: OpenLoop) -> RunStats:
     window = _Window(run)
 
     async def ask(number: int) -> None:
@@ -81,7 +80,7 @@ def _start(group: asyncio.TaskGroup, work: Any) -> None:
     group.create_task(work)
 
 
-async def run_callbacks(client: CallbackClient, run: OpenLoop) -> Figures:
+async def run_callbacks(client: CallbackClient, run: OpenLoop) -> RunStats:
     window = _Window(run)
     left = len(window.due)
     over = asyncio.get_running_loop().create_future()
@@ -106,8 +105,8 @@ async def run_callbacks(client: CallbackClient, run: OpenLoop) -> Figures:
     return window.end()
 
 
-def run_blocking(client: BlockingClient, run: OpenLoop) -> Figures:
-    """Threads take the next arrival as they are free; one that is late already starts at once."""
+def run_blocking(client: BlockingClient, run: OpenLoop) -> RunStats:
+    """Each free thread takes the next arrival, and starts at once if it is overdue."""
     window = _Window(run)
     numbers = iter(range(len(window.due)))
     guard = threading.Lock()
@@ -135,7 +134,7 @@ def run_blocking(client: BlockingClient, run: OpenLoop) -> Figures:
     for thread in threads:
         thread.join(max(0.0, deadline - time.monotonic()))
         if thread.is_alive():
-            raise TimeoutError(f"requests are under way {END_S:.0f} s after the last arrival")
+            raise TimeoutError(f"requests are still open {END_S:.0f} s after the last arrival")
     if failures:
         raise failures[0]
     return window.end()

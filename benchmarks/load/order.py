@@ -1,4 +1,4 @@
-"""Whether grants come in the order in which they were asked for."""
+"""Counts grants that arrive out of request order."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import deque
 
 
 class Order:
-    """The requests of one key that are waiting, in the order of asking."""
+    """The waiting requests of one key, in sending order."""
 
     def __init__(self) -> None:
         self._waiting: deque[int] = deque()
@@ -15,14 +15,14 @@ class Order:
         """Grants that came while an earlier request of the key still waited."""
 
     def asked(self) -> int:
-        """A request is about to be made; its number."""
+        """Register a request that is about to be sent, and return its number."""
         number = self._asked
         self._asked = number + 1
         self._waiting.append(number)
         return number
 
     def granted(self, number: int) -> None:
-        """The request of that number has its grant."""
+        """Record the grant of a request."""
         if self._waiting[0] == number:
             self._waiting.popleft()
         else:

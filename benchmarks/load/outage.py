@@ -1,7 +1,4 @@
-"""What callers see while a server goes away: a new acquire every few ms, each on a key of its own, come what may.
-
-The outage is the longest time without a grant around the strike: from the last grant before to the first one after.
-"""
+"""Measures the longest gap between grants around a fault, with a steady stream of acquires on distinct keys."""
 
 from __future__ import annotations
 
@@ -17,15 +14,15 @@ from benchmarks.systems.system import AsyncClient, BlockingClient
 
 INTERVAL_S = 0.01
 SETTLED = 50
-"""Grants before the strike."""
+"""Grants required before the fault."""
 RECOVERED = 50
-"""Grants, of requests made after the strike, that end the trial."""
+"""The trial ends after this many grants of requests sent after the fault."""
 SETTLE_S = 30.0
 RECOVER_S = 30.0
 THREADS = 300
-"""Of a blocking client: all that come in three seconds may wait at once."""
+"""Enough threads for a blocking client to wait out three seconds of arrivals."""
 BEFORE_S = 0.05
-"""How far before the strike the last grant is looked for."""
+"""How far before the fault to look for the last grant."""
 
 
 class Outage(TypedDict):
@@ -35,22 +32,22 @@ class Outage(TypedDict):
     failed: int
     """Requests that ended without a grant."""
     lost: int
-    """Grants that were answered before the strike and whose release says that they are not held."""
+    """Locks granted before the fault that turned out not to be held on release."""
 
 
-def longest_gap(granted: Sequence[float], struck: float) -> float:
-    """The longest time between two grants that follow each other, from shortly before the strike on."""
-    seen = sorted(at for at in granted if at > struck - BEFORE_S)
+def longest_gap(granted: Sequence[float], fault_at: float) -> float:
+    """Return the longest time between consecutive grants, starting shortly before the fault."""
+    seen = sorted(at for at in granted if at > fault_at - BEFORE_S)
     return max(after - before for before, after in itertools.pairwise(seen))
 
 
 class _Callers:
-    """Asks every INTERVAL_S until it is told to stop."""
+    """Sends one acquire every INTERVAL_S until stopped."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self.granted: list[tuple[float, float, Any]] = []
-        """Asked at, granted at, the grant."""
+        """(request time, grant time, grant)"""
         self.failed = 0
         self._under_way: set[asyncio.Task[None]] = set()
 
@@ -69,13 +66,13 @@ class _Callers:
         asked = time.perf_counter()
         try:
             grant = await self._client.acquire(key)
-        except Exception:  # whatever the client says of a request that was lost: it is counted
+        except Exception:  # each client has its own errors, and all count as a failed request
             self.failed += 1
             return
         self.granted.append((asked, time.perf_counter(), grant))
 
     async def until(self, what: str, count: int, asked_after: float, within_s: float) -> None:
-        """Waits for so many grants of requests made after that moment."""
+        """Wait for `count` grants of requests sent after `asked_after`."""
         deadline = time.perf_counter() + within_s
         while sum(asked > asked_after for asked, _, _ in self.granted) < count:
             if time.perf_counter() > deadline:
@@ -88,7 +85,7 @@ class _Callers:
 
 
 class Threaded:
-    """A blocking client for callers on a loop, as many at a time as there are threads."""
+    """Adapts a blocking client to asyncio with a thread pool."""
 
     style: ClassVar[str] = "async"
 
@@ -98,7 +95,7 @@ class Threaded:
         self._numbers = itertools.count()
 
     async def open(self) -> None:
-        """It is."""
+        """Do nothing: the blocking client is already open."""
 
     async def acquire(self, key: str) -> Any:
         loop = asyncio.get_running_loop()
@@ -111,25 +108,25 @@ class Threaded:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-async def run_outage(client: AsyncClient, tell: Any) -> Outage:
-    """Tells `{"leader": …}` once callers are served; then waits for a line with the moment of the strike."""
+async def run_outage(client: AsyncClient, emit: Any) -> Outage:
+    """Print `{"leader": …}` once grants are flowing, then read the time of the fault from stdin."""
     callers = _Callers(client)
     asking = asyncio.ensure_future(callers.ask_on())
     try:
-        await callers.until("service before the strike", SETTLED, 0.0, SETTLE_S)
+        await callers.until("service before the fault", SETTLED, 0.0, SETTLE_S)
         leader = getattr(client, "leader", None)
-        tell({"leader": await leader() if leader is not None else None})
-        struck = float(await asyncio.get_running_loop().run_in_executor(None, sys.stdin.readline))
-        await callers.until("service after the strike", RECOVERED, struck, RECOVER_S)
+        emit({"leader": await leader() if leader is not None else None})
+        fault_at = float(await asyncio.get_running_loop().run_in_executor(None, sys.stdin.readline))
+        await callers.until("service after the fault", RECOVERED, fault_at, RECOVER_S)
     finally:
         asking.cancel()
         callers.drop()
     lost = 0
     for _, at, grant in list(callers.granted):
-        if at < struck:
+        if at < fault_at:
             try:
                 await client.release(grant)
             except RuntimeError:
                 lost += 1
-    gap_s = longest_gap([at for _, at, _ in callers.granted], struck)
+    gap_s = longest_gap([at for _, at, _ in callers.granted], fault_at)
     return {"gap_s": round(gap_s, 4), "failed": callers.failed, "lost": lost}

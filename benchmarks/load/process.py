@@ -1,4 +1,4 @@
-"""The harness' side of a client process."""
+"""Starts and controls a client process."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
-from benchmarks.load.figures import Figures
 from benchmarks.load.outage import Outage
+from benchmarks.load.stats import RunStats
 from benchmarks.systems.processes import PROJECT
 from benchmarks.systems.system import System
 
@@ -23,7 +23,7 @@ class LoadProcess:
     def __init__(
         self, system: System, client: str, more: dict[str, Any] | None = None, before: Sequence[str] = ()
     ) -> None:
-        """`client` as `module:class`; `more` goes into the target; `before` stands before the command."""
+        """`client` is `module:class`, `more` extends the target, and `before` is a command prefix."""
         self.system = system
         self.name = f"{client} on {system.name}"
         target = {**system.target(), **(more or {})}
@@ -39,25 +39,25 @@ class LoadProcess:
         """Waits until it is connected."""
         self._answer()
 
-    def closed(self, workers: int, keys: int, seconds: float, warm_up_s: float) -> Figures:
+    def closed(self, workers: int, keys: int, seconds: float, warm_up_s: float) -> RunStats:
         return self._do(
             {"job": "closed", "workers": workers, "keys": keys, "seconds": seconds, "warm_up_s": warm_up_s}
         )
 
-    def open(self, rate: float, seconds: float, warm_up_s: float) -> Figures:
+    def open(self, rate: float, seconds: float, warm_up_s: float) -> RunStats:
         return self._do({"job": "open", "rate": rate, "seconds": seconds, "warm_up_s": warm_up_s})
 
-    def burst(self, requests: int, keys: int) -> Figures:
+    def burst(self, requests: int, keys: int) -> RunStats:
         return self._do({"job": "burst", "requests": requests, "keys": keys})
 
-    def outage(self, strike: Callable[[str | None], None]) -> Outage:
-        """Calls `strike` with the leader's address, where the client knows it, once callers are served."""
+    def outage(self, inject: Callable[[str | None], None]) -> Outage:
+        """Once grants are flowing, call `inject` with the leader's address if the client knows it."""
         self._write({"job": "outage"})
         leader = self._answer()["leader"]
-        # All processes of a machine share the clock. The strike is over a moment later than it is said to be.
-        struck = time.perf_counter()
-        strike(leader)
-        self._write(struck)
+        # All processes share this clock. The fault takes effect slightly after the recorded time.
+        fault_at = time.perf_counter()
+        inject(leader)
+        self._write(fault_at)
         return cast("Outage", self._answer())
 
     def close(self) -> None:
@@ -68,9 +68,9 @@ class LoadProcess:
             self._process.kill()
             self._process.communicate()
 
-    def _do(self, job: dict[str, Any]) -> Figures:
+    def _do(self, job: dict[str, Any]) -> RunStats:
         self._write({**job, "pids": self.system.pids()})
-        return cast("Figures", self._answer())
+        return cast("RunStats", self._answer())
 
     def _write(self, line: object) -> None:
         assert self._process.stdin is not None

@@ -1,1 +1,1 @@
-"""One file a system: how its servers are started, and the clients that are measured on it."""
+"""One module per measured system, with its servers and clients."""

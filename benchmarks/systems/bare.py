@@ -1,6 +1,6 @@
-"""The bare FIFO server: a queue a key and nothing else. No log, no lease, no bounds, no clock.
+"""A reference server with only a FIFO queue per key: no log, leases, limits or clocks.
 
-`python -m benchmarks.systems.bare PORT` serves on loopback.
+Run it as `python -m benchmarks.systems.bare PORT`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections import deque
 import uvloop
 
 from benchmarks.systems.processes import HOST
+from benchmarks.systems.reference import ReferenceSystem
 from benchmarks.systems.wire_server import WireServer, WireSession
-from benchmarks.systems.wired import WiredSystem
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Request
 
@@ -21,7 +21,7 @@ Waiter = tuple[WireSession, int, int]
 
 
 class FifoServer(WireServer):
-    """First come, first served on each key; a session that ends takes its waiters along."""
+    """Serves each key in arrival order, and drops the waiters of closed sessions."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -29,7 +29,7 @@ class FifoServer(WireServer):
         self._held: dict[bytes, int] = {}
         """The token of each held key."""
         self._queues: dict[bytes, deque[Waiter]] = {}
-        """Only of keys that somebody waits for."""
+        """Only for keys with waiters."""
         self._answered: dict[WireSession, None] = {}
         """Sessions with something in `out`, in order."""
 
@@ -77,13 +77,13 @@ class FifoServer(WireServer):
             else:
                 del self._queues[key]
 
-    # --- where the replicated one differs
+    # --- hooks for the replicated server
 
     def changed(self, op: int, token: int, key: bytes) -> None:
         """A key is held by `token` from now on (GRANTED), or by nobody (RELEASE)."""
 
     def answer(self, session: WireSession, frame: bytes) -> None:
-        """Puts an answer into what the session gets at the end of this read."""
+        """Buffer a reply until the end of this read."""
         session.out.append(frame)
         self._answered[session] = None
 
@@ -94,12 +94,12 @@ class FifoServer(WireServer):
         self._answered.clear()
 
 
-class Bare(WiredSystem):
+class Bare(ReferenceSystem):
     """One process."""
 
     name = "bare"
     title = "bare FIFO server"
-    promises = "order of arrival; one process, no lease, no log"
+    promises = "FIFO; one process, no lease, no log"
     fifo = True
     module = "benchmarks.systems.bare"
 

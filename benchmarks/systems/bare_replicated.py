@@ -1,10 +1,7 @@
-"""The bare replicated FIFO: three processes, and an answer waits until one of two followers has the change.
+"""A reference server that replies once one of two followers has the change.
 
-No elections, no terms, no lease, no clock: what is left is the price of one hop to another process and back. What one
-turn of the loop has changed goes out in one message a follower; turns are pipelined.
-
-`python -m benchmarks.systems.bare_replicated PORT FOLLOWER FOLLOWER` leads;
-`python -m benchmarks.systems.bare_replicated --follow PORT` follows.
+It has no elections, terms, leases or clocks, so it shows the cost of one replication round trip. Each iteration's
+changes form one pipelined batch. Run the leader with `PORT FOLLOWER FOLLOWER` and a follower with `--follow PORT`.
 """
 
 from __future__ import annotations
@@ -19,14 +16,14 @@ import uvloop
 
 from benchmarks.systems.bare import FifoServer
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
+from benchmarks.systems.reference import ReferenceSystem
 from benchmarks.systems.wire_server import WireSession
-from benchmarks.systems.wired import WiredSystem
 from ticketing.protocol import frames
 
-TURN = Struct(">IQ")
-"""Head of a message to a follower: bytes of the changes that follow, number of the turn."""
+BATCH = Struct(">IQ")
+"""The header of a batch: its length and number."""
 CHANGE = Struct(">BQB")
-"""Head of a change: GRANTED or RELEASE, token, bytes of the key that follows."""
+"""The header of a change: GRANTED or RELEASE, the token and the key's length."""
 ACK = Struct(">Q")
 
 
@@ -36,10 +33,10 @@ class Leader(FifoServer):
     def __init__(self) -> None:
         super().__init__()
         self._changes: list[bytes] = []
-        self._turn = 0
+        self._batch = 0
         self._scheduled = False
         self._answers: list[tuple[WireSession, bytes]] = []
-        """Of this turn."""
+        """The replies of the current batch."""
         self._unacknowledged: deque[tuple[int, list[tuple[WireSession, bytes]]]] = deque()
         self._followers: list[asyncio.Transport] = []
 
@@ -65,19 +62,19 @@ class Leader(FifoServer):
 
     def _send(self) -> None:
         self._scheduled = False
-        self._turn += 1
+        self._batch += 1
         changes = b"".join(self._changes)
         self._changes.clear()
-        message = TURN.pack(len(changes), self._turn) + changes
+        message = BATCH.pack(len(changes), self._batch) + changes
         for follower in self._followers:
             follower.write(message)
-        self._unacknowledged.append((self._turn, self._answers))
+        self._unacknowledged.append((self._batch, self._answers))
         self._answers = []
 
-    def acknowledged(self, turn: int) -> None:
-        """One follower has all changes up to `turn`: its answers leave, if the other was not faster."""
+    def acknowledged(self, batch: int) -> None:
+        """Send the replies up to `batch`, unless the other follower acknowledged it first."""
         waiting = self._unacknowledged
-        while waiting and waiting[0][0] <= turn:
+        while waiting and waiting[0][0] <= batch:
             for session, frame in waiting.popleft()[1]:
                 session.out.append(frame)
                 self._answered[session] = None
@@ -113,13 +110,13 @@ class Follower(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         data = self._tail + data
         position, last = 0, 0
-        while len(data) - position >= TURN.size:
-            size, turn = TURN.unpack_from(data, position)
-            start = position + TURN.size
+        while len(data) - position >= BATCH.size:
+            size, batch = BATCH.unpack_from(data, position)
+            start = position + BATCH.size
             if len(data) - start < size:
                 break
             self._apply(data, start, start + size)
-            position, last = start + size, turn
+            position, last = start + size, batch
         self._tail = data[position:]
         if last:
             assert self._transport is not None
@@ -138,12 +135,12 @@ class Follower(asyncio.Protocol):
                 del held[key]
 
 
-class BareReplicated(WiredSystem):
+class BareReplicated(ReferenceSystem):
     """A leader and two followers."""
 
     name = "bare-replicated"
     title = "bare replicated FIFO"
-    promises = "order of arrival; a copy on a second process before the answer; no failover, no lease"
+    promises = "FIFO; a copy on a second process before the answer; no failover, no lease"
     fifo = True
     module = "benchmarks.systems.bare_replicated"
 

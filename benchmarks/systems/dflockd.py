@@ -1,4 +1,4 @@
-"""dflockd, one process: a FIFO lock server in Python, by its own asyncio client functions."""
+"""dflockd, a single-process FIFO lock server in Python, with its own asyncio client."""
 
 from __future__ import annotations
 
@@ -6,25 +6,25 @@ import asyncio
 from typing import Any, ClassVar
 
 from benchmarks.peers import ENVIRONMENT, package_version
-from benchmarks.systems.peer import Peer
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
+from benchmarks.systems.third_party import ThirdPartySystem
 
 LEASE_S = 60
 WAIT_S = 255
 
 
-class Dflockd(Peer):
+class Dflockd(ThirdPartySystem):
     """One process."""
 
     name = "dflockd"
     title = "dflockd, one node"
-    promises = "order of arrival, a lease; no fencing token, no copy: a restart forgets every lock"
+    promises = "FIFO, a lease; no fencing token, no replica: a restart forgets every lock"
     fifo = True
 
     def __enter__(self) -> Dflockd:
         (self.port,) = free_ports(1)
         command = [str(ENVIRONMENT / "bin" / "dflockd"), "--host", HOST, "--port", str(self.port)]
-        # A connection that waits its turn is silent; keys of all workloads are kept.
+        # Waiting connections are silent, and the server keeps the keys of all workloads.
         self.run(*command, "--read-timeout", "600", "--max-locks", "100000")
         wait_until(lambda: port_answers(self.port), self.title, self.processes)
         return self
@@ -37,7 +37,7 @@ class Dflockd(Peer):
 
 
 class LockClient:
-    """Its protocol has one request at a time on a connection: connections are kept and used again."""
+    """A connection pool, since the protocol allows one request per connection at a time."""
 
     style: ClassVar[str] = "async"
 

@@ -1,8 +1,7 @@
-"""etcd, three members, their data in memory or on disk with fsync: its Lock service by gRPC.
+"""Three etcd members, in memory or with fsync, used through the gRPC Lock service.
 
-The Lock service is one call to acquire and one to release (api/v3lock in its source). No Python client has it, so its
-messages, of one or two fields each, are written by hand here; the channel is grpc.aio. A lock belongs to an etcd
-lease, and the same lease takes the same lock again at once, so each caller has a lease of its own.
+The service's few small messages are encoded here and sent with grpc.aio. etcd locks are re-entrant per lease, so
+each caller needs its own lease.
 """
 
 from __future__ import annotations
@@ -12,19 +11,19 @@ import urllib.request
 from typing import Any, ClassVar, NamedTuple
 
 from benchmarks.peers import package_version
-from benchmarks.systems.peer import Peer, first_line
 from benchmarks.systems.processes import HOST, ServerProcess, free_ports, wait_until
+from benchmarks.systems.third_party import ThirdPartySystem, first_line
 
 LEASE_S = 600
 MEMBERS = 3
 
 
-class Etcd(Peer):
+class Etcd(ThirdPartySystem):
     """Three members whose data folder is in memory: fsync costs nothing, and a lost host loses its data."""
 
     name = "etcd-memory"
     title = "etcd, 3 nodes, in memory"
-    promises = "order of arrival, a lease, revisions that can fence; Raft, here without a disk"
+    promises = "FIFO, a lease, revisions that can fence; Raft, here without a disk"
     fifo = True
 
     def __enter__(self) -> Etcd:
@@ -47,7 +46,7 @@ class Etcd(Peer):
         return {"ports": self.ports}
 
     def leader(self) -> ServerProcess | None:
-        """The process that says of itself that it leads."""
+        """Return the leader's process."""
         for port, process in zip(self.ports, self.processes, strict=True):
             try:
                 status = _post(port, "/v3/maintenance/status")
@@ -67,9 +66,7 @@ class EtcdFsync(Etcd):
 
     name = "etcd-fsync"
     title = "etcd, 3 nodes, fsync"
-    promises = (
-        "order of arrival, a lease, revisions that can fence; Raft on disk: survives a loss of all power"
-    )
+    promises = "FIFO, a lease, revisions that can fence; Raft on disk: survives a loss of all power"
     on_disk = True
 
 
@@ -80,14 +77,14 @@ def _post(port: int, path: str) -> Any:
 
 
 class Grant(NamedTuple):
-    """A lock and the lease it hangs on."""
+    """A lock and its lease."""
 
     key: bytes
     lease: int
 
 
 class LockClient:
-    """A channel to all members; leases are kept and used again, one a caller at a time."""
+    """One channel to all members, and a pool of leases."""
 
     style: ClassVar[str] = "async"
 
@@ -126,7 +123,7 @@ class LockClient:
         await self._channel.close()
 
 
-# Protocol buffers as far as these messages need them (their encoding guide: varint, length-delimited).
+# The subset of the protobuf encoding that these messages need: varint and length-delimited fields.
 
 
 def varint(number: int) -> bytes:

@@ -1,6 +1,6 @@
-"""The null server: our wire with nothing behind it. What remains is the price of sockets, frames and the loop.
+"""A reference server without any lock logic, which shows the cost of sockets, framing and the event loop.
 
-`python -m benchmarks.systems.null PORT` serves on loopback.
+Run it as `python -m benchmarks.systems.null PORT`.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ import sys
 import uvloop
 
 from benchmarks.systems.processes import HOST
+from benchmarks.systems.reference import ReferenceSystem
 from benchmarks.systems.wire_server import WireServer, WireSession
-from benchmarks.systems.wired import WiredSystem
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Request
 
 
 class NullServer(WireServer):
-    """Grants everything to everybody at once, and releases it."""
+    """Answers every request with success."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class NullServer(WireServer):
         session.flush()
 
 
-class Null(WiredSystem):
+class Null(ReferenceSystem):
     """One process."""
 
     name = "null"

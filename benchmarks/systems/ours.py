@@ -25,11 +25,11 @@ from ticketing.node.settings import NodeSpec
 from ticketing.protocol.fields import split_address
 
 PEER_PORT, ADMIN_PORT, CLIENT_PORT = 6225, 7225, 5225
-"""On hosts of their own."""
+"""The ports when each node has its own host."""
 
 
 COMPILED = PROJECT / ".compiled"
-"""What `make compiled` makes."""
+"""The output of `make compiled`."""
 
 
 class OurNodes(System):
@@ -44,27 +44,27 @@ class OurNodes(System):
     def __init__(
         self, hosts: Sequence[str] = (), before: Callable[[str], Sequence[str]] = lambda _host: ()
     ) -> None:
-        """`hosts`: names of the machines, none for loopback; `before`: what stands before a command there."""
+        """`hosts` names the machines, or is empty for loopback. `before` gives the command prefix for each."""
         self._folder = Path(tempfile.mkdtemp(prefix="ticketing-bench-"))
         self._home = self._folder / CLUSTER_FOLDER
         self._hosts = list(hosts)
         self._before = before
-        places = _on_hosts(hosts) if hosts else _on_loopback(self.nodes)
+        specs = _on_hosts(hosts) if hosts else _on_loopback(self.nodes)
         self._cluster = make_cluster(
-            places, tls=self.tls, permit=self.nodes > 1, now_ms=time.time_ns() // 1_000_000
+            specs, tls=self.tls, permit=self.nodes > 1, now_ms=time.time_ns() // 1_000_000
         )
         self.processes: dict[str, ServerProcess] = {}
         """By client address."""
 
     def __enter__(self) -> Self:
         write_cluster(self._cluster, self._home)
-        for number, place in enumerate(self._cluster.places):
+        for number, spec in enumerate(self._cluster.specs):
             prefix = self._before(self._hosts[number]) if self._hosts else ()
-            config = self._home / place.name / NODE_FILE
+            config = self._home / spec.name / NODE_FILE
             command = [*prefix, *python_module("ticketing", "node", "start", "--config", str(config))]
-            # The folder that a process runs in comes before all others where it looks for modules.
-            self.processes[place.client] = ServerProcess(
-                command, self._folder / f"{place.name}.log", folder=self._folder, sources=self.sources
+            # The working directory comes first on the module search path.
+            self.processes[spec.client] = ServerProcess(
+                command, self._folder / f"{spec.name}.log", folder=self._folder, sources=self.sources
             )
         if not self._hosts:
             ports = [split_address(address)[1] for address in self.processes]
@@ -92,7 +92,7 @@ class Standalone(OurNodes):
 
     name = "standalone"
     title = "ticketing standalone"
-    promises = "order of arrival, leases, fencing tokens; one node"
+    promises = "FIFO, leases, fencing tokens; one node"
     nodes = 1
 
 
@@ -101,7 +101,7 @@ class ThreeNodes(OurNodes):
 
     name = "cluster"
     title = "ticketing, 3 nodes"
-    promises = "order of arrival, leases, fencing tokens; Raft in memory: survives any one node"
+    promises = "FIFO, leases, fencing tokens; Raft in memory: survives any one node"
 
 
 class ThreeNodesTls(OurNodes):

@@ -1,8 +1,4 @@
-"""A client of our wire for failovers: sessions to all nodes at all times, requests to whoever is said to lead.
-
-It repeats nothing: a request that is lost, or that reaches a node that does not lead, gets no grant. So what is
-measured is the servers alone.
-"""
+"""A failover client that stays connected to all nodes and never retries, so that only the servers are measured."""
 
 from __future__ import annotations
 
@@ -32,7 +28,7 @@ class Grant(NamedTuple):
 
 
 class Probe:
-    """One session a node, dialled again as soon as it is gone."""
+    """Keeps one session per node, and sends requests to the announced leader."""
 
     style: ClassVar[str] = "async"
 
@@ -54,7 +50,7 @@ class Probe:
                 await asyncio.sleep(REDIAL_S)
 
     async def leader(self) -> str | None:
-        """The address of the node that is asked."""
+        """Return the leader's address."""
         return self._leader
 
     async def acquire(self, key: str) -> Grant:
@@ -71,7 +67,7 @@ class Probe:
             self._asked.pop(ident, None)
 
     async def release(self, grant: Grant) -> None:
-        """RuntimeError where the grant is not held any more."""
+        """Release a lock. Raises RuntimeError if it was no longer held."""
         self._releases[grant.token] = answer = asyncio.get_running_loop().create_future()
         self._sessions[self._leader or ""].send(frames.encode_release(grant.token, grant.key))
         if not await asyncio.wait_for(answer, ANSWER_S):

@@ -1,4 +1,4 @@
-"""Server processes of a benchmark: they end with us, and tell what they cost."""
+"""Starts and stops server processes, and reads their CPU time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class ServerProcess:
-    """One process, its output in a file of its own. It is killed when whoever started it is gone."""
+    """A server process with its own log file. The kernel kills it if its parent dies."""
 
     def __init__(
         self,
@@ -58,14 +58,14 @@ class ServerProcess:
         self._process.send_signal(number)
 
     def check(self) -> None:
-        """RuntimeError with its last words if it has ended."""
+        """Raise RuntimeError with the end of the log if the process has exited."""
         status = self._process.poll()
         if status is not None:
             words = self.log.read_text(errors="replace").splitlines()[-20:]
             raise RuntimeError("\n".join([f"{self._process.args!r} ended with status {status}:", *words]))
 
     def stop(self) -> None:
-        """SIGTERM, and SIGKILL where that is not enough."""
+        """Send SIGTERM, and then SIGKILL if necessary."""
         with contextlib.suppress(ProcessLookupError):
             self._process.terminate()
         try:
@@ -88,7 +88,7 @@ def python_module(module: str, *words: str) -> list[str]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody has at the moment."""
+    """Return currently unused loopback ports."""
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
         return [int(one.getsockname()[1]) for one in sockets]
@@ -103,7 +103,7 @@ def port_answers(port: int) -> bool:
 def wait_until(
     condition: Callable[[], bool], what: str, processes: Sequence[ServerProcess], within_s: float = START_S
 ) -> None:
-    """Waits for `condition`; an error if a process ends first or the time is over."""
+    """Wait for `condition`. Raise an error on timeout or if a process exits."""
     deadline = time.monotonic() + within_s
     while not condition():
         for process in processes:
@@ -124,5 +124,5 @@ def cpu_clock(pid: int) -> int:
 
 
 def cpu_ns(pids: Sequence[int]) -> int:
-    """User and system time of these processes so far, threads that are over included."""
+    """Return the total CPU time of these processes, including finished threads."""
     return sum(time.clock_gettime_ns(cpu_clock(pid)) for pid in pids)

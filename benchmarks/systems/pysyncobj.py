@@ -1,10 +1,9 @@
-"""PySyncObj, three processes: its replicated lock manager, behind a socket in each process.
+"""Three PySyncObj nodes with its replicated lock manager.
 
-PySyncObj is a library: its locks are taken by the processes that are the nodes. For callers of another process each
-node here listens for lines, one request at a time on a connection. (An observer, its own way to ask from outside,
-learns an outcome only with the next heartbeat, 0.2 s later.)
+PySyncObj is a library, so each node gets a small line protocol for outside callers. Its own observer mode would
+learn each result only at the next heartbeat, 0.2 s later.
 
-`python -m benchmarks.systems.pysyncobj PORT OWN OTHER OTHER` is one node: where callers reach it, and the addresses.
+Run one node as `python -m benchmarks.systems.pysyncobj PORT OWN OTHER OTHER`.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ import time
 from typing import Any, ClassVar, NamedTuple
 
 from benchmarks.peers import PYTHON, package_version
-from benchmarks.systems.peer import Peer
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
+from benchmarks.systems.third_party import ThirdPartySystem
 
 NODES = 3
 LEASE_S = 60
 POLL_S = 0.01
-"""Between two tries of a waiter: it has no queue."""
+"""Waiters poll at this interval, because there is no queue."""
 READY_S = 20.0
 
 
-class PySyncObj(Peer):
+class PySyncObj(ThirdPartySystem):
     """Three nodes."""
 
     name = "pysyncobj"
@@ -62,10 +61,7 @@ class Grant(NamedTuple):
 
 
 class LockClient:
-    """Connections to the leader, kept and used again.
-
-    Each request has a holder of its own, since a holder takes its lock again at once; a waiter asks again and again.
-    """
+    """A pool of connections to the leader. Locks are re-entrant, so each request uses a new holder id."""
 
     style: ClassVar[str] = "async"
 
@@ -121,7 +117,7 @@ class Node:
 
         manager = ReplLockManager(autoUnlockTime=LEASE_S)
         self._locks = manager._consumer()
-        # As it comes it gathers entries for a heartbeat's 0.1 s before it sends them.
+        # By default it batches entries for 0.1 s before sending them.
         settings = SyncObjConf(appendEntriesUseBatch=False)
         self._object = SyncObj(own, others, settings, consumers=[manager])
 

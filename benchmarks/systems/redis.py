@@ -9,20 +9,20 @@ from collections.abc import Callable
 from typing import Any, ClassVar, cast
 
 from benchmarks.peers import package_version
-from benchmarks.systems.peer import Peer, first_line
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
+from benchmarks.systems.third_party import ThirdPartySystem, first_line
 
 LEASE_S = 60
 PAIRS_MAX = 64
-"""At a time, so as not to make connections without end under an open loop."""
+"""Limits the number of connections under an open loop."""
 
 
-class Redis(Peer):
+class Redis(ThirdPartySystem):
     """One process, no persistence."""
 
     name = "redis"
     title = "Redis, one node"
-    promises = "a lease; no order, no fencing token, no copy: a restart forgets every lock"
+    promises = "a lease; no order, no fencing token, no replica: a restart forgets every lock"
 
     def __enter__(self) -> Redis:
         (self.port,) = free_ports(1)
@@ -42,7 +42,7 @@ class Redis(Peer):
 
 
 class LockClient:
-    """redis-py's `Lock`, as its documentation uses it: a script releases, a waiter asks again every 0.1 s."""
+    """redis-py's `Lock` with its defaults: release by script, and polling every 0.1 s."""
 
     style: ClassVar[str] = "async"
 
@@ -50,21 +50,21 @@ class LockClient:
         from redis.asyncio import Redis as AsyncRedis
 
         self._redis = AsyncRedis(host=HOST, port=target["port"])
-        # Its pool makes a connection for each call at a time, and an error of more than 100.
-        self._places = asyncio.Semaphore(PAIRS_MAX)
+        # The pool opens one connection per concurrent call, and fails beyond 100.
+        self._slots = asyncio.Semaphore(PAIRS_MAX)
 
     async def open(self) -> None:
         await self._redis.ping()
 
     async def acquire(self, key: str) -> Any:
-        await self._places.acquire()
+        await self._slots.acquire()
         lock = self._redis.lock(key, timeout=LEASE_S)
         await lock.acquire()
         return lock
 
     async def release(self, grant: Any) -> None:
         await grant.release()
-        self._places.release()
+        self._slots.release()
 
     async def close(self) -> None:
         await self._redis.aclose()
@@ -75,7 +75,7 @@ Grant = tuple[bytes, bytes]
 
 
 class Raw(asyncio.Protocol):
-    """SET key value NX PX lease, then DEL key, pipelined on one connection: no more than a lock on a free key takes."""
+    """The cheapest uncontended lock: `SET key value NX PX lease` and `DEL key`, pipelined on one connection."""
 
     style: ClassVar[str] = "callback"
 
@@ -84,7 +84,7 @@ class Raw(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._lease = b"NX\r\n$2\r\nPX\r\n$5\r\n%d\r\n" % (LEASE_S * 1000)
         self._answers: deque[tuple[Callable[..., None], Grant | None]] = deque()
-        """In the order of the requests: whom to call, and with which grant after a SET."""
+        """The callback of each open request in order, with the grant for a SET."""
         self._out: list[bytes] = []
         self._reading = False
         self._tail = b""
@@ -115,7 +115,7 @@ class Raw(asyncio.Protocol):
         self._write(self.release_request(*grant))
 
     def release_request(self, key: bytes, value: bytes) -> bytes:
-        """What releases the lock."""
+        """Encode the release command."""
         return b"*2\r\n$3\r\nDEL\r\n$%d\r\n%b\r\n" % (len(key), key)
 
     def _write(self, request: bytes) -> None:
@@ -146,10 +146,7 @@ class Raw(asyncio.Protocol):
 
 
 class RawOwnerOnly(Raw):
-    """As `Raw`, released by a script that deletes the key only where it still has the caller's value.
-
-    That is what a lock that can expire needs: DEL alone would release the next holder's.
-    """
+    """Like `Raw`, but releases with a compare-and-delete script, as a lock that can expire must."""
 
     _script = b"if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
 

@@ -1,4 +1,4 @@
-"""What the harness wants of a system, and of the clients that are measured on it."""
+"""The interfaces of a measured system and its clients."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ class System(contextlib.AbstractContextManager["System"]):
     title: ClassVar[str]
     """In tables and plots."""
     promises: ClassVar[str]
-    """What a grant means there: the caveat beside its figures."""
+    """The system's guarantees, printed beside its results."""
     warm_up_s: ClassVar[float] = 0.0
     """How long it is under load before anything is measured."""
     fifo: ClassVar[bool] = False
-    """Whether waiters of a key are promised their turn in the order of asking."""
+    """Whether the system promises FIFO order."""
 
     def target(self) -> dict[str, Any]:
-        """What a client needs to reach it, as JSON."""
+        """Return the JSON-compatible connection details for a client."""
         raise NotImplementedError
 
     def leader(self) -> ServerProcess | None:
-        """The process that leads the others, where it says so to whoever asks."""
+        """Return the leader's process, if the system reports it."""
         raise NotImplementedError
 
     def pids(self) -> list[int]:
@@ -37,11 +37,11 @@ class System(contextlib.AbstractContextManager["System"]):
         raise NotImplementedError
 
     def interpreter(self) -> str:
-        """The Python of its clients."""
+        """Return the Python interpreter for its clients."""
         return sys.executable
 
     def version(self) -> str:
-        """Of the servers and the clients."""
+        """Return the server and client versions."""
         return ""
 
 
@@ -53,7 +53,7 @@ class AsyncClient(Protocol):
     async def open(self) -> None: ...
 
     async def acquire(self, key: str) -> Any:
-        """The grant."""
+        """Acquire a key and return its grant."""
         ...
 
     async def release(self, grant: Any) -> None: ...
@@ -76,7 +76,7 @@ class BlockingClient(Protocol):
 
 
 class CallbackClient(Protocol):
-    """No future and no task a request: what is called back is all there is."""
+    """A client that uses callbacks, with no future or task per request."""
 
     style: ClassVar[str] = "callback"
 

@@ -1,6 +1,6 @@
-"""Clients of our wire: the published package, ours, and one of callbacks alone.
+"""Clients for the Ticketing protocol: this library, the published package, and a minimal callback client.
 
-Their target is `{"addresses", "token", "authority"}`, `authority` being the path of a CA file or null without TLS.
+A target is `{"addresses", "token", "authority"}`. `authority` is the path of a CA file, or null without TLS.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ class Ours:
         self._broker = self.load_package().TicketBroker(target["addresses"], token=target["token"], tls=tls)
         if not await self._broker.wait_ready(READY_S):
             raise RuntimeError(f"no session within {READY_S:.0f} s to {target['addresses']}")
-        # A client that knows no first line learns who leads by being told so; a pair makes sure that it has been.
+        # A legacy client finds the leader only through a redirect, so make one request first.
         await self.release(await self.acquire("first"))
 
     async def leader(self) -> str | None:
-        """The address of the node that serves, whatever the library may know of it."""
+        """Return the leader's address, independently of the library."""
         target = self._target
         tls = ssl.create_default_context(cafile=target["authority"]) if target["authority"] else None
         session = await connect_to_leader(target["addresses"], target["token"], READY_S, tls)
@@ -83,7 +83,7 @@ class Published(Ours):
 
 
 class Raw(asyncio.Protocol):
-    """One session to the leader. Owners and tokens stay the bytes that they are on the wire."""
+    """One session to the leader. Owners and tokens are never decoded."""
 
     style: ClassVar[str] = "callback"
 
@@ -204,7 +204,7 @@ class Raw(asyncio.Protocol):
 
 
 def _owners(count: int) -> list[bytes]:
-    """Fresh owners as they stand on the wire, the top bit set."""
+    """Return new owners in wire form."""
     pool = bytearray(os.urandom(OWNER_BYTES * count))
     for start in range(0, len(pool), OWNER_BYTES):
         pool[start] |= 0x80

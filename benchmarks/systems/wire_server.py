@@ -1,7 +1,4 @@
-"""The server side of our wire without anything behind it: for the reference servers.
-
-Same handshake, same decoder, keep-alives, one write a session and loop turn; no TLS, no bounds.
-"""
+"""The protocol layer of the reference servers: the real handshake and decoder, without TLS or limits."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ DOMAIN = "1.0000000000000001"
 
 
 class WireSession(asyncio.Protocol):
-    """One client connection. `handle` gets its requests; what is in `out` leaves at the end of the turn."""
+    """A client connection. Requests go to `handle`, and `out` is written once per iteration."""
 
     __slots__ = ("_decoder", "_handle", "_handshake", "_server", "_transport", "out")
 
@@ -73,7 +70,7 @@ class WireSession(asyncio.Protocol):
         self._server.gone(self)
 
     def keep_alive(self) -> None:
-        """Tells the client that its server lives; a server of ours does so only where it wrote nothing else."""
+        """Send a keep-alive. The real server does so only on silent sessions."""
         if self._transport is not None:
             self._transport.write(KEEPALIVE)
 
@@ -94,7 +91,7 @@ class WireServer:
         self._sessions: set[WireSession] = set()
 
     def handle(self, session: WireSession, requests: list[Request]) -> None:
-        """All that one read has brought."""
+        """Handle the requests of one read."""
         raise NotImplementedError
 
     def opened(self, session: WireSession) -> None:
@@ -112,7 +109,7 @@ class WireServer:
                 session.keep_alive()
 
     async def serve(self, host: str, port: int) -> None:
-        """Until it is cancelled."""
+        """Serve until cancelled."""
         self.address = f"{host}:{port}"
         server = await asyncio.get_running_loop().create_server(lambda: WireSession(self), host, port)
         async with server, asyncio.TaskGroup() as group:

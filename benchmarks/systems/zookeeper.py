@@ -10,24 +10,22 @@ from collections import defaultdict
 from typing import Any, ClassVar
 
 from benchmarks.peers import ZOOKEEPER, package_version
-from benchmarks.systems.peer import Peer
 from benchmarks.systems.processes import HOST, ServerProcess, free_ports, wait_until
+from benchmarks.systems.third_party import ThirdPartySystem
 
 SERVERS = 3
 HEAP = ("-Xmx512m", "-Xms128m")
 
 
-class ZooKeeper(Peer):
+class ZooKeeper(ThirdPartySystem):
     """Three servers whose data folder is in memory."""
 
     name = "zookeeper"
     title = "ZooKeeper, 3 nodes, in memory"
-    promises = (
-        "order of arrival, a session's life for a lease, zxids that can fence; Zab, here without a disk"
-    )
+    promises = "FIFO, session-bound locks, zxids that can fence; Zab, here without a disk"
     fifo = True
     warm_up_s = 10.0
-    """Java compiles what runs often."""
+    """Gives the JIT compiler time to warm up."""
 
     def __enter__(self) -> ZooKeeper:
         ports = free_ports(3 * SERVERS)
@@ -58,7 +56,7 @@ class ZooKeeper(Peer):
         return {"ports": self.ports}
 
     def leader(self) -> ServerProcess | None:
-        """The process that says of itself that it leads."""
+        """Return the leader's process."""
         for port, process in zip(self.ports, self.processes, strict=True):
             if "Mode: leader" in _asked(port, "srvr"):
                 return process
@@ -71,7 +69,7 @@ class ZooKeeper(Peer):
 
 
 def _asked(port: int, word: str) -> str:
-    """The answer to a four-letter word, nothing where none comes."""
+    """Return the response to a four-letter command, or nothing if there is none."""
     with contextlib.suppress(OSError), socket.create_connection((HOST, port), timeout=1) as connection:
         connection.sendall(word.encode())
         parts = []

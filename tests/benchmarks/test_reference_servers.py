@@ -1,4 +1,4 @@
-"""The reference servers speak our wire and keep what they stand for; real processes, real clients."""
+"""The reference servers and load generators, tested with real processes and clients."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[dict[str, System]]:
-    """All of them at once; tests leave nothing held on the keys that they share."""
+    """Start all reference servers once. Tests must release the keys that they share."""
     with Null() as null, Bare() as bare, BareReplicated() as replicated:
         yield {one.name: one for one in (null, bare, replicated)}
 
@@ -57,7 +57,7 @@ async def test_a_wrong_token_is_refused(system: System) -> None:
     await client.close()
 
 
-async def test_waiters_are_served_in_the_order_of_asking_and_one_at_a_time(fifo: System) -> None:
+async def test_waiters_are_served_one_at_a_time_in_order(fifo: System) -> None:
     client = Raw(fifo.target())
     await client.open()
     holding = await taken(client, b"k")
@@ -87,14 +87,14 @@ async def test_a_waiter_whose_session_ends_is_passed_over(fifo: System) -> None:
     await staying.open()
     await leaving.open()
     holding = await taken(staying, b"k")
-    leaving.acquire(b"k", lambda _grant: pytest.fail("nobody is there to be granted anything"))
+    leaving.acquire(b"k", lambda _grant: pytest.fail("a closed session received a grant"))
     await released(leaving, await taken(leaving, b"after-it"))
     await leaving.close()
-    # Sockets that are ready at once are read in any order: after a second answer the end has been seen.
+    # Ready sockets are read in any order, so it takes two round trips to be sure that the close was seen.
     for _ in range(2):
         await released(staying, await taken(staying, b"other"))
     mine = asyncio.ensure_future(taken(staying, b"k"))
-    await asyncio.sleep(0)  # it is asked for before the release
+    await asyncio.sleep(0)  # send the acquire before the release
     await released(staying, holding)
     await released(staying, await asyncio.wait_for(mine, 20))
     await staying.close()
@@ -117,20 +117,20 @@ async def test_a_closed_loop_counts_pairs_and_finds_the_order_kept(fifo: System)
     ours, raw = Ours(fifo.target()), Raw(fifo.target())
     await ours.open()
     await raw.open()
-    for told in (await run_async(ours, run), await run_callbacks(raw, run)):
-        assert told["pairs"] > 0
-        assert told["overtaken"] == 0
-        assert told["p50_us"] <= told["p99_us"] <= told["max_us"]
-        assert told["server_cpu_us"] > 0
+    for result in (await run_async(ours, run), await run_callbacks(raw, run)):
+        assert result["pairs"] > 0
+        assert result["overtaken"] == 0
+        assert result["p50_us"] <= result["p99_us"] <= result["max_us"]
+        assert result["server_cpu_us"] > 0
     await ours.close()
     await raw.close()
 
 
-async def test_an_open_loop_charges_a_stall_to_all_who_would_have_asked() -> None:
+async def test_open_loop_avoids_coordinated_omission() -> None:
     stall_s, rate = 0.2, 500.0
 
     class Stalled:
-        """Grants nothing to anybody for a while, everything at once afterwards."""
+        """A client that stalls all grants for a while."""
 
         style: ClassVar[str] = "async"
         until = 0.0
@@ -147,10 +147,10 @@ async def test_an_open_loop_charges_a_stall_to_all_who_would_have_asked() -> Non
 
         async def close(self) -> None: ...
 
-    told = await run_open(Stalled(), OpenLoop(rate=rate, seconds=0.3, warm_up_s=0.0, pids=[]))
+    result = await run_open(Stalled(), OpenLoop(rate=rate, seconds=0.3, warm_up_s=0.0, pids=[]))
     # Two thirds of all arrivals fall into the stall, and wait for half of it on average.
-    assert told["p50_us"] > stall_s / 8 * 1e6
-    assert told["max_us"] > stall_s * 0.9 * 1e6
+    assert result["p50_us"] > stall_s / 8 * 1e6
+    assert result["max_us"] > stall_s * 0.9 * 1e6
 
 
 def test_a_client_process_does_one_job_after_the_other(running: dict[str, System]) -> None:
@@ -163,7 +163,7 @@ def test_a_client_process_does_one_job_after_the_other(running: dict[str, System
         load.close()
 
 
-def test_a_client_process_tells_why_it_failed(running: dict[str, System]) -> None:
+def test_client_process_reports_its_error(running: dict[str, System]) -> None:
     load = LoadProcess(running["null"], "benchmarks.systems.wire_clients:Raw", {"token": "wrong"})
     try:
         with pytest.raises(RuntimeError, match="auth_failed"):

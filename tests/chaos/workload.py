@@ -44,7 +44,7 @@ class EpochWatcher(logging.Handler):
         self._record = record
 
     def emit(self, record: logging.LogRecord) -> None:
-        if "as the leader" in record.msg:
+        if "the leader" in record.msg:
             self._changed()
 
     def on_event(self, event: Event) -> None:

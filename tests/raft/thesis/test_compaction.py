@@ -131,7 +131,7 @@ def test_5_1_member_awaiting_a_snapshot_gets_only_heartbeats() -> None:
     beats = [m for member, m in only(AppendEntries, driver.wait(100 * MS)) if member == D]
     assert [(m.prev_index, m.entries) for m in beats] == [(0, []), (0, [])]
     blank = Driver(me=D, base=BLANK)
-    assert blank.answer(A, beats[0]) == AppendReply(2, beats[0].round, 0, 0)
+    assert blank.exchange(A, beats[0]) == AppendReply(2, beats[0].round, 0, 0)
 
 
 def test_5_1_replication_resumes_after_the_snapshot() -> None:

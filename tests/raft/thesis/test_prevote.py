@@ -56,7 +56,7 @@ def test_9_6_pre_vote_is_granted_if_a_vote_would_be(term: int, last: tuple[int, 
 def test_9_6_pre_candidate_adopts_the_term_of_a_refusal() -> None:
     """Otherwise a pre-candidate with an old term could never catch up."""
     asked = Driver(term=4)
-    answer = asked.answer(B, PreVoteRequest(1, 1, 1))
+    answer = asked.exchange(B, PreVoteRequest(1, 1, 1))
     assert answer == PreVoteAnswer(4, 2, granted=False)
     driver = Driver(me=B)
     driver.time_out()

@@ -1,4 +1,4 @@
-"""Systems that speak our wire: the reference servers, and the clients that all of them share with ours."""
+"""The base class that starts a reference server."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from benchmarks.systems.system import System
 from benchmarks.systems.wire_server import TOKEN
 
 
-class WiredSystem(System):
-    """A reference server: a module of ours that takes a port, and whatever `arguments` says."""
+class ReferenceSystem(System):
+    """A reference server, run as a module that takes a port."""
 
     module: ClassVar[str]
 
@@ -28,7 +28,7 @@ class WiredSystem(System):
         self._folder = memory_folder()
         self.port = 0
 
-    def __enter__(self) -> WiredSystem:
+    def __enter__(self) -> ReferenceSystem:
         (self.port,) = free_ports(1)
         self.start()
         wait_until(lambda: port_answers(self.port), self.title, self.processes)

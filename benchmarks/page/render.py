@@ -1,28 +1,19 @@
-"""Makes the tables and plots of docs/performance.md from the results: `python -m benchmarks.page`.
-
-A table stands between `<!-- NAME: made by benchmarks.page -->` and `<!-- end -->`; what is between them is replaced.
-Plots are docs/images/throughput.svg and docs/images/open-loop.svg.
-"""
+"""Renders the tables and plots of the performance pages from the recorded results."""
 
 from __future__ import annotations
 
-import argparse
 import re
 import statistics
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 from benchmarks import plan
 from benchmarks.failover import KINDS
-from benchmarks.figures import percentile
-from benchmarks.goals import GOALS, Goal
-from benchmarks.plan import Entrant
-from benchmarks.plot import Line, plot
-from benchmarks.results import FILE, Results
-from benchmarks.systems.processes import PROJECT
+from benchmarks.page.goals import GOALS, Goal
+from benchmarks.page.plot import Line, plot
+from benchmarks.plan import Subject
+from benchmarks.results import Results
+from benchmarks.tables import percentile
 
-PAGE = PROJECT / "docs" / "performance.md"
-IMAGES = PROJECT / "docs" / "images"
 NOTHING = "\N{EN DASH}"
 REFERENCES = ("null", "bare", "bare-replicated")
 
@@ -42,22 +33,22 @@ def markdown(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join("| " + " | ".join(line) + " |" for line in lines)
 
 
-def name_of(entrant: Entrant) -> str:
-    return f"{plan.SYSTEMS[entrant.system].title}; {entrant.client}"
+def name_of(subject: Subject) -> str:
+    return f"{plan.SYSTEMS[subject.system].title}; {subject.client}"
 
 
 class Reader:
-    """Medians of the closed-loop workloads, from the act that an entrant runs in."""
+    """Looks up closed-loop medians in whichever suite has the subject."""
 
     def __init__(self, results: Results) -> None:
         self.results = results
 
-    def median(self, workload: str, entrant: Entrant, figure: str) -> float | None:
-        acts = ("single", "ours", "replicated")
-        return self.results.median_of(acts, workload, entrant, figure)
+    def median(self, workload: str, subject: Subject, figure: str) -> float | None:
+        suites = ("single", "ours", "replicated")
+        return self.results.median_of(suites, workload, subject, figure)
 
-    def cell(self, workload: str, entrant: Entrant, figure: str, digits: int = 0) -> str:
-        found = self.median(workload, entrant, figure)
+    def cell(self, workload: str, subject: Subject, figure: str, digits: int = 0) -> str:
+        found = self.median(workload, subject, figure)
         return NOTHING if found is None else f"{found:,.{digits}f}"
 
 
@@ -65,10 +56,15 @@ def goals(results: Results) -> str:
     rows = []
     for goal in GOALS:
         value, reached = goal.value(results), goal.reached(results)
-        told = NOTHING if value is None else _with_unit(value, goal.unit)
+        shown = NOTHING if value is None else _with_unit(value, goal.unit)
         verdict = {True: "met", False: f"missed{_by(goal, value)}", None: "not measured"}[reached]
         rows.append(
-            [goal.title, f"{'≤' if goal.at_most else '≥'} {_with_unit(goal.bound, goal.unit)}", told, verdict]
+            [
+                goal.title,
+                f"{'≤' if goal.at_most else '≥'} {_with_unit(goal.bound, goal.unit)}",
+                shown,
+                verdict,
+            ]
         )
     return markdown(["workload", "goal", "reached", ""], rows)
 
@@ -101,7 +97,7 @@ def throughput(results: Results) -> str:
         if read.median(plan.OWN_64, one, "rate") is not None
     ]
     header = [
-        *("system; client", "own keys: 1", "16", "64 workers, pairs/s", "1 worker: p50 µs", "64: p99 µs"),
+        *("system; client", "pairs/s: 1 worker", "16", "64", "1 worker: p50 µs", "64: p99 µs"),
         *("hand-overs/s, 4 keys, 64 workers", "64: server CPU µs/pair", "client CPU µs/pair"),
     ]
     return markdown(header, rows)
@@ -138,23 +134,23 @@ def contended(results: Results) -> str:
     for one in ROWS:
         runs = [
             run
-            for act in plan.ACTS
-            for workload in (plan.HAND_OVER, plan.HEADLINE)
-            for run in results.runs(act, workload, one).values()
+            for suite in plan.SUITES
+            for workload in (plan.HAND_OVER, plan.BURST)
+            for run in results.runs(suite, workload, one).values()
         ]
         rate = read.median(plan.HAND_OVER, one, "rate")
         if rate is None:
             continue
         pairs, overtaken = sum(run["pairs"] for run in runs), sum(run["overtaken"] for run in runs)
-        headline = read.median(plan.HEADLINE, one, "rate")
+        headline = read.median(plan.BURST, one, "rate")
         rows.append(
             [
                 name_of(one),
                 f"{rate:,.0f}",
                 read.cell(plan.HAND_OVER, one, "p50_us"),
                 read.cell(plan.HAND_OVER, one, "max_us"),
-                f"{plan.HEADLINE_REQUESTS / headline:.2f}" if headline else NOTHING,
-                f"{overtaken / pairs:.0%}" if overtaken else f"0 of {pairs:,}",
+                f"{plan.BURST_REQUESTS / headline:.2f}" if headline else NOTHING,
+                f"{overtaken:,} of {pairs:,}",
             ]
         )
     header = [
@@ -162,7 +158,7 @@ def contended(results: Results) -> str:
         "hand-overs/s",
         "wait p50 µs",
         "longest µs",
-        "headline job, s",
+        "burst, s",
         "grants out of order",
     ]
     return markdown(header, rows)
@@ -170,7 +166,7 @@ def contended(results: Results) -> str:
 
 def open_loop(results: Results) -> str:
     rows = []
-    for one in plan.OPEN_ENTRANTS:
+    for one in plan.OPEN_SUBJECTS:
         for share in plan.OPEN_SHARES:
             runs = results.runs("open", f"open-{share}", one).values()
             if runs:
@@ -209,25 +205,25 @@ def failover(results: Results) -> str:
                         str(lost) if system == "cluster" else NOTHING,
                     ]
                 )
-    header = ["system; asked by", "the leader", "trials", "median ms", "p90", "most", "answered grants lost"]
+    header = ["system; client", "fault", "trials", "median ms", "p90", "max", "grants lost"]
     return markdown(header, rows)
 
 
 def promises(results: Results) -> str:
     versions = results.facts["run"].get("versions", {})
     return markdown(
-        ["system", "version", "what a grant means there"],
+        ["system", "version", "guarantees"],
         [[one.title, versions.get(one.name, "this commit"), one.promises] for one in plan.SYSTEMS.values()],
     )
 
 
 def run_facts(results: Results) -> str:
     run = results.facts["run"]
-    idle = ", ".join(f"{act} {share:.0%}" for act, share in run.get("idle", {}).items())
+    idle = ", ".join(f"{suite} {share:.0%}" for suite, share in run.get("idle", {}).items())
     return (
         f"Run of {run['date']}, commit {run['commit']}: {run['cores']} cores, Linux {run['kernel']},"
         f" Python {run['python']}."
-        f" CPU that all systems of an act took together while nobody asked, in percent of one core: {idle}."
+        f" Combined idle CPU of each suite's systems, as a share of one core: {idle}."
     )
 
 
@@ -244,20 +240,15 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
 
 
 def with_blocks(page: str, results: Results) -> str:
-    """The page with every block made anew. ValueError for a block that is not known or missing."""
+    """Replace each `<!-- NAME: made by benchmarks.page -->` block. Raises ValueError for an unknown name."""
 
     def made(found: re.Match[str]) -> str:
         name = found[1]
         if name not in BLOCKS:
-            raise ValueError(f"{PAGE}: nothing makes a block {name!r}")
-        seen.append(name)
+            raise ValueError(f"unknown block {name!r}")
         return f"<!-- {name}: made by benchmarks.page -->\n{BLOCKS[name](results)}\n<!-- end -->"
 
-    seen: list[str] = []
-    page = re.sub(r"<!-- (\S+): made by benchmarks\.page -->\n.*?<!-- end -->", made, page, flags=re.DOTALL)
-    if missing := set(BLOCKS) - set(seen):
-        raise ValueError(f"{PAGE}: no place for {', '.join(sorted(missing))}")
-    return page
+    return re.sub(r"<!-- (\S+): made by benchmarks\.page -->\n.*?<!-- end -->", made, page, flags=re.DOTALL)
 
 
 def throughput_plot(results: Results) -> str:
@@ -280,7 +271,7 @@ def throughput_plot(results: Results) -> str:
 
 def open_loop_plot(results: Results) -> str:
     lines = []
-    for one in plan.OPEN_ENTRANTS:
+    for one in plan.OPEN_SUBJECTS:
         points = []
         for share in plan.OPEN_SHARES:
             runs = results.runs("open", f"open-{share}", one).values()
@@ -299,19 +290,3 @@ def open_loop_plot(results: Results) -> str:
         "p99, µs",
         lines,
     )
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--results", type=Path, default=FILE)
-    arguments = parser.parse_args()
-    results = Results.read(arguments.results)
-    PAGE.write_text(with_blocks(PAGE.read_text(), results))
-    IMAGES.mkdir(exist_ok=True)
-    (IMAGES / "throughput.svg").write_text(throughput_plot(results))
-    (IMAGES / "open-loop.svg").write_text(open_loop_plot(results))
-    print(goals(results))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,4 +1,4 @@
-"""What is aimed at, as ratios of figures of one run, and what the results say of it."""
+"""Performance goals, mostly as ratios within one run."""
 
 from __future__ import annotations
 
@@ -8,43 +8,43 @@ from typing import NamedTuple
 
 from benchmarks import plan
 from benchmarks.failover import CUT, SIGKILL, SIGTERM
-from benchmarks.plan import Entrant
+from benchmarks.plan import Subject
 from benchmarks.results import Results
 
 Measure = Callable[[Results], float | None]
 
 
 class Goal(NamedTuple):
-    """One line of the table: `value` must be at least `bound`, or at most where `at_most`."""
+    """`value` must be at least `bound`, or at most `bound` if `at_most` is set."""
 
     title: str
     value: Measure
     bound: float
     at_most: bool = False
     unit: str = ""
-    """Nothing: a ratio."""
+    """Empty for a ratio."""
 
     def reached(self, results: Results) -> bool | None:
-        """None where the results do not have it."""
+        """Return whether the goal is met, or None if it was not measured."""
         value = self.value(results)
         if value is None:
             return None
         return value <= self.bound if self.at_most else value >= self.bound
 
 
-def ratio(act: str, workload: str, one: Entrant, other: Entrant, figure: str = "rate") -> Measure:
-    """Within a round; `single` has all that `ours` has."""
+def ratio(suite: str, workload: str, one: Subject, other: Subject, figure: str = "rate") -> Measure:
+    """Measure a ratio within rounds. The `single` suite includes everything in `ours`."""
 
     def value(results: Results) -> float | None:
-        acts = ("single", "ours") if act == "ours" else (act,)
-        found = (results.ratio(name, workload, one, other, figure) for name in acts)
+        suites = ("single", "ours") if suite == "ours" else (suite,)
+        found = (results.ratio(name, workload, one, other, figure) for name in suites)
         return next((each for each in found if each is not None), None)
 
     return value
 
 
-def figure(workload: str, entrant: Entrant, name: str) -> Measure:
-    return lambda results: results.median_of(("single", "ours"), workload, entrant, name)
+def figure(workload: str, subject: Subject, name: str) -> Measure:
+    return lambda results: results.median_of(("single", "ours"), workload, subject, name)
 
 
 def inverse(measure: Measure) -> Measure:
@@ -56,7 +56,7 @@ def inverse(measure: Measure) -> Measure:
 
 
 def outage(kind: str) -> Measure:
-    """The median, in seconds."""
+    """Measure the median outage in seconds."""
 
     def value(results: Results) -> float | None:
         gaps = results.gaps_s("cluster", "probe", kind)
@@ -65,16 +65,16 @@ def outage(kind: str) -> Measure:
     return value
 
 
-def overtaken(*entrants: Entrant) -> Measure:
-    """Grants out of order, in all acts and rounds of the contended workloads."""
+def overtaken(*subjects: Subject) -> Measure:
+    """Count out-of-order grants over all contended runs."""
 
     def value(results: Results) -> float | None:
         runs = [
             run["overtaken"]
-            for act in plan.ACTS
-            for workload in (plan.HAND_OVER, plan.HEADLINE)
-            for one in entrants
-            for run in results.runs(act, workload, one).values()
+            for suite in plan.SUITES
+            for workload in (plan.HAND_OVER, plan.BURST)
+            for one in subjects
+            for run in results.runs(suite, workload, one).values()
         ]
         return float(sum(runs)) if runs else None
 
@@ -144,8 +144,8 @@ GOALS = (
         at_most=True,
     ),
     Goal(
-        "headline job, 3 nodes: time against the bare replicated FIFO's",
-        inverse(ratio("ours", plan.HEADLINE, plan.CLUSTER, plan.BARE_REPLICATED)),
+        "burst, 3 nodes: time against the bare replicated FIFO's",
+        inverse(ratio("ours", plan.BURST, plan.CLUSTER, plan.BARE_REPLICATED)),
         1.6,
         at_most=True,
     ),

@@ -1,17 +1,17 @@
-"""What is told of one run."""
+"""The statistics of one run."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TypedDict
 
-from benchmarks.figures import percentile
+from benchmarks.tables import percentile
 
 SHARES = {"p50_us": 0.5, "p90_us": 0.9, "p99_us": 0.99, "p999_us": 0.999}
 
 
-class Figures(TypedDict):
-    """One run: rates in pairs per second, latencies of acquires in µs, CPU time in µs a pair."""
+class RunStats(TypedDict):
+    """Rates are pairs per second, latencies are µs per acquire, and CPU times are µs per pair."""
 
     pairs: int
     rate: float
@@ -25,10 +25,10 @@ class Figures(TypedDict):
     overtaken: int
 
 
-def figures(
+def summarize(
     latencies_s: Sequence[float], pairs: int, took_s: float, server_ns: int, client_ns: int, overtaken: int
-) -> Figures:
-    """Of the latencies of all acquires of the measured time, and of the pairs that were finished in it."""
+) -> RunStats:
+    """Summarize the latencies and pairs of the measured window."""
     if not pairs or not latencies_s:
         raise RuntimeError(f"no pair was finished in {took_s:.1f} s")
     ordered = sorted(latencies_s)

@@ -1,4 +1,4 @@
-"""What the other systems have in common: processes in a folder, clients in an environment of their own."""
+"""The base class for third-party systems, whose clients run in a separate environment."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from benchmarks.systems.processes import ServerProcess, memory_folder
 from benchmarks.systems.system import System
 
 
-class Peer(System):
-    """Servers of somebody else's. Their files are in memory unless `on_disk`."""
+class ThirdPartySystem(System):
+    """Third-party servers. Their files are in memory unless `on_disk` is set."""
 
     on_disk = False
 
@@ -47,6 +47,6 @@ class Peer(System):
 
 
 def first_line(command: Sequence[str]) -> str:
-    """What a command says first of its version."""
+    """Return the first line of a command's output."""
     done = subprocess.run(list(command), capture_output=True, text=True, check=True)
     return (done.stdout or done.stderr).splitlines()[0].strip()
