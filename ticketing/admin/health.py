@@ -269,7 +269,7 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
             "certificate_invalid", f"{name} has an invalid certificate: {process.certificate_fault}"
         )
     elif days is not None and days < CERTIFICATE_WARNING_DAYS:
-        message = f"the certificate of {name} expires in {int(days)} days; run `ticketing cert renew`"
+        message = f"the certificate of {name} expires in {int(days)} days; run `ticketing cert rotate`"
         yield Finding("certificate_expiring", message, "warning")
     if process.reload_fault:
         yield Finding(
@@ -387,7 +387,7 @@ def _warnings(facts: dict[str, Any]) -> list[str]:
     ):
         days = (ends_ms - time.time_ns() // 1_000_000) // DAY_MS
         if days < SOON_DAYS:
-            found.append(f"{place}'s certificate ends in {days} days: `ticketing cert renew`")
+            found.append(f"{place}'s certificate ends in {days} days: `ticketing cert rotate`")
     if process.get("reload_fault"):
         found.append(f"{place} could not read its files anew: {process['reload_fault']}")
     return found
