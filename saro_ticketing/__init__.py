@@ -1,4 +1,4 @@
-"""`ticketing.client` under the name that published programs import."""
+"""An alias of `ticketing.client` for programs written against the third-party `saro_ticketing` client."""
 
 from ticketing.client import (
     Counters,

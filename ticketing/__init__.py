@@ -34,7 +34,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """The client library's names, loaded when they are first asked for."""
+    """Import the client library on first use, which keeps the command's start-up fast."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from ticketing import client

@@ -22,7 +22,8 @@ from unittest import mock
 
 from tests.client.locking import LockServer
 from tests.client.scripted import Asked, Server, ServerSession, turns
-from ticketing.client import Ticket, TicketBroker, TicketError, connection
+from ticketing.client import Ticket, TicketBroker, TicketError
+from ticketing.client.net import connection
 from ticketing.protocol import frames
 
 CALLERS = 24
@@ -222,11 +223,9 @@ def left_behind(broker: TicketBroker) -> list[str]:
     cluster = broker._cluster
     assert cluster is not None
     found = {
-        "errands": len(cluster.errands),
-        "requests": sum(len(session.requests()) for session in cluster._sessions),
-        "acquires without a session": cluster.waiting,
-        "extensions": len(cluster.extending),
-        "waiters for the end of a lease": len(cluster.lost_waiters),
+        "errands": len(cluster.retries.open),
+        "requests": sum(len(session.acquires()) for session in cluster.pool.sessions),
+        "acquires without a session": len(cluster.waiting),
     }
     return [f"{count} {name}" for name, count in found.items() if count]
 

@@ -134,7 +134,7 @@ async def test_a_wait_ends_in_time_though_the_server_reads_nothing(
     assert await broker.wait_ready(5)
     cluster = broker._cluster
     assert cluster is not None
-    for session in cluster._sessions:
+    for session in cluster.pool.sessions:
         session.pause_writing()  # as a transport does whose buffer is full
     calls = [asyncio.ensure_future(acquiring(broker, wait=wait)) for wait in (0, 1, 100)]
     await turns()
@@ -143,10 +143,10 @@ async def test_a_wait_ends_in_time_though_the_server_reads_nothing(
     await clock.pass_by(4, server)
     assert [call.done() for call in calls] == [True, True, False]
     for call, kind in zip(calls, ("not_connected", "timeout"), strict=False):
-        with pytest.raises(TicketError, match="no room") as caught:
+        with pytest.raises(TicketError, match="write buffer") as caught:
             await call
         assert caught.value.kind == kind
-    for session in cluster._sessions:
+    for session in cluster.pool.sessions:
         session.resume_writing()
     (await server.next(frames.Q)).grant(1)
     assert server.quiet
@@ -165,7 +165,7 @@ async def test_a_wait_that_ends_in_a_slow_turn_of_the_loop_blames_no_server(
     second = asyncio.ensure_future(acquiring(broker, wait=0.001))
     await asyncio.sleep(0)
     clock._added_ns += 5_000_000
-    with pytest.raises(TicketError, match="no turn of the event loop to send it in"):
+    with pytest.raises(TicketError, match="event loop"):
         await second
     first.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -142,7 +142,7 @@ async def test_a_grant_that_was_read_and_not_returned_yet_is_given_back(
     asked = await server.next(frames.Q)
     cluster = broker._cluster
     assert cluster is not None
-    (session,) = [session for session in cluster._sessions if session.requests()]
+    (session,) = [session for session in cluster.pool.sessions if session.acquires()]
     read = session.data_received
 
     def read_and_leave(data: bytes) -> None:
@@ -216,8 +216,8 @@ async def holds_after_cancelling_at(step: int, locks: LockServer, broker: Ticket
     assert locks.holder(b"key") is None
     assert not locks.waiting(b"key")
     assert broker._cluster is not None
-    assert not len(broker._cluster.errands)
-    assert not any(session.requests() for session in broker._cluster._sessions)
+    assert not len(broker._cluster.retries.open)
+    assert not any(session.acquires() for session in broker._cluster.pool.sessions)
     async with await broker.acquire("key", 0, 200, 0) as ticket:
         assert locks.holder(b"key") == ticket.token
     return reached

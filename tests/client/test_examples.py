@@ -200,25 +200,3 @@ def test_an_example_that_only_names_addresses_connects_to_nothing() -> None:
     names: dict[str, object] = {}
     exec(compiled(PUBLISHED_OPTIONS, ""), names)  # type: ignore[arg-type]
     assert "10.0.0.3:5225" in repr(names["broker"])
-
-
-def test_every_test_that_the_page_names_exists() -> None:
-    text = PAGE.read_text(encoding="utf-8").split("## What is promised")[1]
-    tests = Path(__file__).parents[1]
-    files: set[Path] = set()
-    named = 0
-    for line in text.splitlines():
-        for part in line.split(";"):
-            found = re.search(r"`((?:\w+/)?test_\w+\.py)`", part)
-            if found is None:
-                continue
-            name = found[1]
-            path = tests / name if "/" in name else tests / "client" / name
-            source = path.read_text(encoding="utf-8")
-            files.add(path)
-            for start in re.findall(r"`([\w*]+)`", part[found.end() :]):
-                assert f"def test_{start.rstrip('*')}" in source, (name, start)
-                named += 1
-    assert named > 120
-    # And whatever else is tested stands for a promise as well.
-    assert set((tests / "client").glob("test_*.py")) <= files

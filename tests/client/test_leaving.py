@@ -21,8 +21,8 @@ from tests.client.scripted import Asked, Time, turns, until
 from tests.client.test_bridge import Serving
 from tests.client.test_release import held
 from ticketing.client import Ticket, TicketBroker, TicketError, TicketErrorKind, bridge
-from ticketing.client.retries import Errands
-from ticketing.client.session import Session
+from ticketing.client.net.retries import RetryQueue
+from ticketing.client.net.session import Session
 from ticketing.protocol import frames
 from ticketing.units import SECOND
 
@@ -50,7 +50,7 @@ async def test_releases_queued_in_the_turn_in_which_the_broker_is_left_are_writt
     assert cluster is not None
     for ticket in tickets:
         ticket.close()
-    cluster.leave()
+    cluster.stop()
     released = [(await server.next(frames.RELEASE)).ident for _ in tickets]
     assert sorted(released) == list(range(1, 7))
 
@@ -63,7 +63,7 @@ async def test_an_acquire_queued_in_that_turn_is_not(new_server: MakeServer, new
     assert cluster is not None
     waiting = [asyncio.ensure_future(broker.acquire(key, 5, 30, 0)) for key in KEYS]
     asyncio.get_running_loop().call_soon(ticket.close)
-    asyncio.get_running_loop().call_soon(cluster.leave)
+    asyncio.get_running_loop().call_soon(cluster.stop)
     await asyncio.gather(*waiting, return_exceptions=True)
     await turns()
     sent = [asked.key for asked in server.log if asked.opcode == frames.Q]
@@ -192,15 +192,15 @@ async def test_a_grant_that_is_read_as_the_broker_closes_is_given_back(
     call = asyncio.ensure_future(broker.acquire("key", 100, 200, 0))
     asked = await server.next(frames.Q)
     closing: list[asyncio.Future[None]] = []
-    granted = Session._granted
+    granted = Session._on_grant
 
     def and_closed(session: Session, reply: tuple[int, int, int, int, bytes], now: int) -> None:
         granted(session, reply, now)
         assert broker._cluster is not None
-        broker._cluster.shut()  # before the caller has its turn, as where the close was next in line
+        broker._cluster.refuse_acquires()  # before the caller has its turn, as where the close was next in line
         closing.append(asyncio.ensure_future(broker.aclose()))
 
-    monkeypatch.setattr(Session, "_granted", and_closed)
+    monkeypatch.setattr(Session, "_on_grant", and_closed)
     asked.grant(9)
     release = await server.next(frames.RELEASE)
     assert release.ident == 9
@@ -320,7 +320,7 @@ async def test_a_block_that_outlives_the_main_thread_is_extended_as_before(
     async with await call as ticket:
         cluster = broker._cluster
         assert cluster is not None
-        await cluster.drain()  # as at the interpreter's exit
+        cluster.refuse_acquires()  # as at the interpreter's exit
         await clock.pass_by(11, server)
         (await server.next(frames.EXTEND)).extended()
         await turns()
@@ -421,7 +421,7 @@ async def test_a_socket_is_known_to_a_fork_before_it_is_connected(new_server: Ma
         async def watched(sock: object, address: object) -> None:
             cluster = broker._cluster
             assert cluster is not None
-            known.append(sock in cluster.sockets)
+            known.append(any(one._socket is sock for one in cluster.pool.connections))
             await connect(sock, address)  # type: ignore[arg-type]
 
         patch.setattr(loop, "sock_connect", watched)
@@ -552,7 +552,7 @@ def test_a_release_that_was_sent_as_its_loop_is_left_is_not_told_as_never_sent(
         return thread
 
     with monkeypatch.context() as patch:
-        patch.setattr(Errands, "answered", lambda *_: None)  # its answer comes too late
+        patch.setattr(RetryQueue, "finish", lambda *_: None)  # its answer comes too late
         asyncio.run(work()).join(10)
     broker.close()
     assert isinstance(told[0], TicketError)
@@ -616,15 +616,15 @@ async def test_a_session_that_is_reset_while_it_ends_is_over_all_the_same(
     await server.next(frames.RELEASE)
     cluster = broker._cluster
     assert cluster is not None
-    sessions = list(cluster._sessions)
+    sessions = list(cluster.pool.sessions)
 
     def fails() -> None:
         raise OSError(107, "not connected")
 
     for session in sessions:
         monkeypatch.setattr(session._transport, "write_eof", fails)
-    cluster.leave()
+    cluster.stop()
     assert sessions
-    assert all(session.ended.done() for session in sessions)
+    assert all(session.closed.done() for session in sessions)
     await turns()
     assert not server.open_sessions

@@ -12,7 +12,8 @@ import pytest
 from tests.client.conftest import MakeBroker, MakeServer
 from tests.client.locking import LockServer
 from tests.client.scripted import Server, Time, turns, until
-from ticketing.client import TicketBroker, resolve
+from ticketing.client import TicketBroker
+from ticketing.client.net import resolver
 
 Places = list[tuple[str, int]]
 
@@ -21,9 +22,9 @@ Places = list[tuple[str, int]]
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Places]:
     """What each name is found to stand for, as often as it is asked for; "asked" counts that."""
     known: dict[str, Places] = {"asked": []}
-    real = resolve._look_up
+    real = resolver._look_up
 
-    def look_up(host: str, port: int, flags: int) -> list[resolve.SocketAddress]:
+    def look_up(host: str, port: int, flags: int) -> list[resolver.SocketAddress]:
         if flags & socket.AI_NUMERICHOST:
             return real(host, port, flags)
         known["asked"].append((host, port))
@@ -31,7 +32,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Places]:
             raise socket.gaierror(socket.EAI_NONAME, "no such name")
         return [(socket.AF_INET, place) for place in known[host]]
 
-    monkeypatch.setattr(resolve, "_look_up", look_up)
+    monkeypatch.setattr(resolver, "_look_up", look_up)
     return known
 
 

@@ -15,8 +15,9 @@ from tests.client.locking import LockServer
 from tests.client.scripted import Time, turns
 from tests.client.test_bridge import Serving
 from tests.client.test_release import held
-from ticketing.client import Ticket, TicketBroker, TicketError, acquire, connection
-from ticketing.client.cluster import UNLISTED_MAX
+from ticketing.client import Ticket, TicketBroker, TicketError, acquire
+from ticketing.client.net import connection
+from ticketing.client.net.pool import HINTED_MAX
 from ticketing.protocol import frames
 
 
@@ -112,9 +113,9 @@ async def test_addresses_that_were_not_configured_are_eight_at_most() -> None:
     cluster = broker._cluster
     assert cluster is not None
     for number in range(20):
-        cluster._dial_unlisted(f"127.0.0.{number + 2}:1")
-    unlisted = [one.address for one in cluster.connections if not one.configured]
-    assert unlisted == [f"127.0.0.{number + 2}:1" for number in range(20 - UNLISTED_MAX, 20)]
+        cluster.pool._follow_hint(f"127.0.0.{number + 2}:1")
+    unlisted = [one.address for one in cluster.pool.connections if not one.configured]
+    assert unlisted == [f"127.0.0.{number + 2}:1" for number in range(20 - HINTED_MAX, 20)]
     await broker.aclose()
 
 

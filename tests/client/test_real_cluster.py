@@ -16,7 +16,8 @@ from tests.client.proxy import Proxy
 from tests.client.rounds import Rounds, left_behind
 from tests.client.scripted import turns
 from tests.e2e.cluster import Cluster
-from ticketing.client import Counters, Ticket, TicketBroker, TicketError, connection
+from ticketing.client import Counters, Ticket, TicketBroker, TicketError
+from ticketing.client.net import connection
 
 pytestmark = pytest.mark.process
 

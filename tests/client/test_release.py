@@ -13,8 +13,8 @@ from tests.client.scripted import Server, Time, turns
 from tests.client.test_acquire import acquiring
 from tests.client.test_retry import two_nodes
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.client import retries as release
-from ticketing.client.requests import UNANSWERED
+from ticketing.client.net import retries as release
+from ticketing.client.net.requests import UNANSWERED
 from ticketing.protocol import frames
 
 
@@ -135,7 +135,7 @@ async def test_a_full_queue_is_an_error_at_once(
 ) -> None:
     server = await new_server()
     broker = new_broker(server)
-    monkeypatch.setattr(release, "ERRANDS_MAX", 1)
+    monkeypatch.setattr(release, "OPEN_MAX", 1)
     tickets = [await held(server, broker, token) for token in (1, 2)]
     first = asyncio.ensure_future(tickets[0].release())
     await turns()
@@ -298,7 +298,7 @@ async def test_settled_is_false_until_the_lease_of_a_request_without_answers_is_
     call = asyncio.ensure_future(acquiring(broker, wait=10, lease=20))
     await server.next(frames.Q)
     await server.stop()  # the grant may have been on its way, and nobody can be asked
-    with pytest.raises(TicketError, match="may have been sent"):
+    with pytest.raises(TicketError, match="no response"):
         await call
     await clock.jump(5.1)
     assert not await broker.settled(0)
@@ -334,7 +334,7 @@ async def test_settled_is_false_for_as_long_where_the_server_knows_no_cancel(
         call.cancel()
     else:
         asked.session.end()
-    with pytest.raises(TicketError, match="may have been sent"):
+    with pytest.raises(TicketError, match="no response"):
         await call
     assert not await broker.settled(0)
     await clock.jump(31)
@@ -369,7 +369,7 @@ async def test_settled_is_false_where_a_caller_left_as_its_release_was_given_up(
     await server.next(frames.RELEASE)
     assert broker._cluster is not None
     assert ticket._errand is not None
-    broker._cluster.errands.answered(ticket._errand, UNANSWERED)
+    broker._cluster.retries.finish(ticket._errand, UNANSWERED)
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call

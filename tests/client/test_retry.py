@@ -153,11 +153,11 @@ async def test_what_was_not_sent_goes_to_the_next_session_as_the_same_request(
     assert len(first.log) == 10
     cluster = broker._cluster
     assert cluster is not None
-    (session,) = [session for session in cluster._sessions if session.requests()]
+    (session,) = [session for session in cluster.pool.sessions if session.acquires()]
     session.pause_writing()  # as its transport does when it is full
     unsent = [asyncio.ensure_future(broker.acquire(f"unsent-{n}", 60, 30, 0)) for n in range(10)]
     await turns()
-    requests = session.requests()[:10]
+    requests = session.acquires()[10:]
     first.refuse_connections = True
     first.open_sessions[0].end()
     await turns()
@@ -247,8 +247,8 @@ async def test_an_acquire_unanswered_two_seconds_after_another_was_named_has_los
         first, second, broker = await two_nodes(new_server, new_broker)
         call = asyncio.ensure_future(acquiring(broker, wait=100))
         asked = await first.next(frames.Q)
-        teller = first if who == "the session itself" else second
-        teller.tell(frames.encode_leader(second.address))
+        reporter = first if who == "the session itself" else second
+        reporter.tell(frames.encode_leader(second.address))
         await turns()
         await clock.pass_by(1.8, first, second)
         assert not call.done(), who
@@ -367,5 +367,5 @@ async def test_a_wrong_token_is_told_as_such_everywhere(
     server.tokens = ("right", "wrong")
     cluster = broker._cluster
     assert cluster is not None
-    await until(lambda: cluster.refusal is None)
+    await until(lambda: cluster.pool.refusal is None)
     assert await broker.wait_ready(5)

@@ -127,7 +127,7 @@ async def test_a_callback_that_raises_is_logged_and_breaks_nothing(
     assert locks.holder(b"key-0") is None
     kinds = [event.kind for event in seen if event.key]
     assert kinds == [EventKind.ASKED, EventKind.ACQUIRED, EventKind.ENDED] * 5
-    assert sum("callback raised" in record.message for record in caplog.records) == 1
+    assert sum("on_event" in record.message for record in caplog.records) == 1
 
 
 async def test_what_is_no_callback_is_refused() -> None:

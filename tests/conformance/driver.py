@@ -1,4 +1,4 @@
-"""The driver of the Python library: `python -m tests.conformance.driver`. See README.md for the line protocol."""
+"""Conformance driver for the Python client. docs/internals/conformance.md describes its line protocol."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ import json
 import logging
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ticketing.client import InvalidInputError, Ticket, TicketBroker, TicketError
 
 LINE_BYTES = 1024 * 1024
 SERVING = "call"
-"""The tasks that serve calls are named so, to be told from the library's."""
+"""Name of the driver's own tasks, which the task count excludes."""
 
 Call = dict[str, Any]
 
 
-class UnknownError(Exception):
+class UnknownCallError(Exception):
     """The driver does not understand the call."""
 
 
 def seconds(milliseconds: int) -> int | float:
-    """As a program would write them: whole seconds as int."""
+    """Convert to seconds, using int for whole values as applications do."""
     whole, rest = divmod(milliseconds, 1000)
     return milliseconds / 1000 if rest else whole
 
@@ -37,13 +37,13 @@ class Driver:
         self._write = write
         self._brokers: dict[int, TicketBroker] = {}
         self._blocking: set[int] = set()
-        """Those of the brokers that are used by blocking calls."""
+        """Brokers that use the blocking API."""
         self.returning = False
-        """The program is at its end, and its tasks are cancelled by their loop."""
+        """The program is exiting, and the loop cancels its tasks."""
         self._tickets: dict[int, Ticket] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._dropped: set[int] = set()
-        self._does: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
+        self._handlers: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
             "connect": self._connect,
             "wait_ready": self._wait_ready,
             "acquire": self._acquire,
@@ -59,51 +59,46 @@ class Driver:
             "tasks": self._tasks,
         }
 
-    @property
-    def brokers(self) -> Iterable[TicketBroker]:
-        """Those that are open, or were closed."""
-        return self._brokers.values()
-
     def begin(self, call: Call) -> None:
-        """Starts a call; its answer is written when it is there."""
+        """Start a call, and write its response when it finishes."""
         number = call["id"]
         task = asyncio.get_running_loop().create_task(self._serve(number, call), name=SERVING)
         self._calls[number] = task
         task.add_done_callback(lambda _: self._calls.pop(number, None))
 
     async def _serve(self, number: int, call: Call) -> None:
-        answer: dict[str, Any]
+        response: dict[str, Any]
         try:
-            answer = {"ok": await self._does.get(call["do"], self._unknown)(call)}
+            response = {"ok": await self._handlers.get(call["do"], self._unknown)(call)}
         except asyncio.CancelledError:
             if self.returning:
                 raise
-            # What the library says of a dropped call differs by language: a future that is dropped says nothing.
+            # A dropped Rust future returns no error, so both drivers report just "dropped".
             assert number in self._dropped, f"call {number} was cancelled by the library"
-            answer = {"error": "dropped", "message": ""}
+            response = {"error": "dropped", "message": ""}
         except InvalidInputError as error:
             given = {"field": error.field, "value": str(error.value), "range": error.range}
-            answer = {"error": str(error.kind), "message": str(error), **given}
+            response = {"error": str(error.kind), "message": str(error), **given}
         except TicketError as error:
-            answer = {"error": str(error.kind), "message": str(error)}
-        except UnknownError as error:
-            answer = {"error": "driver", "message": str(error)}
-        self._write({"id": number, **answer})
+            response = {"error": str(error.kind), "message": str(error)}
+        except UnknownCallError as error:
+            response = {"error": "driver", "message": str(error)}
+        self._write({"id": number, **response})
 
     def _broker(self, call: Call) -> TicketBroker:
         broker = self._brokers.get(call["broker"])
         if broker is None:
-            raise UnknownError(f"no such broker: {call['broker']}")
+            raise UnknownCallError(f"no such broker: {call['broker']}")
         return broker
 
     def _ticket(self, call: Call) -> Ticket:
         ticket = self._tickets.get(call["ticket"])
         if ticket is None:
-            raise UnknownError(f"no such ticket: {call['ticket']}")
+            raise UnknownCallError(f"no such ticket: {call['ticket']}")
         return ticket
 
     async def _unknown(self, call: Call) -> dict[str, Any]:
-        raise UnknownError(f"no such call: {call['do']!r}")
+        raise UnknownCallError(f"no such call: {call['do']!r}")
 
     async def _connect(self, call: Call) -> dict[str, Any]:
         broker = TicketBroker(call["addrs"], token=call["token"], tls=call["tls"], name=call["name"])
@@ -177,22 +172,22 @@ class Driver:
         return {"tasks": len(tasks) + threading.active_count()}
 
     async def end(self) -> None:
-        """Closes what is open."""
+        """Close all brokers."""
         await asyncio.gather(*(broker.aclose() for broker in self._brokers.values()))
         calls = list(self._calls.values())
         if calls:
             await asyncio.wait(calls, timeout=1)
 
 
-def write(answer: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps(answer, ensure_ascii=False) + "\n")
+def write(response: dict[str, Any]) -> None:
+    sys.stdout.write(json.dumps(response, ensure_ascii=False) + "\n")
     sys.stdout.flush()
 
 
 async def drive() -> None:
-    """Serves standard input until its end."""
+    """Serve calls from standard input until it closes."""
     loop = asyncio.get_running_loop()
-    loop.set_exception_handler(unheard)
+    loop.set_exception_handler(unhandled)
     reader = asyncio.StreamReader(limit=LINE_BYTES)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     driver = Driver(write)
@@ -208,15 +203,15 @@ async def drive() -> None:
     await driver.end()
 
 
-def unheard(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """What nobody handles is a fault of the library: the driver must not go on as if nothing were."""
-    sys.stderr.write(f"unheard: {context}\n")
+def unhandled(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report an unhandled exception as a client bug, so that the scenario fails."""
+    sys.stderr.write(f"unhandled: {context}\n")
     sys.stderr.flush()
     write({"fault": f"{context.get('message')}: {context.get('exception')!r}"})
 
 
 def main() -> None:
-    """Runs the driver."""
+    """Run the driver."""
     logging.basicConfig(level=logging.INFO, format="%(relativeCreated)d %(message)s", stream=sys.stderr)
     asyncio.run(drive())
 

@@ -1,6 +1,5 @@
 """The client library: `TicketBroker`, `Ticket`, `TicketError`. Standard library only; see `docs/guides/python.md`."""
 
-from ticketing.client.alias import refuse_published
 from ticketing.client.broker import TicketBroker
 from ticketing.client.errors import (
     IndeterminateCancelledError,
@@ -8,6 +7,7 @@ from ticketing.client.errors import (
     TicketError,
     TicketErrorKind,
 )
+from ticketing.client.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
 
@@ -24,4 +24,4 @@ __all__ = [
     "TicketErrorKind",
 ]
 
-refuse_published()
+check_name_conflict()

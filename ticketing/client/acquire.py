@@ -1,185 +1,179 @@
-"""The life of one acquire: asked, perhaps asked again, granted, given up.
+"""Run one acquire call: send it, handle redirects, check the grant, and clean up if the caller leaves.
 
-Asked again as a *new* request, under a new owner, only after a `V`: a fact that nothing was proposed. Asked again as
-the same request only where no byte can have left, which sessions and cluster do between them. Everything else
-ends the call.
+A request that may have been sent is never repeated. Only a not-leading response (`V`) proves that the server did
+nothing, and then the call sends a new request under a new owner ID.
 """
 
 from __future__ import annotations
 
 import asyncio
 
-from ticketing.client.cluster import Cluster, refusal_kind
 from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
-from ticketing.client.requests import (
-    ABANDONED,
-    LOST,
+from ticketing.client.net.connection import jitter
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import (
+    CLOSED,
     NO_SESSION,
     QUEUED,
     REFUSED,
     SENT,
-    SHUT,
+    UNANSWERED,
     WAIT_OVER,
     Acquire,
 )
-from ticketing.client.telemetry import EventKind, Teller, failure_detail
+from ticketing.client.net.session import CloseReason
+from ticketing.client.telemetry import EventKind, failure_detail
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import BUSY, GRANTED, GRANTED_WAITED, NOT_LEADING, TIMEOUT
+from ticketing.protocol.frames import AUTH_FAILED, BUSY, GRANTED, GRANTED_WAITED, NOT_LEADING, TIMEOUT
+from ticketing.protocol.handshake import PROTOCOL
 from ticketing.units import MS, SECOND
 
 RETRY_MIN_NS = 10 * MS
 RETRY_MAX_NS = 200 * MS
 WAITING_MAX = 100_000
-"""Acquires of one broker without a session."""
+"""Limit on acquires that wait for a session."""
 
 
 def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int) -> int:
-    """Until when a grant holds at least, by the elapsed clock of this machine (spec 10).
+    """Return the earliest time on the local clock at which a grant can expire.
 
-    The leader stamped it no earlier than `waited_ms` after it read the request, which it did after the first byte
-    left at `sent_ns`; 0.998 is what two clocks of 0.1 % can be apart. `read_ns`, when the answer was read, bounds
-    what a wrong `waited_ms` could add.
+    The leader started the lease at least `waited_ms` after it read the request, which was after `sent_ns`. The
+    factor 0.998 allows each clock a rate error of 0.1 %. `read_ns` limits the effect of a wrong `waited_ms`.
+    See docs/internals/specification.md#client-library.
     """
     lease_ns = lease_s * SECOND
     by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000
-    by_answer = read_ns + lease_ns * 998 // 1000
-    return min(by_request, by_answer)
+    by_response = read_ns + lease_ns * 998 // 1000
+    return min(by_request, by_response)
 
 
-def retry_pause_ns(number: int) -> int:
-    """The pause before the `number`th time that a request is asked again, before jitter: none for the first."""
-    return min(RETRY_MIN_NS << min(number - 2, 10), RETRY_MAX_NS) if number > 1 else 0
+def retry_pause_ns(redirects: int) -> int:
+    """Return the pause after this many `V` responses, before jitter. The first retry is immediate."""
+    return min(RETRY_MIN_NS << min(redirects - 2, 10), RETRY_MAX_NS) if redirects > 1 else 0
 
 
 async def acquire(
-    cluster: Cluster, key: bytes, wait_ns: int, lease_s: int, budget_ns: int
+    dispatcher: Dispatcher, key: bytes, wait_ns: int, lease_s: int, budget_ns: int
 ) -> tuple[Acquire, int]:
-    """Returns the grant and its conservative end. Raises TicketError; when cancelled, see `_left`."""
-    if cluster.waiting >= WAITING_MAX:
-        raise TicketError(TicketErrorKind.BUSY, f"{WAITING_MAX} acquires wait for a session already")
-    now = cluster.turn_ns()
-    wait_end_ns = now + wait_ns if wait_ns else 0
-    future: asyncio.Future[int] = cluster.loop.create_future()
-    request = Acquire(future, key, wait_end_ns, lease_s)
-    cluster.place(request, now)
-    again = 0
-    while True:
-        try:
-            outcome = await future
-        except BaseException as error:
-            _left(cluster, request, error)
-            raise
-        if outcome != NOT_LEADING:
-            break
-        again += 1
-        if again > 1:
-            if not wait_ns:
-                raise TicketError(TicketErrorKind.NOT_CONNECTED, "no node that was asked leads")
-            await _pause(cluster, again, wait_end_ns)
-        future = cluster.loop.create_future()
-        request = Acquire(future, key, wait_end_ns, lease_s)
-        request.named = True
-        cluster.place(request)
-    if outcome != GRANTED_WAITED and outcome != GRANTED:
-        raise _failure(cluster, request, wait_ns)
-    if cluster.closed:
-        _give_back(cluster, request)
-        text = f"'{escaped(key)}' was granted while the broker was being closed; it is given back"
-        raise TicketError(TicketErrorKind.INDETERMINATE, text)
-    end_ns = conservative_end_ns(request.sent_ns, request.read_ns, lease_s, request.waited_ms)
-    left = end_ns - cluster.clock()
-    if left < budget_ns or left <= 0:
-        _give_back(cluster, request)
-        raise TicketError(
-            TicketErrorKind.INSUFFICIENT_LEASE,
-            f"'{escaped(key)}' was granted with {max(0, left) / SECOND:.3f} s left of a lease of {lease_s} s, "
-            f"less than the budget of {budget_ns / SECOND:g} s; it is given back",
-        )
-    return request, end_ns
-
-
-async def acquire_told(
-    teller: Teller, cluster: Cluster, key: bytes, wait_ns: int, lease_s: int, budget_ns: int
-) -> tuple[Acquire, int]:
-    """`acquire`, with its beginning and its end told."""
-    began_ns = cluster.clock()
-    teller.tell(EventKind.ASKED, key)
+    """Return the granted request and the conservative end of its lease, or raise TicketError."""
+    events = dispatcher.settings.events
+    started_ns = dispatcher.recent_ns()
+    wait_end_ns = started_ns + wait_ns if wait_ns else 0
+    request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s)
+    if events is not None:
+        events.emit(EventKind.ASKED, key)
     try:
-        request, end_ns = await acquire(cluster, key, wait_ns, lease_s, budget_ns)
+        if len(dispatcher.waiting) >= WAITING_MAX:
+            text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
+            raise TicketError(TicketErrorKind.BUSY, text)  # noqa: TRY301 - reported like any other failure
+        dispatcher.submit(request, started_ns)
+        redirects = 0
+        try:
+            while await request.future == NOT_LEADING and (wait_ns or not redirects):
+                redirects += 1
+                if pause_ns := retry_pause_ns(redirects):
+                    await asyncio.sleep(min(jitter(pause_ns), wait_end_ns - dispatcher.clock()) / SECOND)
+                request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s)
+                request.leader_only = True
+                dispatcher.submit(request)
+        except BaseException as interruption:
+            _clean_up(dispatcher, request, interruption)
+            raise
+        end_ns = _check_grant(dispatcher, request, wait_ns, budget_ns)
     except BaseException as error:
-        teller.tell(EventKind.FAILED, key, failure_detail(error), cluster.clock() - began_ns)
+        if events is not None:
+            events.emit(EventKind.FAILED, key, failure_detail(error), dispatcher.clock() - started_ns)
         raise
-    teller.tell(EventKind.ACQUIRED, key, "", request.read_ns - began_ns)
+    if events is not None:
+        events.emit(EventKind.ACQUIRED, key, "", request.read_ns - started_ns)
     return request, end_ns
 
 
-async def _pause(cluster: Cluster, number: int, wait_end_ns: int) -> None:
-    pause = retry_pause_ns(number) * cluster.rng.uniform(0.5, 1.0)
-    left = max(0, wait_end_ns - cluster.clock())
-    await asyncio.sleep(min(pause, left) / SECOND)
+def _check_grant(dispatcher: Dispatcher, request: Acquire, wait_ns: int, budget_ns: int) -> int:
+    """Return the conservative end of a usable grant. Otherwise release any grant and raise."""
+    if request.outcome != GRANTED_WAITED and request.outcome != GRANTED:
+        raise _failure(dispatcher, request, wait_ns)
+    end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
+    left = end_ns - dispatcher.clock()
+    if left >= budget_ns and left > 0 and not dispatcher.closing:
+        return end_ns
+    dispatcher.release_unwanted(request)
+    key = escaped(request.key)
+    if dispatcher.closing:
+        raise TicketError(
+            TicketErrorKind.INDETERMINATE,
+            f"'{key}' was granted while the broker was closing, and is being released",
+        )
+    raise TicketError(
+        TicketErrorKind.INSUFFICIENT_LEASE,
+        f"'{key}' was granted with {max(0, left) / SECOND:.3f} s left of a lease of {request.lease} s, "
+        f"less than the budget of {budget_ns / SECOND:g} s; it is being released",
+    )
 
 
-def _give_back(cluster: Cluster, request: Acquire) -> None:
-    session = request.session
-    assert session is not None
-    cluster.compensate(request.token, request.key, session.domain, request.lease)
-
-
-def _left(cluster: Cluster, request: Acquire, error: BaseException) -> None:
-    """The caller is gone. Returns where nothing can have been acquired; raises where that is not known.
-
-    A grant that was read, and not returned yet, is given back by its exact token.
-    """
-    if cluster.loop.is_closed():
-        return  # a call that was left in it is collected
-    state = request.state
-    if state == QUEUED:
-        cluster.withdraw(request)
+def _clean_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> None:
+    """Undo a request whose caller has left. If a grant may exist, report a cancellation as indeterminate."""
+    if dispatcher.loop.is_closed():
+        return  # the suspended coroutine is being garbage-collected
+    if request.state == QUEUED:
+        dispatcher.withdraw(request)
         return
-    if state == SENT:
-        cluster.abandon(request)
+    if request.state == SENT:
+        dispatcher.abandon(request)
     elif request.outcome in (GRANTED, GRANTED_WAITED):
-        _give_back(cluster, request)
-    elif state != ABANDONED and request.outcome != LOST:
+        dispatcher.release_unwanted(request)
+    elif request.outcome != UNANSWERED:
         return
     if isinstance(error, asyncio.CancelledError):
         raise IndeterminateCancelledError(
             TicketErrorKind.INDETERMINATE,
             f"the acquire of '{escaped(request.key)}' was cancelled after it may have been sent; "
-            "it is cancelled at the server in the background",
+            "the client cancels it on the server in the background",
         ) from error
 
 
-def _failure(cluster: Cluster, request: Acquire, wait_ns: int) -> TicketError:
-    outcome = request.outcome
-    key = escaped(request.key)
+def refusal_error(refusal: CloseReason | None) -> TicketError:
+    """Build the error for a cluster that refuses this client at every address."""
+    if refusal is None or refusal.kind == AUTH_FAILED:
+        return TicketError(TicketErrorKind.AUTH, f"the cluster rejected the client token ({AUTH_FAILED})")
+    kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
+    return TicketError(kind, f"cannot use any address: {refusal.detail}")
+
+
+def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketError:
+    outcome, key = request.outcome, escaped(request.key)
+    within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
     if outcome == TIMEOUT:
-        if wait_ns:
-            text = f"'{key}' did not become free within {wait_ns / SECOND:g} s"
-        else:
-            text = f"'{key}' is not free"
-        return TicketError(TicketErrorKind.TIMEOUT, text)
+        return TicketError(
+            TicketErrorKind.TIMEOUT,
+            f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
+        )
     if outcome == BUSY:
-        text = f"the server refused the acquire of '{key}': at a bound, out of range, or clocks not in order"
+        text = f"the server refused the acquire of '{key}': it exceeds a server limit, or the nodes' clocks disagree"
         return TicketError(TicketErrorKind.BUSY, text)
     if outcome in (WAIT_OVER, NO_SESSION):
         if request.session is None:
-            text = "no session to a serving leader"
-        elif request.session.is_full:
-            text = "no room on the leader's session, which reads too little,"
+            cause = "no session to a serving leader"
+        elif request.session.paused:
+            cause = "the write buffer to the leader did not drain"
         else:
-            text = "no turn of the event loop to send it in"
-        if wait_ns:
-            text += f" within {wait_ns / SECOND:g} s"
-        text += f"; nothing was sent for '{key}'{cluster.problems()}"
-        kind = TicketErrorKind.TIMEOUT if outcome == WAIT_OVER else TicketErrorKind.NOT_CONNECTED
-        return TicketError(kind, text)
+            cause = "the event loop was too busy to send the request"
+        text = f"{cause}{within}; nothing was sent for '{key}'{dispatcher.pool.describe_problems()}"
+        return (
+            TicketError(TicketErrorKind.TIMEOUT, text)
+            if outcome == WAIT_OVER
+            else TicketError(TicketErrorKind.NOT_CONNECTED, text)
+        )
+    if outcome == NOT_LEADING:
+        return TicketError(
+            TicketErrorKind.NOT_CONNECTED, f"cannot acquire '{key}': the leader is changing; retry shortly"
+        )
     if outcome == REFUSED:
-        refusal = cluster.refusal
-        detail = refusal.detail if refusal is not None else "the server refused the token"
-        return TicketError(refusal_kind(refusal), f"every address refuses: {detail}")
-    if outcome == SHUT:
+        return refusal_error(dispatcher.pool.refusal)
+    if outcome == CLOSED:
         return TicketError(TicketErrorKind.CLOSED, f"the broker was closed; nothing was sent for '{key}'")
-    assert outcome == LOST, outcome
-    text = f"no answer to the acquire of '{key}', which may have been sent: it may be held until its cancel arrives"
+    assert outcome == UNANSWERED, outcome
+    text = (
+        f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"
+    )
     return TicketError(TicketErrorKind.INDETERMINATE, text)

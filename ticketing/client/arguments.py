@@ -1,7 +1,7 @@
-"""What callers pass in, checked before anything is sent (spec 2). Nothing is clipped.
+"""Validate arguments before anything is sent. Values out of range are refused, never clamped.
 
-Times are numbers of seconds or `timedelta`; they are kept as integer nanoseconds, to which floats are
-rounded: 0.1 + 0.2 seconds are 300 ms.
+Durations become integer nanoseconds, so 0.1 + 0.2 seconds is exactly 300 ms.
+See docs/internals/specification.md#fields.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
     LEASE_MAX,
     LEASE_MIN,
-    TOKEN_MAX,
+    TOKEN_LIMIT,
     WAIT_MAX,
     address_problem,
     key_problem,
@@ -36,45 +36,47 @@ ADDRESSES_RANGE = "a list of host:port"
 
 
 def invalid(field: str, value: object, allowed: str, problem: str) -> InvalidInputError:
-    """The error for an argument; its text opens with the argument's name."""
+    """Build the error for an invalid argument."""
     return InvalidInputError(f"{field}: {problem}", field, value, allowed)
 
 
 def token_text(token: object) -> str:
-    """The client token as it was given; any text is one that has an encoding in UTF-8."""
+    """Validate a client token: any text that UTF-8 can encode."""
     if not isinstance(token, str):
-        # Its value is a secret, whatever its type.
-        raise invalid("token", type(token).__name__, "a str", f"a str is wanted, not {type(token).__name__}")
+        # Never show the value: it is a secret.
+        raise invalid("token", type(token).__name__, "a str", f"expected a str, not {type(token).__name__}")
     try:
         token.encode()
     except UnicodeEncodeError:
-        text = "it contains a lone surrogate, which is no text"
-        raise invalid("token", "a str", "text with an encoding in UTF-8", text) from None
+        text = "it contains a lone surrogate, which UTF-8 cannot encode"
+        raise invalid("token", "a str", "text that UTF-8 can encode", text) from None
     return token
 
 
 def fencing_token(token: object) -> int:
-    """A token that may have been granted: 0 to 2^62 - 1."""
-    if type(token) is not int or not 0 <= token < TOKEN_MAX:
+    """Validate a fencing token."""
+    if type(token) is not int or not 0 <= token < TOKEN_LIMIT:
         raise invalid("token", token, "0 to 2^62 - 1", f"{token!r} is outside the range of 0 to 2^62 - 1")
     return token
 
 
 def key_bytes(key: object) -> bytes:
-    """The key as it travels: UTF-8. `invalid_input` where it is no valid key."""
+    """Validate a key and return it as UTF-8."""
     if not isinstance(key, str):
-        raise invalid("key", key, KEY_RANGE, f"a str is wanted, not {type(key).__name__}")
+        raise invalid("key", key, KEY_RANGE, f"expected a str, not {type(key).__name__}")
     try:
         raw = key.encode()
     except UnicodeEncodeError:
-        raise invalid("key", key, KEY_RANGE, f"{key!r} contains a lone surrogate, which is no text") from None
+        raise invalid(
+            "key", key, KEY_RANGE, f"{key!r} contains a lone surrogate, which UTF-8 cannot encode"
+        ) from None
     if 0 < len(raw) <= KEY_BYTES_MAX and b" " not in raw and b"\n" not in raw and b"\r" not in raw:
         return raw
     raise invalid("key", key, KEY_RANGE, f"{key_problem(raw)}: {key[:160]!r}")
 
 
 def nanoseconds(name: str, value: object) -> int:
-    """A time of 0 or more as nanoseconds. `invalid_input` for what is no time: negative, NaN, infinite."""
+    """Convert a finite, non-negative duration to nanoseconds."""
     if type(value) is int:
         amount: int = value * SECOND
     elif isinstance(value, timedelta):
@@ -84,37 +86,37 @@ def nanoseconds(name: str, value: object) -> int:
             raise invalid(name, value, SECONDS_RANGE, f"{value!r} is not a number of seconds")
         amount = round(value * SECOND) if abs(value) < 1e9 else int(value) * SECOND
         if value and not amount:
-            amount = 1 if value > 0 else -1  # 0 has a meaning of its own
+            amount = 1 if value > 0 else -1  # a wait of exactly 0 means try-acquire
     elif isinstance(value, bool):
         raise invalid(name, value, SECONDS_RANGE, f"{value!r} is not a number of seconds")
     else:
         try:
             amount = operator.index(value) * SECOND  # type: ignore[arg-type]
         except TypeError:
-            wanted = "a number of seconds or a timedelta is wanted"
-            raise invalid(name, value, SECONDS_RANGE, f"{wanted}, not {type(value).__name__}") from None
+            expected = "expected a number of seconds or a timedelta"
+            raise invalid(name, value, SECONDS_RANGE, f"{expected}, not {type(value).__name__}") from None
     if amount < 0:
         raise invalid(name, value, SECONDS_RANGE, f"{value!r} is negative")
     return amount
 
 
 def wire_seconds(amount_ns: int) -> int:
-    """Whole seconds, rounded up."""
+    """Round up to whole seconds."""
     return -(-amount_ns // SECOND)
 
 
 def wait_ns(value: Seconds) -> int:
-    """A wait: 0 to 255 s once rounded up."""
+    """Validate a wait of 0 to 255 s."""
     if type(value) is int and 0 <= value <= WAIT_MAX:
         return value * SECOND
     amount = nanoseconds("wait", value)
     if amount > WAIT_MAX * SECOND:
-        raise invalid("wait", value, WAIT_RANGE, f"{value!r} is beyond the range of {WAIT_RANGE}")
+        raise invalid("wait", value, WAIT_RANGE, f"{value!r} is outside the range of {WAIT_RANGE}")
     return amount
 
 
 def lease_seconds(value: Seconds) -> int:
-    """A lease in whole seconds, rounded up: 1 to 250."""
+    """Round a lease up to whole seconds and check that it is 1 to 250."""
     if type(value) is int and LEASE_MIN <= value <= LEASE_MAX:
         return value
     seconds = wire_seconds(nanoseconds("lease", value))
@@ -124,38 +126,37 @@ def lease_seconds(value: Seconds) -> int:
 
 
 def budget_ns(value: Seconds, lease_s: int) -> int:
-    """A least time to work: 0 up to the lease as it was rounded, never above 250 s."""
+    """Validate a work budget, which must not exceed the rounded lease."""
     if type(value) is int and 0 <= value <= lease_s:
         return value * SECOND
     amount = nanoseconds("min_work_budget", value)
     allowed = f"0 to the lease, {lease_s} s"
-    if amount > LEASE_MAX * SECOND:
-        raise invalid(
-            "min_work_budget", value, allowed, f"{value!r} is beyond the range of 0 to {LEASE_MAX} s"
-        )
     if amount > lease_s * SECOND:
-        raise invalid("min_work_budget", value, allowed, f"{value!r} is more than the lease of {lease_s} s")
+        raise invalid(
+            "min_work_budget",
+            value,
+            allowed,
+            f"{value!r} exceeds the lease of {lease_s} s (at most {LEASE_MAX} s)",
+        )
     return amount
 
 
 def addresses(addrs: object) -> tuple[str, ...]:
-    """The addresses of the cluster, each once, in the order given."""
+    """Validate the cluster's addresses and remove duplicates, keeping their order."""
     if isinstance(addrs, str | bytes):
-        raise invalid(
-            "addrs", addrs, ADDRESSES_RANGE, f"a list of addresses is wanted, such as ['{addrs!s}']"
-        )
+        raise invalid("addrs", addrs, ADDRESSES_RANGE, f"expected a list of addresses, such as ['{addrs!s}']")
     try:
         given = list(addrs)  # type: ignore[call-overload]
     except TypeError:
         raise invalid(
-            "addrs", addrs, ADDRESSES_RANGE, f"a list of addresses is wanted, not {type(addrs).__name__}"
+            "addrs", addrs, ADDRESSES_RANGE, f"expected a list of addresses, not {type(addrs).__name__}"
         ) from None
     if not given:
-        raise invalid("addrs", given, ADDRESSES_RANGE, "at least one address is wanted")
+        raise invalid("addrs", given, ADDRESSES_RANGE, "expected at least one address")
     for address in given:
         if not isinstance(address, str):
             raise invalid(
-                "addrs", address, ADDRESSES_RANGE, f"each address is a str, not {type(address).__name__}"
+                "addrs", address, ADDRESSES_RANGE, f"each address must be a str, not {type(address).__name__}"
             )
         problem = address_problem(address)
         if problem is not None:

@@ -12,14 +12,14 @@ import asyncio
 import weakref
 from typing import TYPE_CHECKING
 
-from ticketing.client.requests import UNANSWERED, Errand, Extension
-from ticketing.client.retries import ERRAND_NS
+from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.net.retries import RETRY_NS
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import EXTENDED
 from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
-    from ticketing.client.cluster import Cluster
+    from ticketing.client.net.dispatcher import Dispatcher
     from ticketing.client.ticket import Ticket
 
 PAUSE_MIN_NS = 100 * MS
@@ -46,68 +46,72 @@ class AutoExtension:
         self._by_ns = 0
         self._next_ns = 0
         self._ticket: weakref.ref[Ticket] | None = None
-        self._cluster: Cluster | None = None
+        self._cluster: Dispatcher | None = None
         self._errand: Extension | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self, cluster: Cluster, ticket: Ticket) -> None:
+    def start(self, cluster: Dispatcher, ticket: Ticket) -> None:
         """Begins. Entering the block of one ticket again changes nothing."""
-        if self._cluster is not None or cluster.errands.stopped:
+        if self._cluster is not None or cluster.retries.stopped:
             return
         self._cluster = cluster
         # Weak: a block that was dropped half-way must not be extended for ever.
         self._ticket = weakref.ref(ticket)
         self._by_ns = cluster.clock() + self._limit_ns
         self._next_ns = extend_at_ns(ticket._end_ns, ticket._lease_s)
-        cluster.extending[self] = None
         self._look()
 
     def stop(self) -> None:
         """Asks for nothing more, and withdraws what is asked for. May be called again."""
         cluster = self._cluster
-        if cluster is None or self not in cluster.extending:
+        if cluster is None:
             return
-        del cluster.extending[self]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         errand, self._errand = self._errand, None
         if errand is not None:
-            cluster.errands.answered(errand, UNANSWERED)
+            cluster.retries.finish(errand, UNANSWERED)
 
     def _look(self) -> None:
         cluster, ticket = self._cluster, self._ticket() if self._ticket is not None else None
         assert cluster is not None
         self._timer = None
         now = cluster.clock()
-        if ticket is None or ticket._asked or ticket._is_lost() or now >= self._by_ns:
+        if (
+            ticket is None
+            or cluster.retries.stopped
+            or ticket._asked
+            or ticket._is_lost()
+            or now >= self._by_ns
+        ):
             self.stop()
         elif now >= self._next_ns:
             self._ask(cluster, ticket, now)
         else:
             self._sleep(cluster, min(self._next_ns - now, pause_ns(ticket._lease_s)))
 
-    def _sleep(self, cluster: Cluster, duration_ns: int) -> None:
+    def _sleep(self, cluster: Dispatcher, duration_ns: int) -> None:
         self._timer = cluster.loop.call_later(duration_ns / SECOND, self._look)
 
-    def _ask(self, cluster: Cluster, ticket: Ticket, now: int) -> None:
+    def _ask(self, cluster: Dispatcher, ticket: Ticket, now: int) -> None:
         # Not sent again past the end: the answer would be of no use.
-        deadline = min(now + ERRAND_NS, ticket._end_ns)
+        deadline = min(now + RETRY_NS, ticket._end_ns)
         errand = Extension(
             ticket.token, ticket._key, ticket.domain, deadline, ticket._lease_s, self._answered
         )
         self._errand = errand
-        if not cluster.errands.run(errand):
+        if not cluster.retries.add(errand):
             self._failed(cluster, ticket, now)
 
-    def _answered(self, errand: Errand, outcome: int) -> None:
+    def _answered(self, errand: Retryable, outcome: int) -> None:
         if self._errand is not errand:
             return  # withdrawn
         assert isinstance(errand, Extension)
         cluster, ticket = self._cluster, self._ticket() if self._ticket is not None else None
         assert cluster is not None
         self._errand = None
-        if ticket is None or self not in cluster.extending:
+        if ticket is None:
             self.stop()
             return
         ticket._take_extension(errand, outcome)
@@ -119,9 +123,9 @@ class AutoExtension:
         else:
             self.stop()
 
-    def _failed(self, cluster: Cluster, ticket: Ticket, now: int) -> None:
+    def _failed(self, cluster: Dispatcher, ticket: Ticket, now: int) -> None:
         self._errand = None
-        cluster.logger.warning(
+        cluster.settings.logger.warning(
             "the lease of '%s' could not be extended; %.1f s are left",
             escaped(ticket._key),
             ticket.conservative_remaining(),

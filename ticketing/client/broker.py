@@ -19,20 +19,23 @@ from typing import Any, TypeVar
 
 from ticketing.client import arguments
 from ticketing.client import tls as tls_modes
-from ticketing.client.acquire import acquire, acquire_told
+from ticketing.client.acquire import acquire, refusal_error
 from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.bridge import Call, LoopThread, hop, join_ending
-from ticketing.client.cluster import Cluster
-from ticketing.client.domain import Domains
+from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import TicketError, TicketErrorKind
-from ticketing.client.requests import Acquire
+from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
+from ticketing.client.net.requests import SENT, Acquire, Retryable
+from ticketing.client.net.retries import RETRY_NS, all_answered, expired_by_ns
+from ticketing.client.net.timer import NEVER
 from ticketing.client.settings import Settings
-from ticketing.client.telemetry import EventKind, OnEvent, Teller
+from ticketing.client.telemetry import EventEmitter, EventKind, OnEvent
 from ticketing.client.ticket import Ticket
-from ticketing.client.timer import NEVER
 from ticketing.client.tls import TlsMode
 from ticketing.clock import Clock, best_effort_elapsed_ns
+from ticketing.protocol.fields import LEASE_MAX
+from ticketing.protocol.frames import RELEASE
 from ticketing.units import SECOND
 
 T = TypeVar("T")
@@ -77,11 +80,11 @@ class TicketBroker:
             name=name,
             logger=logger,
             clock=clock,
-            teller=Teller(on_event, logger) if on_event is not None else None,
+            events=EventEmitter(on_event, logger) if on_event is not None else None,
         )
         self._clock = clock
-        self._domains = Domains(allow_future_domain)
-        self._cluster: Cluster | None = None
+        self._domains = DomainTracker(allow_future_domain)
+        self._cluster: Dispatcher | None = None
         self._thread: LoopThread | None = None
         self._lock = threading.Lock()
         self._closed = False
@@ -125,10 +128,10 @@ class TicketBroker:
         auto = _auto(auto_extend) if auto_extend is not False else None
         loop = asyncio.get_running_loop()
         cluster = self._cluster
-        if cluster is None or cluster.closed or cluster.loop is not loop:
+        if cluster is None or cluster.closing or cluster.loop is not loop:
             cluster = self._bound(loop)
         if cluster.loop is loop:
-            if self._settings.teller is None:
+            if self._settings.events is None:
                 request, end_ns = await acquire(cluster, raw, wait_ns, lease_s, budget_ns)
                 return self._ticket(request, end_ns, auto)
             return await self._acquire(cluster, raw, wait_ns, lease_s, budget_ns, auto)
@@ -156,18 +159,14 @@ class TicketBroker:
 
     async def _acquire(
         self,
-        cluster: Cluster,
+        cluster: Dispatcher,
         key: bytes,
         wait_ns: int,
         lease_s: int,
         budget_ns: int,
         auto: AutoExtension | None,
     ) -> Ticket:
-        teller = self._settings.teller
-        if teller is None:
-            request, end_ns = await acquire(cluster, key, wait_ns, lease_s, budget_ns)
-            return self._ticket(request, end_ns, auto)
-        request, end_ns = await acquire_told(teller, cluster, key, wait_ns, lease_s, budget_ns)
+        request, end_ns = await acquire(cluster, key, wait_ns, lease_s, budget_ns)
         ticket = self._ticket(request, end_ns, auto)
         ticket._began_ns = request.read_ns
         return ticket
@@ -205,14 +204,14 @@ class TicketBroker:
         timeout_ns = arguments.nanoseconds("timeout", timeout)
         return self._sync(partial(self._wait_ready, timeout_ns=timeout_ns))
 
-    async def _wait_ready(self, cluster: Cluster, timeout_ns: int) -> bool:
+    async def _wait_ready(self, cluster: Dispatcher, timeout_ns: int) -> bool:
         ready = await cluster.wait_ready(timeout_ns)
-        if cluster.closed:
+        if cluster.closing:
             raise TicketError(TicketErrorKind.CLOSED, "the broker was closed")
         if ready:
             return True
-        if cluster.refuses_token and cluster.refusal is not None:
-            raise TicketError(TicketErrorKind.AUTH, f"every address refuses: {cluster.refusal.detail}")
+        if cluster.token_refused:
+            raise refusal_error(None)
         return False
 
     async def settled(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - as above
@@ -240,7 +239,7 @@ class TicketBroker:
             elif cluster.loop.is_running():
                 await hop(cluster.loop, cluster.close, None)
             else:
-                cluster.leave()
+                cluster.stop()
         finally:
             if self._thread is not None:
                 self._thread.stop()
@@ -255,12 +254,12 @@ class TicketBroker:
             if cluster is not None and cluster.loop.is_running():
                 Call(cluster.loop, cluster.close, None).wait()
             elif cluster is not None:
-                cluster.leave()
+                cluster.stop()
         finally:
             if self._thread is not None:
                 self._thread.stop()
 
-    def _closing(self) -> Cluster | None:
+    def _closing(self) -> Dispatcher | None:
         with self._lock:
             self._closed = True
             cluster = self._cluster
@@ -286,7 +285,7 @@ class TicketBroker:
 
     def __del__(self) -> None:
         cluster = getattr(self, "_cluster", None)
-        if cluster is None or self._forked or sys.is_finalizing() or not cluster.serves_holders:
+        if cluster is None or self._forked or sys.is_finalizing() or not _serves_holders(cluster):
             return
         if not self._closed:  # by the interpreter's end, where nobody else was there to do it
             warnings.warn(f"{self!r} was never closed", ResourceWarning, source=self, stacklevel=2)
@@ -295,16 +294,16 @@ class TicketBroker:
             if thread is not None:
                 thread.end_with(cluster.close)
             else:
-                cluster.loop.call_soon_threadsafe(cluster.leave)
+                cluster.loop.call_soon_threadsafe(cluster.stop)
         except RuntimeError:
             pass  # its loop is closed
 
     # --- binding
 
-    def _bound(self, loop: asyncio.AbstractEventLoop | None) -> Cluster:
+    def _bound(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher:
         """The cluster, bound to `loop` where it is not bound yet; without `loop` to a thread of its own."""
         cluster = self._cluster
-        if cluster is not None and cluster.usable:
+        if cluster is not None and not cluster.closing and not cluster.loop.is_closed():
             return cluster
         with self._lock:
             if self._forked:
@@ -315,16 +314,21 @@ class TicketBroker:
             if self._closed:
                 raise TicketError(TicketErrorKind.CLOSED, "the broker was closed")
             cluster = self._cluster
-            if cluster is not None and cluster.usable:
+            if cluster is not None and not cluster.closing and not cluster.loop.is_closed():
                 return cluster
             if loop is None:
                 if self._thread is None or self._thread.loop.is_closed():
                     self._thread = LoopThread()
                 loop = self._thread.loop
             former = cluster
-            cluster = Cluster(self._settings, self._domains, loop)
+            cluster = Dispatcher(loop, self._settings, self._domains)
             if former is not None:
-                cluster.errands.doubt(former.gone_by_ns())
+                sent = [
+                    one for session in former.pool.sessions for one in session.acquires() if one.state == SENT
+                ]
+                for request in [*former.retries.open, *map(former.cancel_for, sent)]:
+                    cluster.retries.mark_unsettled(request.expired_by_ns)
+                cluster.retries.mark_unsettled(former.retries.unsettled_until_ns)
             self._cluster = cluster
             _bound_brokers.add(self)
         if loop is _running_loop():
@@ -333,21 +337,21 @@ class TicketBroker:
             loop.call_soon_threadsafe(cluster.start)
         return cluster
 
-    def _reached(self, loop: asyncio.AbstractEventLoop | None) -> Cluster:
+    def _reached(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher:
         """The cluster for all but acquires: one that closes will do, so that who holds a key can give it back."""
         cluster = self._cluster
-        if cluster is not None and cluster.serves_holders:
+        if cluster is not None and _serves_holders(cluster):
             return cluster
         return self._bound(loop)
 
-    def _checked(self, cluster: Cluster) -> Cluster:
+    def _checked(self, cluster: Dispatcher) -> Dispatcher:
         """For a blocking call."""
         if cluster.loop is _running_loop():
             raise _own_loop()
         self._check_running(cluster)
         return cluster
 
-    def _check_running(self, cluster: Cluster) -> None:
+    def _check_running(self, cluster: Dispatcher) -> None:
         """A call to a loop that stands still would wait for ever. A thread of ours may only just be starting."""
         if cluster.loop.is_running() or (self._thread is not None and cluster.loop is self._thread.loop):
             return
@@ -355,7 +359,7 @@ class TicketBroker:
             TicketErrorKind.INVALID_INPUT, "the event loop that the broker is bound to does not run"
         )
 
-    async def _on_its_loop(self, work: Callable[[Cluster], Coroutine[Any, Any, T]]) -> T:
+    async def _on_its_loop(self, work: Callable[[Dispatcher], Coroutine[Any, Any, T]]) -> T:
         running = asyncio.get_running_loop()
         cluster = self._reached(running)
         if cluster.loop is running:
@@ -363,11 +367,11 @@ class TicketBroker:
         self._check_running(cluster)
         return await hop(cluster.loop, partial(work, cluster), None)
 
-    def _sync(self, work: Callable[[Cluster], Coroutine[Any, Any, T]]) -> T:
+    def _sync(self, work: Callable[[Dispatcher], Coroutine[Any, Any, T]]) -> T:
         cluster = self._checked(self._reached(None))
         return Call(cluster.loop, partial(work, cluster), None).wait()
 
-    def _post(self, work: Callable[[Cluster], None]) -> None:
+    def _post(self, work: Callable[[Dispatcher], None]) -> None:
         """Has something done on the broker's loop, without waiting. Nothing where the broker is closed."""
         cluster = self._cluster
         if cluster is None or cluster.loop.is_closed() or self._forked:
@@ -383,16 +387,18 @@ class TicketBroker:
     ) -> bool:
         """A ticket was collected without having been released. May run at any point of any thread."""
         cluster = self._cluster
-        if cluster is None or not cluster.serves_holders or self._forked:
+        if cluster is None or not _serves_holders(cluster) or self._forked:
             return False
         try:
             if auto is not None:
                 cluster.loop.call_soon_threadsafe(auto.stop)
-            cluster.loop.call_soon_threadsafe(cluster.compensate, token, key, domain)
-            teller = self._settings.teller
-            if began_ns and teller is not None:
+            now = self._clock()
+            release = Retryable(RELEASE, token, key, domain, now + RETRY_NS, expired_by_ns(now, LEASE_MAX))
+            cluster.loop.call_soon_threadsafe(cluster.retries.add, release)
+            events = self._settings.events
+            if began_ns and events is not None:
                 held_ns = self._clock() - began_ns
-                cluster.loop.call_soon_threadsafe(teller.tell, EventKind.ENDED, key, "collected", held_ns)
+                cluster.loop.call_soon_threadsafe(events.emit, EventKind.ENDED, key, "collected", held_ns)
         except RuntimeError:
             return False
         return True
@@ -406,17 +412,25 @@ class TicketBroker:
         """Nobody acquires any more. What has been given back is answered, and what is held can still be."""
         cluster = self._closing()
         if cluster is not None:
-            Call(cluster.loop, cluster.drain, None).wait()
+            cluster.loop.call_soon_threadsafe(cluster.refuse_acquires)
+            Call(cluster.loop, partial(cluster.drain, DRAIN_S), None).wait()
 
     def _after_fork(self) -> None:
         self._lock = threading.Lock()
         self._forked = True
         if self._cluster is not None:
-            self._cluster.fork_child()
+            self._cluster.closing = self._cluster.retries.stopped = True
+            for connection in self._cluster.pool.connections:
+                connection.drop_socket()
 
 
-async def _settled(cluster: Cluster, timeout_s: float) -> bool:
-    return await cluster.errands.settled(timeout_s)
+async def _settled(cluster: Dispatcher, timeout_s: float) -> bool:
+    retries = cluster.retries
+    return cluster.clock() >= retries.unsettled_until_ns and await all_answered(list(retries.open), timeout_s)
+
+
+def _serves_holders(cluster: Dispatcher) -> bool:
+    return not cluster.retries.stopped and not cluster.loop.is_closed()
 
 
 def _auto(value: bool | Seconds) -> AutoExtension | None:

@@ -1,7 +1,7 @@
-"""Which domain the client follows (spec 9): the one with the highest first token that serves.
+"""Track the current domain: the serving one with the highest first fencing token.
 
-A domain is one formed cluster life. Tickets of a domain that is over are lost, and nothing of it can be
-released. The choice is the broker's and outlives a change of its loop.
+A domain is one cluster lifetime, from bootstrap to quorum loss. Tickets of a replaced domain are lost.
+See docs/internals/specification.md#cluster.
 """
 
 from __future__ import annotations
@@ -13,60 +13,58 @@ from enum import Enum
 from ticketing.protocol.handshake import Banner
 
 AHEAD_MAX_S = 60 * 86_400
-"""A first token is dated; one from further in the future than this is refused. Each forming anew adds at most
-12 days."""
+"""Refuse a first token dated further ahead than this. Each bootstrap adds at most 12 days."""
 
 
 class Verdict(Enum):
-    """What to do with a session whose node serves or names a serving leader."""
+    """How a serving node's domain relates to the current one."""
 
-    FOLLOWED = "followed"
-    """It is the domain that is followed."""
+    CURRENT = "current"
+    """It is the current domain."""
     NEWER = "newer"
-    """Now it is; the one before is over."""
+    """It has just replaced the current domain."""
     OLDER = "older"
-    """It is not to be used."""
+    """It must not be used."""
     REFUSED = "refused"
-    """The session has to be closed: another domain of the same first token, or a date that cannot be."""
+    """It duplicates the current first token or has an implausible date. Close the session."""
 
 
-class Domains:
-    """The domain that is followed, if any yet."""
+class DomainTracker:
+    """The domain that a broker follows."""
 
-    __slots__ = ("_allow_ahead", "_first_token", "_standalone", "_wall_clock", "current", "reason")
-
-    def __init__(self, allow_ahead: bool = False, wall_clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, allow_ahead: bool = False) -> None:
         self.current: str | None = None
-        """As shown everywhere: `<first token>.<16 hex digits>`."""
+        """`<first token>.<16 hex digits>`, or None before the first contact."""
         self.reason = ""
         """Why the latest verdict was REFUSED."""
         self._first_token = 0
         self._standalone = False
         self._allow_ahead = allow_ahead
-        self._wall_clock = wall_clock
+        self.listeners: set[Callable[[], object]] = set()
+        """Called when a domain is replaced."""
 
     def is_over(self, domain: str | None) -> bool:
-        """Whether another domain is followed in place of this one."""
+        """Return whether this domain has been replaced."""
         return domain != self.current and domain is not None and self.current is not None
 
-    def judge(self, banner: Banner) -> Verdict:
-        """Judges the domain of a session, and follows it where it is newer.
+    def observe(self, banner: Banner) -> Verdict:
+        """Classify a serving node's domain, and switch to it if it is newer.
 
-        A banner without a domain, as published servers have it, is followed until there is one with.
+        Legacy servers report no domain. They count as current until some node reports one.
         """
         domain = banner.domain
         if domain is None:
-            return Verdict.FOLLOWED if self.current is None else Verdict.OLDER
+            return Verdict.CURRENT if self.current is None else Verdict.OLDER
         if domain == self.current:
-            return Verdict.FOLLOWED
+            return Verdict.CURRENT
         first_token = banner.first_token
         assert first_token is not None, banner
-        # The upper bits of a first token are Unix seconds (spec 2).
-        if not self._allow_ahead and (first_token >> 20) > self._wall_clock() + AHEAD_MAX_S:
+        # The upper bits of a first token are Unix seconds.
+        if not self._allow_ahead and (first_token >> 20) > time.time() + AHEAD_MAX_S:
             self.reason = f"the domain {domain} is dated more than 60 days ahead of this machine's clock"
             return Verdict.REFUSED
         if self.current is None:
-            verdict = Verdict.FOLLOWED
+            verdict = Verdict.CURRENT
         elif first_token == self._first_token:
             self.reason = f"the domain {domain} has the same first token as {self.current}"
             return Verdict.REFUSED
@@ -77,4 +75,7 @@ class Domains:
         self.current = domain
         self._first_token = first_token
         self._standalone = banner.standalone
+        if verdict is Verdict.NEWER:
+            for listener in list(self.listeners):
+                listener()
         return verdict

@@ -1,4 +1,4 @@
-"""What a call of the client library can end with, other than a ticket."""
+"""Exceptions raised by the client library."""
 
 from __future__ import annotations
 
@@ -7,38 +7,38 @@ from enum import StrEnum
 
 
 class TicketErrorKind(StrEnum):
-    """What a caller can act on. Equal to its text: `error.kind == "timeout"`.
+    """The category of an error. Members compare equal to their string values: `error.kind == "timeout"`.
 
-    `docs/guides/python.md` has the table of what the caller may assume with each.
+    docs/reference/python-api.md lists what the caller may assume after each.
     """
 
     TIMEOUT = "timeout"
-    """Not acquired: the wait ran out, or it was 0 and the key was not free."""
+    """Not acquired: the wait expired, or it was 0 and the key was held."""
     BUSY = "busy"
-    """Not acquired: refused by capacity, range or clock safety."""
+    """Not acquired: the server is at a limit, or its clock check failed."""
     INDETERMINATE = "indeterminate"
-    """Bytes may have left and no answer came: the grant may exist until it is cancelled or its lease ends."""
+    """The request may have been sent and got no response. A grant may exist until it is cancelled or expires."""
     INSUFFICIENT_LEASE = "insufficient_lease"
-    """Granted with less time left than the budget; being given back."""
+    """The grant had less time left than the work budget, and is being released."""
     INVALID_INPUT = "invalid_input"
-    """Refused before anything was sent."""
+    """An argument or call was refused before anything was sent."""
     AUTH = "auth"
-    """The server refused the token."""
+    """The server rejected the client token."""
     PROTOCOL = "protocol"
-    """Not a server of this protocol, or one of another domain."""
+    """The server speaks another protocol or reports an invalid domain."""
     IO = "io"
-    """A release or an extension without an answer, or TLS that cannot be set up."""
+    """A release or extension got no response, or TLS could not be set up."""
     NOT_CONNECTED = "not_connected"
-    """Not sent: no session to a serving leader."""
+    """Not sent: there is no session to a serving leader."""
     CLOSED = "closed"
-    """Not sent: the broker was closed, or its process forked."""
+    """Not sent: the broker is closed, or the ticket belongs to the parent process."""
 
 
 class TicketError(Exception):
-    """`kind` is for programs, the text for people."""
+    """Base class of all client errors. Programs should check the class or `kind`, not the message."""
 
     def __init__(self, kind: TicketErrorKind | str, message: str) -> None:
-        # Both go into `args`, or the exception could not be pickled.
+        # Pickle rebuilds an exception from `args`.
         super().__init__(kind, message)
         self.kind = TicketErrorKind(kind)
         self.message = message
@@ -48,22 +48,21 @@ class TicketError(Exception):
 
 
 class InvalidInputError(TicketError):
-    """A value that was passed in and refused before anything was sent."""
+    """An argument was refused before anything was sent."""
 
     def __init__(self, message: str, field: str, value: object, allowed: str) -> None:
         super().__init__(TicketErrorKind.INVALID_INPUT, message)
         self.field = field
         """The argument's name."""
         self.value = value
-        """What was given."""
+        """The refused value."""
         self.range = allowed
-        """What is allowed, in words."""
-        self.args = (message, field, value, allowed)  # what pickle makes it anew from
+        """A description of the allowed values."""
+        self.args = (message, field, value, allowed)  # for pickle
 
 
 class IndeterminateCancelledError(TicketError, asyncio.CancelledError):
-    """An acquire that was cancelled after bytes of it may have left.
+    """An acquire was cancelled after it may have been sent.
 
-    Both a `TicketError` of kind `indeterminate` and a `CancelledError`: the task counts as cancelled, and
-    code that catches either one sees it.
+    It is both a `TicketError` of kind `indeterminate` and a `CancelledError`, so the task counts as cancelled.
     """

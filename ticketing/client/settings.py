@@ -1,4 +1,4 @@
-"""What a broker was made with, and who it says it is."""
+"""A broker's validated options."""
 
 from __future__ import annotations
 
@@ -10,26 +10,24 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ticketing.client.telemetry import Teller
-from ticketing.clock import Clock, best_effort_elapsed_ns
+from ticketing.client.telemetry import EventEmitter
+from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text
-
-_LOGGER = logging.getLogger("ticketing.client")
 
 
 @dataclass(frozen=True)
 class Settings:
-    """The same for all clusters that a broker binds in its life."""
+    """Options shared by all of a broker's connections."""
 
     addresses: tuple[str, ...]
-    token: str = field(default="", repr=False)
-    tls: ssl.SSLContext | None = None
-    name: str = ""
-    logger: logging.Logger = _LOGGER
-    clock: Clock = best_effort_elapsed_ns
-    teller: Teller | None = None
+    token: str = field(repr=False)
+    tls: ssl.SSLContext | None
+    name: str
+    logger: logging.Logger
+    clock: Clock
+    events: EventEmitter | None
 
     def hello(self) -> bytes:
-        """Program, host and pid, for operators. Of this very process, which may have been forked since."""
+        """Return the program name, host and current process ID, which operators see as the lock holder."""
         program = self.name or Path(sys.argv[0]).name or "python"
         return hello_text(f"{program} {socket.gethostname()} {os.getpid()}")

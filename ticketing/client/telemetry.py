@@ -1,7 +1,7 @@
-"""What a service can count: a callback that is told of waits, holds and sessions. No dependency.
+"""Events for application metrics: waits, holds, extensions and sessions.
 
-The callback runs on the broker's loop, in the middle of its work: it has to be short and must not block. One that
-raises is logged, the first time with its traceback, and changes nothing else.
+The callback runs inside the client's I/O handling, on any thread, so it must be quick and must not block.
+Its exceptions are logged and otherwise ignored.
 """
 
 from __future__ import annotations
@@ -17,28 +17,26 @@ from ticketing.client.errors import TicketError
 
 
 class EventKind(StrEnum):
-    """What happened. Equal to its text."""
+    """The type of an event. Members compare equal to their string values."""
 
     ASKED = "asked"
-    """An acquire begins to wait. `acquired` or `failed` ends the wait."""
+    """An acquire started. `acquired` or `failed` follows."""
     ACQUIRED = "acquired"
-    """`seconds` waited. `ended` follows where the ticket is given back."""
+    """An acquire succeeded after waiting `seconds`. `ended` follows on release."""
     FAILED = "failed"
-    """`seconds` waited; `detail` is the error's kind, or `cancelled` where nothing was sent."""
+    """An acquire failed after `seconds`. `detail` is the error kind, or `cancelled` if nothing was sent."""
     ENDED = "ended"
-    """`seconds` held, until the outcome was known. `detail`: `released`; `not_held`, where the lease had ended before;
-    `unanswered`; `collected`, where nobody had released it.
-    """
+    """A ticket was held for `seconds`. `detail` is `released`, `not_held`, `unanswered` or `collected`."""
     EXTENDED = "extended"
-    """`detail`: `extended`, `not_held` or `unanswered`."""
+    """An extension finished. `detail` is `extended`, `not_held` or `unanswered`."""
     SESSION_OPENED = "session_opened"
-    """`detail`: the address. Without key."""
+    """A session opened. `detail` is the address, and the key is empty."""
     SESSION_ENDED = "session_ended"
-    """As above; `seconds` it was open."""
+    """A session closed after `seconds`. `detail` is the address."""
 
 
 class Event(NamedTuple):
-    """One happening. Fields may be added at the end."""
+    """One telemetry event. Later versions may append fields."""
 
     kind: EventKind
     key: str
@@ -49,67 +47,62 @@ class Event(NamedTuple):
 OnEvent = Callable[[Event], object]
 
 
-class Teller:
-    """Passes events on, and survives the callback."""
+class EventEmitter:
+    """Calls the application's callback and contains its exceptions."""
 
-    __slots__ = ("_callback", "_logger", "_told")
+    __slots__ = ("_callback", "_logger", "_warned")
 
     def __init__(self, callback: OnEvent, logger: logging.Logger) -> None:
         self._callback = callback
         self._logger = logger
-        self._told = False
+        self._warned = False
 
-    def tell(self, kind: EventKind, key: bytes, detail: str = "", nanoseconds: int = 0) -> None:
-        """Tells of one event."""
+    def emit(self, kind: EventKind, key: bytes, detail: str = "", nanoseconds: int = 0) -> None:
+        """Report one event."""
         try:
             self._callback(Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9))
         except Exception as error:
-            self._complain(error)
-
-    def _complain(self, error: Exception) -> None:
-        if self._told:
-            self._logger.debug("the event callback raised %r", error)
-            return
-        self._told = True
-        self._logger.warning(
-            "the event callback raised; later errors of it are logged as debug", exc_info=error
-        )
+            level = logging.DEBUG if self._warned else logging.WARNING
+            self._warned = True
+            self._logger.log(
+                level, "on_event raised; further errors are logged at debug level", exc_info=error
+            )
 
 
 def failure_detail(error: BaseException) -> str:
-    """What `failed` says of an error."""
+    """Return the `detail` of a `failed` event."""
     if isinstance(error, TicketError):
         return str(error.kind)
     return "cancelled" if isinstance(error, asyncio.CancelledError) else type(error).__name__
 
 
 class Counters:
-    """A ready-made callback: `TicketBroker(..., on_event=counters)`. Only counts and sums, bounded in size.
+    """An `on_event` callback that keeps counts and sums in bounded memory.
 
-    Brokers may share one, on whatever threads. Read from any thread; the figures of one moment may be one event apart.
+    Brokers and threads may share one. Two attributes read together may differ by one event.
     """
 
     def __init__(self) -> None:
         self.waiting = 0
-        """Acquires that wait now."""
+        """Acquires in progress."""
         self.holding = 0
-        """Tickets that were handed out and not given back yet."""
+        """Tickets not yet released."""
         self.sessions = 0
-        """Sessions that are open now."""
+        """Open sessions."""
         self.acquired = 0
         self.failed: dict[str, int] = {}
-        """By error kind: `failed["timeout"]`."""
+        """Failed acquires by error kind, such as `failed["timeout"]`."""
         self.ended: dict[str, int] = {}
-        """Holds by how they ended."""
+        """Finished holds by outcome."""
         self.extended: dict[str, int] = {}
         self.waited_s = 0.0
-        """The sum over all waits, however they ended."""
+        """Total seconds waited, including failed acquires."""
         self.held_s = 0.0
-        """The sum over all holds that ended."""
+        """Total seconds of finished holds."""
         self._lock = threading.Lock()
 
     def __call__(self, event: Event) -> None:
-        """Counts one event."""
+        """Count one event."""
         with self._lock:
             self._count(event)
 

@@ -14,8 +14,8 @@ from ticketing.client import arguments
 from ticketing.client.arguments import Seconds
 from ticketing.client.auto_extend import AutoExtension
 from ticketing.client.errors import TicketError, TicketErrorKind
-from ticketing.client.requests import UNANSWERED, Errand, Extension
-from ticketing.client.retries import ERRAND_NS, gone_by_ns
+from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.net.retries import RETRY_NS, expired_by_ns
 from ticketing.client.telemetry import EventKind
 from ticketing.clock import Clock
 from ticketing.protocol.fields import escaped
@@ -24,7 +24,7 @@ from ticketing.units import SECOND
 
 if TYPE_CHECKING:
     from ticketing.client.broker import TicketBroker
-    from ticketing.client.cluster import Cluster
+    from ticketing.client.net.dispatcher import Dispatcher
 
 _LOOK_S = 1.0
 """The loop's timers may stand still while the machine is suspended; the elapsed clock is asked this often."""
@@ -120,7 +120,7 @@ class Ticket:
         """When it was handed out; 0 where nobody is told of its end (any more)."""
         self._lost = False
         self._result: bool | None = None
-        self._errand: Errand | None = None
+        self._errand: Retryable | None = None
         self._release_waiters: list[asyncio.Future[int]] | None = None
         self._lost_waiters: list[asyncio.Future[None]] | None = None
         self._asked = False
@@ -159,14 +159,15 @@ class Ticket:
         # A ticket that was released in time is not lost by its end.
         return self._is_over() or (self._result is not True and self._clock() >= self._end_ns)
 
-    async def _wait_lost(self, cluster: Cluster) -> bool:
+    async def _wait_lost(self, cluster: Dispatcher) -> bool:
         while not self._is_lost():
             if self._result is not None:
                 return False
             future = cluster.loop.create_future()
             left_s = (self._end_ns - self._clock()) / SECOND
             timer = cluster.loop.call_later(min(max(left_s, 0.001), _LOOK_S), _wake, future)
-            cluster.lost_waiters[future] = self.domain
+            wake = partial(_wake, future)
+            self._broker._domains.listeners.add(wake)
             if self._lost_waiters is None:
                 self._lost_waiters = []
             self._lost_waiters.append(future)
@@ -174,7 +175,7 @@ class Ticket:
                 await future
             finally:
                 timer.cancel()
-                cluster.lost_waiters.pop(future, None)
+                self._broker._domains.listeners.discard(wake)
                 if future in (self._lost_waiters or ()):
                     self._lost_waiters.remove(future)
         return True
@@ -195,7 +196,7 @@ class Ticket:
         if self._result is not None:
             return self._result
         cluster = self._broker._cluster
-        if cluster is not None and not cluster.errands.stopped and cluster.loop is asyncio.get_running_loop():
+        if cluster is not None and not cluster.retries.stopped and cluster.loop is asyncio.get_running_loop():
             return await self._release(cluster)
         return await self._broker._on_its_loop(self._release)
 
@@ -210,23 +211,23 @@ class Ticket:
         if self._result is None:
             self._broker._post(self._close)
 
-    async def _release(self, cluster: Cluster) -> bool:
+    async def _release(self, cluster: Dispatcher) -> bool:
         if self._result is not None:
             return self._result
         try:
             return self._released(await self._begin_release(cluster))
         except asyncio.CancelledError:
             if self._result is None:  # nobody hears any more whether it was answered, or that it was not
-                until_ns = gone_by_ns(self._clock(), self._longest_s)
+                until_ns = expired_by_ns(self._clock(), self._longest_s)
                 if self._errand is not None:
-                    self._errand.gone_by_ns = until_ns
+                    self._errand.expired_by_ns = until_ns
                 else:
-                    cluster.errands.doubt(until_ns)
+                    cluster.retries.mark_unsettled(until_ns)
             raise
 
     def _released(self, outcome: int) -> bool:
         if outcome == UNANSWERED:
-            seconds = ERRAND_NS // SECOND
+            seconds = RETRY_NS // SECOND
             raise TicketError(
                 TicketErrorKind.IO,
                 f"no answer to the release of '{escaped(self._key)}' within {seconds} s: "
@@ -234,8 +235,8 @@ class Ticket:
             )
         return outcome == RELEASED
 
-    def _begin_release(self, cluster: Cluster, gone_by_ns: int = 0) -> asyncio.Future[int]:
-        """Sees to it that a release is under way, and returns what its outcome will be told to. `gone_by_ns`: where
+    def _begin_release(self, cluster: Dispatcher, expired_by_ns: int = 0) -> asyncio.Future[int]:
+        """Sees to it that a release is under way, and returns what its outcome will be told to. `expired_by_ns`: where
         nobody waits for that.
         """
         future: asyncio.Future[int] = cluster.loop.create_future()
@@ -244,22 +245,22 @@ class Ticket:
         self._release_waiters = [waiter for waiter in waiters if not waiter.get_loop().is_closed()]
         self._release_waiters.append(future)
         if self._errand is not None and self._cluster is cluster:
-            self._errand.gone_by_ns = max(self._errand.gone_by_ns, gone_by_ns)
+            self._errand.expired_by_ns = max(self._errand.expired_by_ns, expired_by_ns)
             return future
         if self._auto is not None:
             self._auto.stop()
-        now = cluster.turn_ns()
-        deadline = now + ERRAND_NS
-        errand = Errand(
-            RELEASE, self.token, self._key, self.domain, deadline, gone_by_ns, self._release_answered
+        now = cluster.recent_ns()
+        deadline = now + RETRY_NS
+        errand = Retryable(
+            RELEASE, self.token, self._key, self.domain, deadline, expired_by_ns, self._release_answered
         )
         self._errand = errand
-        self._cluster: Cluster = cluster
+        self._cluster: Dispatcher = cluster
         self._asked = True
-        if not cluster.errands.run(errand, now):
+        if not cluster.retries.add(errand, now):
             self._errand = self._release_waiters = None
             self._tell_end(UNANSWERED)
-            if cluster.errands.stopped:
+            if cluster.retries.stopped:
                 text = f"the broker was closed; '{escaped(self._key)}' may be held until its lease ends"
                 raise TicketError(TicketErrorKind.CLOSED, text)
             raise TicketError(
@@ -268,15 +269,15 @@ class Ticket:
             )
         return future
 
-    def _close(self, cluster: Cluster) -> None:
+    def _close(self, cluster: Dispatcher) -> None:
         if self._result is not None:
             return
         try:
-            self._begin_release(cluster, gone_by_ns(self._clock(), self._longest_s))
+            self._begin_release(cluster, expired_by_ns(self._clock(), self._longest_s))
         except TicketError as error:
-            cluster.logger.warning("%s", error)
+            cluster.settings.logger.warning("%s", error)
 
-    def _release_answered(self, errand: Errand, outcome: int) -> None:
+    def _release_answered(self, errand: Retryable, outcome: int) -> None:
         if self._errand is errand:
             self._errand = None
         if outcome == RELEASED:
@@ -296,9 +297,9 @@ class Ticket:
     def _tell_end(self, outcome: int) -> None:
         """Once a ticket, if at all: a release may be repeated."""
         began_ns, self._began_ns = self._began_ns, 0
-        teller = self._broker._settings.teller
-        if began_ns and teller is not None:
-            teller.tell(EventKind.ENDED, self._key, _OUTCOMES[outcome], self._clock() - began_ns)
+        events = self._broker._settings.events
+        if began_ns and events is not None:
+            events.emit(EventKind.ENDED, self._key, _OUTCOMES[outcome], self._clock() - began_ns)
 
     # --- extension
 
@@ -319,7 +320,7 @@ class Ticket:
     def _extension(self, lease: Seconds | None) -> int:
         return self._lease_s if lease is None else arguments.lease_seconds(lease)
 
-    async def _extend(self, cluster: Cluster, lease_s: int) -> bool:
+    async def _extend(self, cluster: Dispatcher, lease_s: int) -> bool:
         if self._result is not None or self._errand is not None:
             raise TicketError(
                 TicketErrorKind.INVALID_INPUT, f"the ticket for '{escaped(self._key)}' is released"
@@ -332,11 +333,11 @@ class Ticket:
             self.token,
             self._key,
             self.domain,
-            self._clock() + ERRAND_NS,
+            self._clock() + RETRY_NS,
             lease_s,
             partial(self._extension_answered, future),
         )
-        if not cluster.errands.run(errand):
+        if not cluster.retries.add(errand):
             raise TicketError(TicketErrorKind.IO, "too many releases and extensions are under way")
         outcome = await future
         if outcome == UNANSWERED:
@@ -346,7 +347,7 @@ class Ticket:
             )
         return outcome == EXTENDED and not self._is_lost()
 
-    def _extension_answered(self, future: asyncio.Future[int], errand: Errand, outcome: int) -> None:
+    def _extension_answered(self, future: asyncio.Future[int], errand: Retryable, outcome: int) -> None:
         # Done here and not by the caller, who may have been cancelled.
         assert isinstance(errand, Extension)
         self._take_extension(errand, outcome)
@@ -361,15 +362,15 @@ class Ticket:
         elif outcome == EXTENDED:
             # The server never shortens: it takes the greater of the two leases.
             self._lease_s = max(self._lease_s, errand.lease)
-            self._end_ns = max(self._end_ns, errand.moment_ns + self._lease_s * SECOND * 998 // 1000)
+            self._end_ns = max(self._end_ns, errand.start_ns + self._lease_s * SECOND * 998 // 1000)
         elif outcome == NOT_HELD:
             self._lost = True
             self._tell_waiters()
-        teller = self._broker._settings.teller
-        if teller is not None:
-            teller.tell(EventKind.EXTENDED, self._key, _OUTCOMES[outcome])
+        events = self._broker._settings.events
+        if events is not None:
+            events.emit(EventKind.EXTENDED, self._key, _OUTCOMES[outcome])
 
-    def _begin_auto(self, cluster: Cluster) -> None:
+    def _begin_auto(self, cluster: Dispatcher) -> None:
         if self._auto is not None and not self._asked:
             self._auto.start(cluster, self)
 

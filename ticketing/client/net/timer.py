@@ -1,4 +1,4 @@
-"""One timer for many deadlines: whoever has deadlines asks to be woken by the earliest, and then looks."""
+"""One loop timer shared by many deadlines."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from ticketing.clock import Clock
 from ticketing.units import SECOND
 
 NEVER = 1 << 62
-"""Later than any reading of the clock."""
+"""Later than any clock reading."""
+SCAN_NS = 2_000
+"""Minimum pause between deadline scans, per item scanned. It bounds the CPU share of scanning."""
 
 
-class Alarm:
-    """Calls back at or after a moment of the elapsed clock. Asking for an earlier moment moves it forward.
+class DeadlineTimer:
+    """Calls back at or after the earliest requested time on the elapsed clock.
 
-    The loop's own clock may stand still while the machine is suspended; the owner of the alarm judges its
-    deadlines by the elapsed clock whenever it is woken.
+    The loop's clock may stop during suspend, so the callback must check its deadlines against the reading it gets.
     """
 
     __slots__ = ("_callback", "_clock", "_handle", "_loop", "at_ns")
@@ -24,15 +25,15 @@ class Alarm:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, clock: Clock, callback: Callable[[int], None]
     ) -> None:
-        """`callback` is given a reading of the clock; it sets the alarm again where it still needs one."""
+        """`callback` receives a clock reading and requests the next wake-up if it needs one."""
         self._loop = loop
         self._clock = clock
         self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
         self.at_ns = NEVER
 
-    def by(self, deadline_ns: int) -> None:
-        """Be woken by then, or earlier."""
+    def wake_by(self, deadline_ns: int) -> None:
+        """Request a callback at this time, unless an earlier one is pending."""
         if deadline_ns >= self.at_ns:
             return
         if self._handle is not None:
@@ -46,12 +47,12 @@ class Alarm:
         deadline, self.at_ns = self.at_ns, NEVER
         now = self._clock()
         if now < deadline:
-            self.by(deadline)
+            self.wake_by(deadline)
         else:
             self._callback(now)
 
     def stop(self) -> None:
-        """Forget the deadline."""
+        """Cancel the pending callback."""
         self.at_ns = NEVER
         if self._handle is not None:
             self._handle.cancel()

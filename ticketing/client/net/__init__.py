@@ -1,0 +1,1 @@
+"""Connections, sessions and request routing. Each object here belongs to one event loop."""

@@ -1,0 +1,208 @@
+"""Route requests to the pool's sessions, and clean up after acquires whose caller or session is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator
+
+from ticketing.client.domain import DomainTracker
+from ticketing.client.net.pool import ConnectionPool
+from ticketing.client.net.requests import (
+    ABANDONED,
+    CLOSED,
+    FINISHED,
+    NO_SESSION,
+    QUEUED,
+    REFUSED,
+    SENT,
+    UNANSWERED,
+    WAIT_OVER,
+    Acquire,
+    Retryable,
+)
+from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
+from ticketing.client.net.session import FLUSH_S, CloseReason, Session
+from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
+from ticketing.client.settings import Settings
+from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE
+from ticketing.units import SECOND
+
+DRAIN_S = 5.0
+"""How long closing waits for unanswered releases and cancels."""
+
+
+class Dispatcher:
+    """A connection pool and its request queues on one event loop. Implements `AcquireListener`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, settings: Settings, domains: DomainTracker) -> None:
+        self.loop = loop
+        self.settings = settings
+        self.clock = settings.clock
+        self.pool = ConnectionPool(loop, settings, domains, self._new_session, self._pool_changed)
+        self.retries = RetryQueue(loop, self.clock, domains, self.pool)
+        self.waiting: dict[Acquire, None] = {}
+        """Unsent acquires that have no session, in arrival order."""
+        self.closing = False
+        """Acquires are refused. Releases and extensions work until `retries` stops."""
+        self._timer = DeadlineTimer(loop, self.clock, self._expire)
+        self._changed = asyncio.Event()
+
+    def start(self) -> None:
+        """Connect, and close when the loop shuts down. Must be called on the loop."""
+        self._shutdown_hook = self._close_with_loop()
+        with contextlib.suppress(StopIteration):
+            self._shutdown_hook.__anext__().send(None)  # registers the generator with the loop
+        self.pool.start()
+
+    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+        """`asyncio.run` finalizes async generators after all tasks, so their last releases are included."""
+        try:
+            yield
+        finally:
+            await self.close(0)
+
+    def _new_session(self, address: str) -> Session:
+        return Session(self.loop, self.settings, address, self.pool, self, self.retries)
+
+    def recent_ns(self) -> int:
+        """Return a clock reading from this loop iteration, which is cheaper than a new one."""
+        session = self.pool.leader_session
+        return (session.iteration_ns if session is not None else 0) or self.clock()
+
+    def submit(self, request: Acquire, now: int = 0) -> None:
+        """Send an acquire, hold it until a session is available, or fail it."""
+        pool = self.pool
+        request.session = None
+        if self.closing:
+            request.settle(CLOSED)
+        elif session := pool.leader_session or pool.choose(leader_only=request.leader_only):
+            session.submit(request, now)
+        elif pool.refusal is not None:
+            request.settle(REFUSED)
+        elif request.wait_end_ns:
+            self.waiting[request] = None
+            self._timer.wake_by(request.wait_end_ns)
+        else:
+            request.settle(NO_SESSION)
+
+    def withdraw(self, request: Acquire) -> None:
+        """Drop an unsent acquire."""
+        request.state = FINISHED
+        self.waiting.pop(request, None)
+
+    def abandon(self, request: Acquire) -> None:
+        """Cancel a sent acquire in the background, on the session that carried it."""
+        assert request.session is not None
+        request.session.abandon(request, self._queue_cancel(request, send=False))
+
+    def cancel_for(self, request: Acquire) -> Retryable:
+        """Build the cancel for a sent acquire."""
+        now = self.clock()
+        # If the cancel never arrives, the server can grant the key until the wait expires.
+        expired_by = expired_by_ns(max(now, request.response_due_ns), request.lease)
+        return Retryable(CANCEL, request.owner, request.key, request.domain, now + RETRY_NS, expired_by)
+
+    def _queue_cancel(self, request: Acquire, *, send: bool) -> Retryable:
+        assert request.session is not None
+        cancel = self.cancel_for(request)
+        if not request.session.extended:
+            self.retries.mark_unsettled(cancel.expired_by_ns)  # legacy servers have no cancel
+        elif not self.retries.add(cancel, send=send):
+            self.settings.logger.warning("cannot queue a cancel; the key may be held until its lease expires")
+        return cancel
+
+    def release_unwanted(self, request: Acquire) -> None:
+        """Release a grant that no caller will receive."""
+        now = self.clock()
+        expired_by = expired_by_ns(now, request.lease)
+        release = Retryable(RELEASE, request.token, request.key, request.domain, now + RETRY_NS, expired_by)
+        if not self.retries.add(release):
+            self.settings.logger.warning("cannot queue a release; the key is held until its lease expires")
+
+    def reclaim(self, requests: list[Acquire], reason: CloseReason) -> None:
+        """Reroute the unsent acquires of a closed session, and cancel the sent ones."""
+        for request in requests:
+            if request.state == QUEUED:
+                self.submit(request)
+            elif request.state == SENT and reason.kind == AUTH_FAILED:
+                # A legacy server rejects the client token late, but has processed no request.
+                request.settle(REFUSED)
+            elif request.state == SENT:
+                self._queue_cancel(request, send=True)
+                request.settle(UNANSWERED)
+
+    def _pool_changed(self) -> None:
+        self._changed.set()
+        if self.closing or self.pool.sessions or self.pool.refusal:
+            waiting, self.waiting = self.waiting, {}
+            for request in waiting:
+                self.submit(request)
+        self.retries.resume()
+
+    def _expire(self, now: int) -> None:
+        earliest = NEVER
+        for request in list(self.waiting):
+            if now >= request.wait_end_ns:
+                del self.waiting[request]
+                request.settle(WAIT_OVER)
+            else:
+                earliest = min(earliest, request.wait_end_ns)
+        self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))
+
+    @property
+    def token_refused(self) -> bool:
+        """Whether the cluster rejects the client token."""
+        refusal = self.pool.refusal
+        return refusal is not None and refusal.kind == AUTH_FAILED
+
+    async def wait_ready(self, timeout_ns: int) -> bool:
+        """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ns / SECOND):
+                while not (self.pool.is_ready or self.token_refused or self.closing):
+                    self._changed.clear()
+                    await self._changed.wait()
+        return self.pool.is_ready
+
+    def refuse_acquires(self) -> None:
+        """Fail unsent and future acquires, and cancel the sent ones."""
+        self.closing = True
+        self._timer.stop()
+        self._pool_changed()
+        for session in list(self.pool.sessions):
+            for request in session.acquires():
+                if request.state == QUEUED:
+                    request.settle(CLOSED)
+                elif request.state == SENT:
+                    self.abandon(request)
+                    request.settle(UNANSWERED, ABANDONED)
+
+    async def drain(self, timeout_s: float) -> None:
+        """Wait until no retryable request is open, including those added in the meantime."""
+        deadline = self.loop.time() + timeout_s
+        # A caller whose grant arrived in this iteration has not yet had the chance to release it.
+        await asyncio.sleep(0)
+        while self.retries.open and (left_s := deadline - self.loop.time()) > 0:
+            await all_answered(list(self.retries.open), left_s)
+            await asyncio.sleep(0)
+
+    def stop(self) -> list[asyncio.Future[object]]:
+        """Write what is queued and close the sessions. The returned futures complete when the sockets close."""
+        self.refuse_acquires()
+        for session in list(self.pool.sessions):
+            # The loop may never run the flush that is scheduled.
+            session.flush()
+        self.retries.stop()
+        return self.pool.stop()
+
+    async def close(self, drain_s: float = DRAIN_S) -> None:
+        """Refuse acquires, drain the retry queue and close the connections."""
+        self.refuse_acquires()
+        try:
+            await self.drain(drain_s)
+        finally:
+            closing = self.stop()
+        if closing:
+            # The application may close the loop next, which would leak half-closed transports.
+            await asyncio.wait(closing, timeout=2 * FLUSH_S)

@@ -1,0 +1,231 @@
+"""The connections to one cluster, and which of them reaches the leader.
+
+A leader hint (`L`) names the leader, and the latest hint wins. A not-leading response (`V`) withdraws it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from ticketing.client.domain import DomainTracker, Verdict
+from ticketing.client.net.connection import Connection
+from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, CloseReason, Session
+from ticketing.client.settings import Settings
+from ticketing.client.telemetry import EventKind
+from ticketing.client.tls import verified
+from ticketing.protocol.fields import address_problem
+from ticketing.protocol.frames import AUTH_FAILED
+from ticketing.protocol.handshake import PROTOCOL
+
+HINTED_MAX = 8
+"""Limit on connections to addresses that come from leader hints instead of the configuration."""
+HINTED_FAILURES_MAX = 5
+"""A hinted address is dropped after this many consecutive failures, unless it is the current leader."""
+
+
+class ConnectionPool:
+    """Owns the connections and tracks the leader. Implements `SessionListener`."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        settings: Settings,
+        domains: DomainTracker,
+        new_session: Callable[[str], Session],
+        on_change: Callable[[], None],
+    ) -> None:
+        """`on_change` is called whenever the usable sessions, the refusal or the domain may have changed."""
+        self.connections: list[Connection] = []
+        self.sessions: list[Session] = []
+        """Sessions that completed the handshake, oldest first."""
+        self.leader: str | None = None
+        """The address in the latest leader hint."""
+        self.leader_session: Session | None = None
+        self._loop = loop
+        self._settings = settings
+        self._domains = domains
+        self._new_session = new_session
+        self._on_change = on_change
+        self._candidates: list[Session] = []
+        """Usable sessions whose role is unknown."""
+        self._rotation = 0
+        self._stopped = False
+
+    def start(self) -> None:
+        """Dial the configured addresses, unless that has been done."""
+        if self.connections or self._stopped:
+            return
+        addresses = self._settings.addresses
+        # A single address gets a spare connection, because one socket can fail unnoticed.
+        for address in addresses * 2 if len(addresses) == 1 else addresses:
+            self._connect(address)
+
+    def stop(self) -> list[asyncio.Future[Any]]:
+        """Close all connections. The returned futures complete when the sockets are closed."""
+        self._stopped = True
+        return [future for connection in self.connections for future in connection.stop()]
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a session to a serving leader exists. Legacy servers send no hints, so any of them counts."""
+        return self.leader_session is not None or any(not session.extended for session in self._candidates)
+
+    @property
+    def refusal(self) -> CloseReason | None:
+        """The reason, if every configured address fails in a way that retrying will not fix."""
+        errors = [connection.error for connection in self.connections if connection.configured]
+        permanent = all(error and error.kind in (AUTH_FAILED, PROTOCOL, "tls") for error in errors)
+        return errors[0] if errors and permanent and not self.sessions else None
+
+    def choose(self, *, leader_only: bool) -> Session | None:
+        """Return the leader's session, or else the next session that might be the leader's."""
+        if self.leader_session is not None:
+            return self.leader_session
+        usable = [session for session in self._candidates if not (leader_only and session.extended)]
+        if not usable:
+            return None
+        self._rotation += 1
+        return usable[self._rotation % len(usable)]
+
+    def describe_problems(self) -> str:
+        """Explain why the leader is unreachable, as a suffix for an error message."""
+        found = [f"{each.address}: {each.error.detail}" for each in self.connections if each.error]
+        if self.leader is not None and all(self.leader != each.address for each in self.connections):
+            found.append(f"the leader is {self.leader}; add it to the broker's addresses")
+        return f" ({'; '.join(dict.fromkeys(found))})" if found else ""
+
+    def session_opened(self, session: Session, leader: str | None) -> None:
+        """Add a session. Its domain counts only once its node names a serving leader."""
+        connection = next(each for each in self.connections if each.session is session)
+        connection.mark_established()
+        self._settings.logger.debug("%s: session open, leader %s", session.address, leader)
+        self.sessions.append(session)
+        if self._settings.events is not None:
+            self._settings.events.emit(EventKind.SESSION_OPENED, b"", session.address)
+        if leader is not None:
+            self.leader_hinted(session, leader)
+        else:
+            self._update()
+
+    def leader_hinted(self, session: Session, address: str) -> None:
+        """Apply a leader hint."""
+        if not self.check_domain(session):
+            self._update()
+            return
+        if address != self.leader:
+            self._settings.logger.info("%s reports that the leader is %s", session.address, address)
+        self.leader = address
+        connected = False
+        for other in filter(self._is_usable, self.sessions):
+            if other.node == address:
+                other.role = LEADING
+                other.clear_superseded()
+                connected = True
+            elif other is session:
+                other.role = FOLLOWER
+                other.mark_superseded()
+            elif session.node == address:
+                # A node's claim to lead shortens the other sessions' deadlines, but may itself be stale.
+                other.mark_superseded()
+        if not connected:
+            self._follow_hint(address)
+        self._update()
+
+    def leadership_denied(self, session: Session) -> None:
+        """Stop using a session whose node responded that it does not lead."""
+        if session.role == FOLLOWER:
+            return
+        session.role = FOLLOWER
+        if self.leader == session.node:
+            self.leader = None
+            for other in self.sessions:
+                if other.role == LEADING:
+                    other.clear_superseded()
+        self._update()
+
+    def session_closed(self, session: Session) -> None:
+        """Remove a session."""
+        if session in self.sessions:
+            self.sessions.remove(session)
+            if self._settings.events is not None:
+                lasted = self._settings.clock() - session.opened_ns
+                self._settings.events.emit(EventKind.SESSION_ENDED, b"", session.address, lasted)
+            self._update()
+
+    def check_domain(self, session: Session) -> bool:
+        """Return whether a session of a serving cluster is in the current domain. Switch to a newer domain."""
+        if session.extended and session.domain is None and not session.banner.standalone:
+            # The node joined a domain after sending its banner. Reconnect to learn which one.
+            session.close("io", "the node has joined a domain")
+            return False
+        before = self._domains.current
+        verdict = self._domains.observe(session.banner)
+        if verdict is Verdict.REFUSED:
+            session.close(PROTOCOL, self._domains.reason)
+        elif verdict is Verdict.NEWER:
+            self._settings.logger.warning(
+                "domain %s replaced %s, whose locks are lost", session.domain, before
+            )
+            self.leader = None
+            self.close_outdated()
+        return verdict in (Verdict.CURRENT, Verdict.NEWER)
+
+    def close_outdated(self) -> None:
+        """Close the sessions of replaced domains."""
+        for session in list(self.sessions):
+            if self._domains.is_over(session.domain):
+                session.close("io", f"domain {session.domain} was replaced")
+        self._update()
+
+    def _connect(self, address: str) -> None:
+        connection = Connection(
+            self._loop,
+            self._settings,
+            address,
+            len(self.connections),
+            self._new_session,
+            self._connection_down,
+        )
+        self.connections.append(connection)
+        connection.dial()
+
+    def _disconnect(self, connection: Connection) -> None:
+        self.connections.remove(connection)
+        connection.stop()
+
+    def _connection_down(self, connection: Connection) -> None:
+        needed = connection.configured or connection.address == self.leader
+        if not needed and connection.failures >= HINTED_FAILURES_MAX:
+            self._disconnect(connection)
+        self._update()
+
+    def _follow_hint(self, address: str) -> None:
+        if (
+            self._stopped
+            or address_problem(address)
+            or any(each.address == address for each in self.connections)
+        ):
+            return
+        if not verified(self._settings.tls):
+            return
+        self._settings.logger.info("connecting to the leader at %s, which is not configured", address)
+        self._connect(address)
+        hinted = [connection for connection in self.connections if not connection.configured]
+        if len(hinted) > HINTED_MAX:
+            self._disconnect(hinted[0])
+
+    def _is_usable(self, session: Session) -> bool:
+        if not session.open or self._domains.is_over(session.domain):
+            return False
+        if session.extended:
+            return session.domain is not None or session.banner.standalone
+        return self._domains.current is None
+
+    def _update(self) -> None:
+        usable = list(filter(self._is_usable, self.sessions))
+        leaders = [session for session in usable if session.role == LEADING]
+        self.leader_session = max(leaders, key=lambda session: session.node == self.leader, default=None)
+        self._candidates = [session for session in usable if session.role == UNKNOWN]
+        self._on_change()

@@ -1,0 +1,157 @@
+"""Request records: acquires, which are sent at most once, and retryable releases, cancels and extensions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from ticketing.client.futures import complete
+from ticketing.protocol.frames import EXTEND
+
+# States of an acquire.
+QUEUED = 0
+"""No byte has been sent."""
+SENT = 1
+ABANDONED = 2
+"""Sent, but the caller has left. A grant that still arrives is released."""
+FINISHED = 3
+
+# An outcome is the opcode of the response, or one of these.
+UNANSWERED = 0
+"""The request may have been sent, and no response arrived."""
+WAIT_OVER = 1
+"""The wait expired before the request was sent."""
+NO_SESSION = 2
+"""A try-acquire found no usable session."""
+REFUSED = 3
+"""Every address refuses this client."""
+CLOSED = 4
+"""The broker was closed before the request was sent."""
+
+
+class Carrier(Protocol):
+    """The session that a request is queued on or was sent on."""
+
+    domain: str | None
+    extended: bool
+    paused: bool
+
+    def abandon(self, request: Acquire, cancel: Retryable) -> None:
+        """Cancel a sent acquire."""
+
+    def forget(self, request: Retryable) -> None:
+        """Ignore a late response to this request."""
+
+
+class Acquire:
+    """One request for a key. It gets a random owner ID when it is sent, and that ID is never reused."""
+
+    # Set when the request is sent.
+    owner: int
+    domain: str | None
+    sent_ns: int
+    """A clock reading from before the first byte was written."""
+    response_due_ns: int
+    # Set when a grant is read.
+    read_ns: int
+    token: int
+    waited_ms: int
+
+    def __init__(self, future: asyncio.Future[int], key: bytes, wait_end_ns: int, lease: int) -> None:
+        self.future = future
+        """Receives the outcome. `state` and `outcome` stay valid if the caller cancels it."""
+        self.key = key
+        self.wait_end_ns = wait_end_ns
+        """0 for a try-acquire."""
+        self.lease = lease
+        self.leader_only = not wait_end_ns
+        """Send only to a node that a leader hint names."""
+        self.state = QUEUED
+        self.outcome = UNANSWERED
+        self.session: Carrier | None = None
+
+    def settle(self, outcome: int, state: int = FINISHED) -> None:
+        """Record the outcome and wake the caller."""
+        self.state = state
+        self.outcome = outcome
+        if not self.future.done():
+            self.future.set_result(outcome)
+
+
+class Retryable:
+    """A request that names one fencing token or owner ID, and is therefore safe to repeat.
+
+    Any thread may call `resolve` and `wait`.
+    """
+
+    response_due_ns: int
+    """Deadline of the current attempt."""
+
+    def __init__(
+        self,
+        opcode: int,
+        ident: int,
+        key: bytes,
+        domain: str | None,
+        deadline_ns: int,
+        expired_by_ns: int = 0,
+        on_done: Callable[[Retryable, int], None] | None = None,
+    ) -> None:
+        self.opcode = opcode
+        self.ident = ident
+        """The fencing token, or the owner ID for a cancel."""
+        self.key = key
+        self.domain = domain
+        self.deadline_ns = deadline_ns
+        self.expired_by_ns = expired_by_ns
+        """When the grant has expired even if this request fails. 0 if a caller is told about the failure."""
+        self.fatal = False
+        """Close the session if the current attempt times out."""
+        self.session: Carrier | None = None
+        self.finished = False
+        """The retry queue has stopped sending it."""
+        self.outcome: int | None = None
+        self._on_done = on_done
+        self._waiters: list[asyncio.Future[int]] = []
+
+    def resolve(self, outcome: int) -> None:
+        """Report the outcome to the callback and then to the waiters. The first outcome wins."""
+        if self.outcome is not None:
+            return
+        if self._on_done is not None:
+            self._on_done(self, outcome)
+        self.outcome = outcome
+        for waiter in self._waiters:
+            complete(waiter, outcome)
+
+    def wait(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[int]:
+        """Return a future for the outcome. Cancelling the future does not affect the request."""
+        waiter: asyncio.Future[int] = loop.create_future()
+        # Register before checking, so that a concurrent `resolve` cannot be missed.
+        self._waiters.append(waiter)
+        if self.outcome is not None:
+            waiter.set_result(self.outcome)
+        return waiter
+
+
+class Extension(Retryable):
+    """A request to restart a lease."""
+
+    sent_ns: int
+    """A clock reading from before the latest attempt was written."""
+    start_ns: int
+    """Set with the response: the new lease started no earlier than this."""
+
+    def __init__(
+        self,
+        token: int,
+        key: bytes,
+        domain: str | None,
+        deadline_ns: int,
+        lease: int,
+        on_done: Callable[[Retryable, int], None],
+    ) -> None:
+        super().__init__(EXTEND, token, key, domain, deadline_ns, on_done=on_done)
+        self.lease = lease
+        """Seconds requested; after the response, the minimum that was granted."""

@@ -1,0 +1,123 @@
+"""Repeat releases, extensions and cancels until they are answered or their deadline passes."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ticketing.client.domain import DomainTracker
+from ticketing.client.net.pool import ConnectionPool
+from ticketing.client.net.requests import UNANSWERED, Retryable
+from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
+from ticketing.clock import Clock
+from ticketing.protocol.frames import NOT_HELD, RELEASE
+from ticketing.units import SECOND
+
+RETRY_NS = 5 * SECOND
+"""Total time for all attempts of one request, counted from the call."""
+OPEN_MAX = 65_536
+_ELECTION_NS = 5 * SECOND
+"""An election can keep an expired grant in the lock table for this long."""
+
+
+def expired_by_ns(granted_by_ns: int, lease_s: int) -> int:
+    """Return when a grant has expired on any leader. Two clock rates may differ by 0.2 %."""
+    return granted_by_ns + lease_s * SECOND * 1002 // 1000 + _ELECTION_NS
+
+
+class RetryQueue:
+    """A bounded set of unanswered retryable requests."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, clock: Clock, domains: DomainTracker, pool: ConnectionPool
+    ) -> None:
+        self.open: dict[Retryable, None] = {}
+        self.stopped = False
+        self.unsettled_until_ns = 0
+        """Until then a grant may exist whose background cancel or release was never answered."""
+        self._domains = domains
+        self._pool = pool
+        self._without_session: dict[Retryable, None] = {}
+        self._timer = DeadlineTimer(loop, clock, self._expire)
+
+    def add(self, request: Retryable, now: int = 0, *, send: bool = True) -> bool:
+        """Accept a request, or return False if the queue is full or stopped.
+
+        `now` is an optional recent clock reading. With `send=False` the caller makes the first attempt.
+        """
+        if len(self.open) >= OPEN_MAX or self.stopped:
+            self.mark_unsettled(request.expired_by_ns)
+            return False
+        self.open[request] = None
+        if request.deadline_ns < self._timer.at_ns:
+            self._timer.wake_by(request.deadline_ns)
+        if send:
+            self.send(request, now)
+        return True
+
+    def mark_unsettled(self, until_ns: int) -> None:
+        """Record that a grant unknown to the application may exist until then."""
+        self.unsettled_until_ns = max(self.unsettled_until_ns, until_ns)
+
+    def send(self, request: Retryable, now: int = 0) -> None:
+        """Make the next attempt, or hold the request until a session is available."""
+        if request.finished or self.stopped:
+            return
+        if request.domain != self._domains.current and self._domains.is_over(request.domain):
+            # A replaced domain never returns, so none of its grants is held.
+            self.finish(request, NOT_HELD)
+            return
+        session = self._pool.leader_session or self._pool.choose(leader_only=True)
+        if session is not None and (session.extended or request.opcode == RELEASE):
+            session.submit(request, now)
+        else:
+            self._without_session[request] = None
+
+    def resume(self) -> None:
+        """Try the held requests again after the sessions or the domain changed."""
+        held, self._without_session = self._without_session, {}
+        for request in held:
+            self.send(request)
+
+    def finish(self, request: Retryable, outcome: int) -> None:
+        """Stop repeating a request and report its outcome."""
+        if request.finished:
+            return
+        request.finished = True
+        if outcome == UNANSWERED:
+            self.mark_unsettled(request.expired_by_ns)
+            if request.session is not None:
+                request.session.forget(request)
+        request.session = None
+        self.open.pop(request, None)
+        if self._without_session:
+            self._without_session.pop(request, None)
+        request.resolve(outcome)
+
+    def _expire(self, now: int) -> None:
+        earliest = NEVER
+        for request in list(self.open):
+            if now >= request.deadline_ns:
+                self.finish(request, UNANSWERED)
+            else:
+                earliest = min(earliest, request.deadline_ns)
+        self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.open)))
+
+    def stop(self) -> None:
+        """Fail the open requests and accept no more."""
+        self.stopped = True
+        self._timer.stop()
+        for request in list(self.open):
+            self.finish(request, UNANSWERED)
+
+
+async def all_answered(requests: list[Retryable], timeout_s: float) -> bool:
+    """Return whether the server answers all of these requests within the timeout."""
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(timeout_s):
+            for request in requests:
+                if await request.wait(loop) == UNANSWERED:
+                    return False
+    except TimeoutError:
+        return False
+    return True

@@ -1,0 +1,560 @@
+"""One connection's protocol state: the handshake, unanswered requests and their deadlines.
+
+A session reports to its listeners and makes no decisions about the cluster. Requests from one loop iteration share
+one write; an idle session writes at once. A request is provably unsent until that write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from struct import Struct
+from typing import NamedTuple, Protocol, cast
+
+from ticketing.client.net.in_flight import InFlight, RetryListener
+from ticketing.client.net.requests import (
+    ABANDONED,
+    NO_SESSION,
+    QUEUED,
+    SENT,
+    WAIT_OVER,
+    Acquire,
+    Extension,
+    Retryable,
+)
+from ticketing.client.net.timer import NEVER, DeadlineTimer
+from ticketing.client.settings import Settings
+from ticketing.protocol import frames
+from ticketing.protocol.decoder import ReplyDecoder
+from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, escaped
+from ticketing.protocol.frames import (
+    BUSY,
+    ERROR,
+    EXTENDED,
+    GRANTED,
+    GRANTED_WAITED,
+    LEADER,
+    MOVED,
+    NOT_HELD,
+    NOT_LEADING,
+    RELEASED,
+    TIMEOUT,
+    Q,
+    encode_hello,
+)
+from ticketing.protocol.handshake import PROTOCOL, READY, Banner, ClientHandshake
+from ticketing.units import MS, SECOND
+
+STEP_NS = 3 * SECOND
+"""Timeout for each of TCP connect, TLS, banner and first line."""
+SILENCE_NS = 10 * SECOND
+"""Close a session that is silent for this long. Servers write at least every 3 s."""
+RESPONSE_NS = 5 * SECOND
+"""Timeout for the response to an acquire, counted from the end of its wait."""
+SUPERSEDED_NS = 2 * SECOND
+"""Timeout for the response to an acquire once another node is reported as the leader."""
+ATTEMPT_NS = 3 * SECOND // 2
+"""Timeout for one attempt of a retryable request."""
+CANCEL_NS = 3 * SECOND
+"""Close the session if it does not answer the cancel of its own acquire in this time."""
+QUEUE_SCAN_NS = 50 * MS
+"""Minimum pause between deadline scans while the write buffer is full."""
+FLUSH_S = 1.0
+"""Time for buffered bytes to be sent during a graceful close."""
+WRITE_BUFFER = 256 * 1024
+READ_BUFFER = 64 * 1024
+"""Reused for every read. asyncio's default maps and unmaps 256 KiB each time."""
+BATCH = 1024
+"""Limit on requests per write, so that the transport can apply back-pressure between writes."""
+# The protocol's encoders repeat the checks in `arguments`, so the hot path packs frames directly.
+_pack_acquire = frames.ACQUIRE_HEADER.pack
+_pack_id = frames.ID_HEADER.pack
+_owners = Struct(">Q").iter_unpack
+
+# Roles of a session's node.
+UNKNOWN = 0
+LEADING = 1
+FOLLOWER = 2
+
+
+class CloseReason(NamedTuple):
+    """Why a session or connection attempt failed. `kind` is an error kind, `tls`, `M` or the server's `E` reason."""
+
+    kind: str
+    detail: str
+
+
+class SessionListener(Protocol):
+    """Receives what a session learns about its node."""
+
+    def session_opened(self, session: Session, leader: str | None) -> None:
+        """The handshake completed."""
+
+    def leader_hinted(self, session: Session, address: str) -> None:
+        """The node sent `L` or `M`. After `M` the session closes."""
+
+    def leadership_denied(self, session: Session) -> None:
+        """The node sent `V`."""
+
+    def check_domain(self, session: Session) -> bool:
+        """The node sent its first grant, which proves that its domain is serving."""
+
+    def session_closed(self, session: Session) -> None:
+        """The session closed."""
+
+
+class AcquireListener(Protocol):
+    """Takes over acquires that a session cannot complete."""
+
+    def reclaim(self, requests: list[Acquire], reason: CloseReason) -> None:
+        """The session closed with these requests unsent or unanswered."""
+
+    def release_unwanted(self, request: Acquire) -> None:
+        """A grant arrived for an abandoned request."""
+
+
+class Session(asyncio.BufferedProtocol):
+    """The client side of the wire protocol on one transport."""
+
+    banner: Banner
+    """Set when the handshake completes."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        settings: Settings,
+        address: str,
+        listener: SessionListener,
+        dispatcher: AcquireListener,
+        retries: RetryListener,
+    ) -> None:
+        self.address = address
+        """The address that was dialled."""
+        self.node = address
+        """The address that leader hints use for this node. It differs from `address` behind a proxy."""
+        self.extended = False
+        """False for a legacy (0.3.0) server, which has no cancel, extension or domain."""
+        self.domain: str | None = None
+        self.role = UNKNOWN
+        """Maintained by the pool."""
+        self.open = False
+        """The handshake has completed and the session has not closed."""
+        self.paused = False
+        """The write buffer is full."""
+        self.closed: asyncio.Future[CloseReason] = loop.create_future()
+        self.disconnected: asyncio.Future[None] | None = None
+        """Completes after `closed`, when the transport has closed. None if there never was a transport."""
+        self.opened_ns = NEVER
+        self.iteration_ns = 0
+        """A clock reading from this loop iteration while a flush is scheduled, otherwise 0."""
+        self._listener = listener
+        self._dispatcher = dispatcher
+        self._retries = retries
+        self._loop = loop
+        self._clock = settings.clock
+        self._hello = settings.hello()
+        self._handshake = ClientHandshake(settings.token)
+        self._decoder = ReplyDecoder()
+        self._transport: asyncio.Transport | None = None
+        self._queue: list[Acquire | Retryable] = []
+        self._flush_due = False
+        self._alone = True
+        """The last read held one response, so the next request is probably alone in its iteration."""
+        self._resume_by_ns = NEVER
+        """While paused: when queued try-acquires fail."""
+        self._acquires: dict[int, Acquire] = {}
+        self._in_flight = InFlight(retries)
+        self._received_ns = 0
+        self._step_by_ns = self._superseded_by_ns = NEVER
+        self._timer = DeadlineTimer(loop, self._clock, self._check_deadlines)
+        self._granted_once = False
+        self._buffer = memoryview(bytearray(READ_BUFFER))
+
+    # --- Transport callbacks
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the server's banner."""
+        # uvloop's transports do not inherit from asyncio's, so isinstance would fail.
+        transport = self._transport = cast("asyncio.Transport", transport)
+        transport.set_write_buffer_limits(high=WRITE_BUFFER)
+        self.disconnected = self._loop.create_future()
+        self._step_by_ns = self._clock() + STEP_NS
+        self._timer.wake_by(self._step_by_ns)
+        if self.closed.done():
+            transport.abort()
+
+    def pause_writing(self) -> None:
+        """Keep further requests queued and unsent."""
+        self.paused = True
+        now = self._clock()
+        self._resume_by_ns = now + RESPONSE_NS
+        self._timer.wake_by(self._check_queue(now))
+
+    def resume_writing(self) -> None:
+        """Send the queued requests."""
+        self.paused = False
+        self._schedule_flush()
+
+    def eof_received(self) -> bool:
+        """Close the session, because no more responses can arrive."""
+        self.close("io", "the server closed the connection")
+        return False
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Close the session after either side closed the transport."""
+        if self.disconnected is not None and not self.disconnected.done():
+            self.disconnected.set_result(None)
+        self.close("io", f"the connection was lost: {exc}" if exc else "the server closed the connection")
+
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio's signature
+        """Return the read buffer."""
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Process the bytes in the read buffer."""
+        self.data_received(bytes(self._buffer[:nbytes]))
+
+    def data_received(self, data: bytes) -> None:
+        """Decode and handle responses."""
+        if self.closed.done():
+            return
+        now = self._clock()
+        self._received_ns = now
+        if not self.open:
+            self._continue_handshake(data, now)
+            return
+        decoder = self._decoder
+        replies = decoder.feed(data)
+        self._alone = len(replies) == 1
+        for reply in replies:
+            opcode = reply[0]
+            if opcode in _GRANTS:
+                self._on_grant(reply, now)
+            elif opcode in _CONFIRMATIONS:
+                self._on_confirmation(opcode, reply[1], reply[4])
+            elif opcode in _NOTICES:
+                self._on_notice(opcode, reply[4])
+            else:
+                self._on_refusal(opcode, reply[2], reply[4])
+            if self.closed.done():
+                return
+        if decoder.problem is not None:
+            self.close(PROTOCOL, f"malformed response: {decoder.detail}")
+
+    # --- Handshake
+
+    def _continue_handshake(self, data: bytes, now: int) -> None:
+        handshake = self._handshake
+        assert self._transport is not None
+        send = handshake.feed(data)
+        if send:
+            self._transport.write(send)
+            self._step_by_ns = now + STEP_NS
+            self._timer.wake_by(self._step_by_ns)
+        if handshake.outcome is None:
+            return
+        if handshake.outcome != READY:
+            detail = handshake.detail or f"the server refused the session: {handshake.outcome}"
+            self.close(handshake.outcome, detail)
+            return
+        banner = handshake.banner
+        assert banner is not None
+        self.banner = banner
+        self.extended = banner.extended
+        self.domain = banner.domain
+        self.node = banner.node_address or self.address
+        self.open = True
+        self.opened_ns = now
+        if self.extended and self._hello:
+            self._transport.write(encode_hello(self._hello))
+        self._timer.wake_by(now + SILENCE_NS)
+        self._listener.session_opened(self, handshake.leader)
+        if handshake.rest and self.open:
+            self.data_received(handshake.rest)
+
+    # --- Requests
+
+    def submit(self, item: Acquire | Retryable, now: int = 0) -> None:
+        """Send a request, batched with others from this iteration. `now` is an optional recent clock reading."""
+        assert self.open
+        item.session = self
+        if self._alone and not self._flush_due and not self._acquires and not self.paused:
+            self._alone = False
+            self._write([item], now or self._clock())
+        else:
+            self._queue.append(item)
+            if self.paused and isinstance(item, Acquire):
+                self._timer.wake_by(item.wait_end_ns or self._resume_by_ns)
+            if not self._flush_due:
+                self.iteration_ns = now
+                self._schedule_flush()
+
+    def _schedule_flush(self) -> None:
+        if not self._flush_due and self._queue:
+            self._flush_due = True
+            self._loop.call_soon(self.flush)
+
+    def flush(self) -> None:
+        """Write queued requests until the write buffer is full."""
+        self._flush_due = False
+        self.iteration_ns = 0
+        while self._queue and not self.paused and self.open:
+            batch = self._queue
+            if len(batch) > BATCH:
+                batch, self._queue = batch[:BATCH], batch[BATCH:]
+            else:
+                self._queue = []
+            # Leases count from this reading, so it must precede the write.
+            self._write(batch, self._clock())
+
+    def _write(self, batch: list[Acquire | Retryable], now: int) -> None:
+        assert self._transport is not None
+        earliest = NEVER
+        opcode = Q if self.extended else frames.ACQUIRE
+        parts = []
+        owners: Iterator[tuple[int]] | None = None
+        for item in batch:
+            if type(item) is Acquire:
+                # A cancelled caller may not have withdrawn its request yet.
+                if item.state != QUEUED or item.future.done():
+                    continue
+                wait = item.wait_end_ns
+                if wait:
+                    wait = -((now - wait) // SECOND)
+                    if wait <= 0:
+                        item.settle(WAIT_OVER)
+                        continue
+                item.state = SENT
+                item.sent_ns = now
+                item.domain = self.domain
+                if owners is None:
+                    # One system call provides the owner IDs for the whole batch.
+                    owners = _owners(os.urandom(OWNER_BYTES * len(batch)))
+                owner = item.owner = next(owners)[0] | OWNER_TOP_BIT
+                due_ns = now + wait * SECOND + RESPONSE_NS
+                self._acquires[owner] = item
+                parts.append(_pack_acquire(opcode, wait, item.lease, owner) + item.key + b"\n")
+            else:
+                assert isinstance(item, Retryable)
+                if item.finished or not self._in_flight.register(item, now):
+                    continue
+                due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
+                if isinstance(item, Extension):
+                    parts.append(frames.encode_extend(item.ident, item.lease, item.key))
+                else:
+                    parts.append(_pack_id(item.opcode, item.ident) + item.key + b"\n")
+            item.response_due_ns = due_ns
+            if due_ns < earliest:
+                earliest = due_ns
+        if parts:
+            if earliest < self._timer.at_ns:
+                self._timer.wake_by(earliest)
+            self._transport.write(b"".join(parts) if len(parts) > 1 else parts[0])
+
+    def abandon(self, request: Acquire, cancel: Retryable) -> None:
+        """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""
+        assert request.state == SENT, request.state
+        assert request.session is self
+        request.state = ABANDONED
+        if self.closed.done():
+            return
+        if not self.extended:
+            self.close("closed", "a request was cancelled")
+            return
+        cancel.fatal = True
+        self.submit(cancel)
+
+    def acquires(self) -> list[Acquire]:
+        """Return the unanswered acquires, followed by the queued ones."""
+        queued = [item for item in self._queue if isinstance(item, Acquire)]
+        return [*self._acquires.values(), *queued]
+
+    # --- Responses
+
+    def _on_grant(self, reply: tuple[int, int, int, int, bytes], now: int) -> None:
+        opcode, token, owner, waited_ms, key = reply
+        request = self._acquires.get(owner)
+        if request is None or request.key != key:
+            if not self._in_flight.take_ignored((owner, key)):
+                self._uncorrelated(opcode, key)
+                return
+            # The cancel was already answered. Release this late grant too.
+            request = Acquire(self._loop.create_future(), key, 0, LEASE_MAX)
+            request.domain = self.domain
+            request.state = ABANDONED
+        elif (opcode == GRANTED_WAITED) is not self.extended or (
+            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
+        ):
+            self.close(PROTOCOL, f"malformed response: a grant that waited {waited_ms} ms")
+            return
+        else:
+            del self._acquires[owner]
+        if not self._granted_once:
+            self._granted_once = True
+            self._listener.check_domain(self)
+        request.token = token
+        request.waited_ms = waited_ms
+        request.read_ns = now
+        if request.state == ABANDONED:
+            self._dispatcher.release_unwanted(request)
+        else:
+            request.settle(opcode)
+
+    def _on_refusal(self, opcode: int, owner: int, key: bytes) -> None:
+        assert opcode in (TIMEOUT, BUSY, NOT_LEADING), opcode
+        request = self._acquires.get(owner)
+        if request is None or request.key != key:
+            if not self._in_flight.take_ignored((owner, key)):
+                self._uncorrelated(opcode, key)
+            return
+        if opcode == NOT_LEADING:
+            if not self.extended:
+                self._uncorrelated(opcode, key)
+                return
+            self._listener.leadership_denied(self)
+        del self._acquires[owner]
+        if request.state != ABANDONED:
+            request.settle(opcode)
+
+    def _on_confirmation(self, opcode: int, number: int, key: bytes) -> None:
+        if not self._in_flight.match(opcode, number, key):
+            self._uncorrelated(opcode, key)
+        elif number >= OWNER_TOP_BIT and self._acquires.pop(number, None) is not None:
+            # The server need not answer an acquire that its cancel removed from the queue.
+            self._in_flight.ignore_response((number, key))
+
+    def _on_notice(self, opcode: int, text: bytes) -> None:
+        if opcode == ERROR:
+            self.close(text.decode("ascii"), f"the server closed the session: {escaped(text)}")
+            return
+        self._listener.leader_hinted(self, text.decode("ascii"))
+        if opcode == MOVED:
+            self.close("M", f"the server redirected the client to {escaped(text)}")
+
+    def _uncorrelated(self, opcode: int, key: bytes) -> None:
+        self.close(PROTOCOL, f"response '{chr(opcode)}' for '{escaped(key)}' matches no request")
+
+    # --- Deadlines
+
+    def mark_superseded(self) -> None:
+        """Shorten the response deadlines, because another node is reported as the leader."""
+        if self._superseded_by_ns == NEVER:
+            self._superseded_by_ns = self._clock() + SUPERSEDED_NS
+            self._timer.wake_by(self._superseded_by_ns)
+
+    def clear_superseded(self) -> None:
+        """Restore the response deadlines, because this node is the leader."""
+        self._superseded_by_ns = NEVER
+
+    def _check_deadlines(self, now: int) -> None:
+        if self.closed.done():
+            return
+        if not self.open:
+            if now >= self._step_by_ns:
+                line = "banner" if self._handshake.banner is None else "first line"
+                detail = f"no {line} from the server within {STEP_NS // SECOND} s"
+                transport = self._transport
+                if line == "banner" and transport and transport.get_extra_info("sslcontext") is None:
+                    detail += "; it may expect TLS"
+                self.close("timeout", detail)
+            else:
+                self._timer.wake_by(self._step_by_ns)
+            return
+        if now >= self._received_ns + SILENCE_NS:
+            self.close("io", f"the server was silent for {SILENCE_NS // SECOND} s")
+            return
+        next_ns = min(self._received_ns + SILENCE_NS, self._check_acquires(now))
+        if self.paused:
+            next_ns = min(next_ns, self._check_queue(now))
+        if self.open:
+            next_ns = min(next_ns, self._check_retryable(now))
+        if self.open:
+            self._timer.wake_by(next_ns)
+
+    def _check_queue(self, now: int) -> int:
+        """Fail queued acquires whose wait has expired, and return the time of the next check."""
+        self._queue = [item for item in self._queue if isinstance(item, Retryable) or item.state == QUEUED]
+        earliest = NEVER
+        for item in self._queue:
+            if isinstance(item, Retryable):
+                continue
+            due = item.wait_end_ns or self._resume_by_ns
+            if now >= due:
+                item.settle(WAIT_OVER if item.wait_end_ns else NO_SESSION)
+            elif due < earliest:
+                earliest = due
+        return max(earliest, now + QUEUE_SCAN_NS)
+
+    def _check_acquires(self, now: int) -> int:
+        earliest = NEVER
+        superseded_by = self._superseded_by_ns
+        for request in self._acquires.values():
+            due_ns = request.response_due_ns
+            if superseded_by != NEVER and request.state == SENT:
+                # A request sent after the hint gets the full timeout.
+                due_ns = min(due_ns, max(superseded_by, request.sent_ns + SUPERSEDED_NS))
+            if now >= due_ns:
+                self.close("io", f"no response to an acquire of '{escaped(request.key)}'")
+                return NEVER
+            if due_ns < earliest:
+                earliest = due_ns
+        return earliest
+
+    def _check_retryable(self, now: int) -> int:
+        earliest, late = self._in_flight.due(now)
+        for request in late:
+            if request.fatal:
+                self.close("io", f"no response to a cancel of '{escaped(request.key)}'")
+                return NEVER
+        self._in_flight.retry(late)
+        return earliest
+
+    def forget(self, request: Retryable) -> None:
+        """Ignore a late response to this request."""
+        self._in_flight.forget(request)
+
+    # --- Closing
+
+    def close(self, kind: str, detail: str, *, flush: bool = False) -> None:
+        """Close the session and hand its requests back. With `flush`, buffered bytes may still reach the server."""
+        if self.closed.done():
+            return
+        reason = CloseReason(kind, detail)
+        self.closed.set_result(reason)
+        self.open = False
+        self._timer.stop()
+        self._drop_transport(flush, bool(self._acquires) or self._in_flight.expects_response)
+        acquires = self.acquires()
+        retryable = [item for item in self._queue if isinstance(item, Retryable)] + self._in_flight.drain()
+        self._queue, self._acquires = [], {}
+        self._listener.session_closed(self)
+        self._dispatcher.reclaim(acquires, reason)
+        for request in retryable:
+            request.session = None
+            request.fatal = False
+            self._retries.send(request)
+
+    def _drop_transport(self, flush: bool, expects_response: bool) -> None:
+        transport, self._transport = self._transport, None
+        # A closed loop cannot operate its transports.
+        if transport is None or self._loop.is_closed():
+            return
+        if flush:
+            if expects_response and transport.can_write_eof() and not transport.is_closing():
+                # Half-close. Closing with unread responses sends a reset, which discards our unread requests.
+                try:
+                    transport.write_eof()
+                except OSError:  # a reset that the loop has not reported yet
+                    transport.abort()
+            else:
+                transport.close()
+            # A peer that does not read must not keep the socket open.
+            self._loop.call_later(FLUSH_S, transport.abort)
+        else:
+            transport.abort()
+
+
+_GRANTS = frozenset((GRANTED, GRANTED_WAITED))
+_CONFIRMATIONS = frozenset((RELEASED, NOT_HELD, EXTENDED))
+_NOTICES = frozenset((LEADER, MOVED, ERROR))
