@@ -1,5 +1,4 @@
-"""What operators do, on real processes: the runbook followed line by line, clocks that go wrong, limits, certificates.
+"""Operator procedures on real processes.
 
-Whatever needs root, network namespaces (iproute2) or libfaketime is skipped with its reason where these are missing,
-and fails instead where `TICKETING_TESTS_COMPLETE` is set, as continuous integration does.
+Tests that lack root, iproute2, sshd or libfaketime are skipped. With `TICKETING_TESTS_COMPLETE` set, they fail.
 """

@@ -1,4 +1,4 @@
-"""Clusters on loopback as the end-to-end tests have them."""
+"""Reuse the loopback cluster fixtures of the end-to-end tests."""
 
 from tests.e2e.conftest import make_cluster, open_session, pytest_runtest_makereport
 

@@ -1,7 +1,7 @@
-"""A program that uses locks all the time: `python -m tests.operations.load_job CLIENT_TOML`, one JSON line an event.
+"""A lock workload that prints one JSON line per event: `python -m tests.operations.load_job CLIENT_TOML`.
 
-Workers take turns on a few keys with short leases; besides, some tickets are held all along. SIGHUP has it read its
-file anew, as a program that is rolled out with another token does; SIGTERM has it give everything back and end.
+Workers contend for two keys while other locks are held throughout. SIGHUP reloads the configuration, as a
+redeployed application would. SIGTERM releases all locks and exits.
 """
 
 from __future__ import annotations
@@ -25,66 +25,58 @@ PAUSE_S = 0.02
 
 
 class Job:
-    """The broker of the moment, and all that uses it."""
+    """The workers and their current broker."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._broker = self._open()
-        self._over = asyncio.Event()
+        self._stopping = asyncio.Event()
 
     def _open(self) -> TicketBroker:
         access = read_client_file(self._file)
         return TicketBroker(list(access.addrs), token=access.token or "", tls=access.tls, name="load")
 
-    def tell(self, what: str, **facts: object) -> None:
-        print(json.dumps({"what": what, "at": time.monotonic(), **facts}), flush=True)
+    def emit(self, what: str, **fields: object) -> None:
+        print(json.dumps({"what": what, "at": time.monotonic(), **fields}), flush=True)
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, self._over.set)
+        loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
         reopened: list[asyncio.Task[None]] = []
         loop.add_signal_handler(signal.SIGHUP, lambda: reopened.append(loop.create_task(self._reopen())))
         await self._broker.wait_ready(60)
         held = [await self._broker.acquire(f"held/{n}", 10, HELD_LEASE_S, 0) for n in range(HELD)]
         for ticket in held:
-            self.tell("held", key=ticket.key, token=ticket.token)
+            self.emit("held", key=ticket.key, token=ticket.token)
         workers = [asyncio.create_task(self._work(number)) for number in range(WORKERS)]
-        await self._over.wait()
+        await self._stopping.wait()
         await asyncio.gather(*workers)
         for ticket in held:
-            await self._give_back(ticket)
+            await self._release(ticket)
         await self._broker.aclose()
-        self.tell("ended")
+        self.emit("ended")
 
     async def _reopen(self) -> None:
         fresh = self._open()
         if not await fresh.wait_ready(20):
-            self.tell("not reopened")
-        self._broker = fresh  # the former one stays until its tickets are back: until the end
-        self.tell("reopened")
+            self.emit("not reopened")
+        self._broker = fresh  # The old broker stays open for its tickets.
+        self.emit("reopened")
 
-    async def _give_back(self, ticket: Ticket) -> None:
+    async def _release(self, ticket: Ticket) -> None:
         left_s = ticket.conservative_remaining()
-        try:
-            for _ in range(3):
-                try:
-                    answered = await self._broker.release(ticket.key, ticket.token)
-                except TicketError as error:
-                    self.tell("release failed", key=ticket.key, kind=str(error.kind))
-                else:
-                    self.tell("given back", key=ticket.key, token=ticket.token, held=answered, left_s=left_s)
-                    return
-        finally:
-            ticket.close()
+        held = await self._broker.release(ticket.key, ticket.token)
+        self.emit("released", key=ticket.key, token=ticket.token, held=held, left_s=left_s)
+        ticket.close()
 
     async def _work(self, number: int) -> None:
         key = KEYS[number % len(KEYS)]
-        while not self._over.is_set():
-            asked = time.monotonic()
+        while not self._stopping.is_set():
+            requested = time.monotonic()
             try:
                 ticket = await self._broker.acquire(key, 10, LEASE_S, 0.5)
             except TicketError as error:
-                self.tell("not acquired", key=key, asked=asked, kind=str(error.kind))
+                self.emit("not acquired", key=key, requested=requested, kind=str(error.kind))
                 await asyncio.sleep(0.2)
                 continue
             granted = time.monotonic()
@@ -96,11 +88,11 @@ class Job:
                 held = await ticket.release()
             except TicketError:
                 held = None
-            self.tell(
-                "turn",
+            self.emit(
+                "cycle",
                 key=key,
                 token=ticket.token,
-                asked=asked,
+                requested=requested,
                 granted=granted,
                 released=released,
                 left_s=left_s,

@@ -1,33 +1,30 @@
-"""The operator's machine and the hosts of a cluster, in namespaces, and what people type on them.
+"""The operator's machine and the cluster's hosts, in network namespaces.
 
-The operator's lines run in a shell. `scp` and `systemctl` are played: the hosts' folders lie beside each other here,
-and the shipped unit says what a service runs.
+The shell, ssh, sshd and the nodes are real. `systemctl` is simulated from the shipped unit file.
 """
 
 from __future__ import annotations
 
-import re
+import contextlib
 import shlex
 import signal
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from tests.e2e.cluster import COMMAND, PROJECT, Ended, environment
-from tests.e2e.cluster import _die_with_parent as die_with_parent
-from tests.operations.namespaces import Network
-from tests.operations.needs import faketime_library
+from tests.e2e.cluster import COMMAND, PROJECT, environment
+from tests.operations.namespaces import Network, network
+from tests.operations.needs import faketime_library, libfaketime, need_namespaces
 from tests.operations.runbook import Line
+from tests.operations.sshd import SERVICE_UID, start_sshd, write_ssh_files
 from tests.operations.unit import Unit, read_unit
 
 OPERATOR = "ops"
 UNIT = PROJECT / "ticketing" / "deploy" / "templates" / "ticketing@.service"
 LIBRARY = "/var/lib/ticketing"
-LOOKS = ("ticketing doctor", "ticketing status --check", "ticketing clock --check")
-LOOK_S = 60.0
+DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
 
 _TICKETING = f"""#!/bin/sh
 exec {shlex.quote(sys.executable)} -m ticketing "$@"
@@ -42,80 +39,89 @@ class Host:
         self.folder = folder
         self.network = network
         self._services: dict[str, _Service] = {}
-        self._pids: list[int] = []
+        self._processes: list[subprocess.Popen[bytes]] = []
         self._clock = folder / "clock"
         (folder / LIBRARY[1:]).mkdir(parents=True)
         self.set_clock("+0")
 
     def set_clock(self, offset: str) -> None:
-        """The wall clock from now on, e.g. `+3600s`; seen by what runs here within a second or two."""
+        """Offset the wall clock, for example by `+3600s`. Processes notice within two seconds."""
         self._clock.write_text(offset + "\n")
 
     def path(self, path: str) -> Path:
-        """A file of this machine."""
+        """Translate a path on this host into a path of the test."""
         return self.folder / path.lstrip("/")
 
-    def log(self, place: str) -> Path:
-        return self.folder / f"{place}.log"
+    def log(self, name: str) -> Path:
+        return self.folder / f"{name}.log"
 
     def systemctl(self, verb: str, unit: str) -> None:
-        """What systemd would do at this word for `ticketing@PLACE`, as far as the shipped unit goes."""
-        place = unit.removeprefix("ticketing@")
-        assert place != unit, unit
+        """Simulate `systemctl VERB ticketing@NAME`."""
+        name = unit.removeprefix("ticketing@")
+        assert name != unit, unit
         match verb:
-            case "start":
-                self._start(place)
+            case "start" | "enable --now":
+                self._start(name)
             case "reload":
-                self._services[place].process.send_signal(signal.SIGHUP)
+                self._services[name].process.send_signal(signal.SIGHUP)
             case "stop":
-                self._services[place].stop()
+                self._services[name].stop()
             case "restart":
-                self._services[place].stop()
-                self._start(place)
+                self._services[name].stop()
+                self._start(name)
             case _:
-                raise AssertionError(f"systemctl {verb} is not played here")
+                raise AssertionError(f"systemctl {verb} is not simulated")
 
-    def switch_off(self, place: str) -> None:
-        """The machine is off: the process is gone without a word, and what supervises it with it."""
-        self._services[place].end()
+    def power_off(self, name: str) -> None:
+        """Kill a node and its supervisor."""
+        self._services[name].kill()
 
-    def ended(self, place: str, within_s: float = 15.0) -> int:
-        """The exit status of a service that ends by itself and is not started again."""
-        service = self._services[place]
+    def exit_code(self, name: str, within_s: float = 15.0) -> int:
+        """Wait for a service to exit without being restarted, and return its exit code."""
+        service = self._services[name]
         service.supervisor.join(within_s)
-        assert not service.supervisor.is_alive(), f"{place} goes on"
+        assert not service.supervisor.is_alive(), f"{name} is still running"
         assert service.process.returncode is not None
         return service.process.returncode
 
-    def _start(self, place: str) -> None:
-        former = self._services.get(place)
-        if former is not None and former.supervisor.is_alive():
-            return  # as systemd has it: it runs already
-        unit = read_unit(UNIT, place)
-        self._services[place] = _Service(unit, lambda: self._process(place, unit))
+    def _start(self, name: str) -> None:
+        existing = self._services.get(name)
+        if existing is not None and existing.supervisor.is_alive():
+            return  # Starting a running service does nothing.
+        unit = read_unit(UNIT, name)
+        self._services[name] = _Service(unit, lambda: self._process(name, unit))
 
-    def _process(self, place: str, unit: Unit) -> subprocess.Popen[bytes]:
-        words = [word.replace(LIBRARY, str(self.path(LIBRARY))) for word in unit.start]
-        with self.log(place).open("ab") as log:
+    def _process(self, name: str, unit: Unit) -> subprocess.Popen[bytes]:
+        user = ["--reuid", str(SERVICE_UID), "--regid", str(SERVICE_UID), "--clear-groups"]
+        # The interpreter and the checkout may be in a private home directory. Writes are still checked.
+        user += ["--inh-caps", "+dac_read_search", "--ambient-caps", "+dac_read_search"]
+        clock = [f"{key}={value}" for key, value in faked_wall_clock(self._clock).items()]
+        return self.spawn(name, [*DIE_WITH_PARENT, *user, "env", *clock, *COMMAND, *unit.start[1:]])
+
+    def spawn(self, name: str, words: list[str]) -> subprocess.Popen[bytes]:
+        """Start a program that sees this host's /var/lib. `ip netns exec` keeps the mount private."""
+        mount = ["sh", "-c", 'mount --bind "$0" /var/lib && exec "$@"', self.path("/var/lib")]
+        with self.log(name).open("ab") as log:
             process = subprocess.Popen(
-                [*self.network.prefix(self.name), *COMMAND, *words[1:]],
-                cwd=self.path(f"{LIBRARY}/{place}"),
-                env=environment(**faked_wall_clock(self._clock)),
+                [*self.network.prefix(self.name), *mount, *DIE_WITH_PARENT, *words],
+                cwd="/",
+                env=environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                preexec_fn=die_with_parent,
             )
-        self._pids.append(process.pid)
+        self._processes.append(process)
         return process
 
-    def end(self) -> None:
-        """Ends everything, whatever it does."""
+    def kill(self) -> None:
+        """Kill every process on this host."""
         for service in self._services.values():
-            service.end()
-        for pid in self._pids:
-            forget_faked_clock(pid)
+            service.kill()
+        for process in self._processes:
+            process.kill()
+            process.wait()
+            forget_faked_clock(process.pid)
 
 
 class _Service:
@@ -124,7 +130,7 @@ class _Service:
     def __init__(self, unit: Unit, start: Callable[[], subprocess.Popen[bytes]]) -> None:
         self._unit = unit
         self._start = start
-        self._told_to_stop = threading.Event()
+        self._stopping = threading.Event()
         self.process = start()
         self.supervisor = threading.Thread(target=self._supervise, daemon=True)
         self.supervisor.start()
@@ -132,152 +138,102 @@ class _Service:
     def _supervise(self) -> None:
         while True:
             status = self.process.wait()
-            if self._told_to_stop.is_set() or not self._unit.starts_again(status):
+            if self._stopping.is_set() or not self._unit.starts_again(status):
                 return
-            if self._told_to_stop.wait(self._unit.restart_s):
+            if self._stopping.wait(self._unit.restart_s):
                 return
             self.process = self._start()
 
     def stop(self) -> None:
-        """`systemctl stop`: SIGTERM, and time to leave; never started again."""
-        self._told_to_stop.set()
+        """Send SIGTERM and wait, as `systemctl stop` does."""
+        self._stopping.set()
         self.process.send_signal(signal.SIGTERM)
         self.supervisor.join(self._unit.stop_s)
-        assert not self.supervisor.is_alive(), "it would have been killed now"
+        assert not self.supervisor.is_alive(), "the service exceeded TimeoutStopSec"
 
-    def end(self) -> None:
-        """At once."""
-        self._told_to_stop.set()
+    def kill(self) -> None:
+        self._stopping.set()
         while self.supervisor.is_alive():
-            self.process.kill()  # a process that was being started meanwhile, too
+            self.process.kill()  # Repeated in case the supervisor has just started another.
             self.supervisor.join(0.2)
 
 
 def faked_wall_clock(file: Path) -> dict[str, str]:
-    """An environment in which the wall clock is off by what stands in a file; elapsed time is true."""
+    """Return variables that offset the wall clock by the value in `file`. Elapsed time is unaffected."""
     return {
         "LD_PRELOAD": faketime_library(),
         "FAKETIME_TIMESTAMP_FILE": str(file),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        # Else waits on condition variables return at once, and threads that want Python's lock spin for it.
+        # Otherwise condition waits return at once, and threads spin for the GIL.
         "FAKETIME_FORCE_MONOTONIC_FIX": "0",
     }
 
 
 def forget_faked_clock(pid: int) -> None:
-    """Removes what libfaketime leaves behind of a process that was killed."""
+    """Remove the shared memory that libfaketime leaves after a killed process."""
     for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
         (Path("/dev/shm") / name).unlink(missing_ok=True)
 
 
 class Machines:
-    """All machines, and a hand that types."""
+    """The operator's machine and all hosts."""
 
     def __init__(self, folder: Path, network: Network, hosts: Iterable[str]) -> None:
         self.network = network
         self.hosts = {name: Host(name, folder / "hosts" / name, network) for name in hosts}
-        self.home = folder / "ops"
+        self.home, self.bin = folder / "ops", folder / "bin"
         self.home.mkdir()
-        commands = folder / "bin"
-        commands.mkdir()
-        (commands / "ticketing").write_text(_TICKETING)
-        (commands / "ticketing").chmod(0o755)
-        # Between two looks a person waits for a second; this hand is quicker.
-        (commands / "sleep").write_text("#!/bin/sh\nexec /bin/sleep 0.2\n")
-        (commands / "sleep").chmod(0o755)
-        self._path = commands
-        self.told: list[str] = []
-        """Every line and what came of it, for the message of a test that failed."""
+        self.bin.mkdir()
+        (self.bin / "ticketing").write_text(_TICKETING)
+        (self.bin / "ticketing").chmod(0o755)
 
-    def type(self, line: Line, words: Mapping[str, str] | None = None, *, may_fail: bool = False) -> Ended:
-        """Has one line of the runbook done. `words`: what stands for placeholders such as TOKEN."""
-        began = time.monotonic()
-        command = line.command
-        for placeholder, value in (words or {}).items():
-            command = re.sub(rf"\b{placeholder}\b", value, command)
+    def execute(self, line: Line) -> None:
+        """Run one documented command, once. It must succeed."""
         if line.host == OPERATOR:
-            ended = self._scp(command) if command.startswith("scp ") else self.run("bash", "-ec", command)
+            result = self.run("bash", "-ec", line.command)
+            assert result.returncode == 0, result
         else:
-            ended = self._on_host(self.hosts[line.host], shlex.split(command))
-        took_s = time.monotonic() - began
-        self.told.append(
-            f"{line.host}$ {command}\n-> {ended.status}, {took_s:.1f} s\n{ended.out}{ended.error}"
-        )
-        assert may_fail or ended.status == 0, self.told[-1]
-        assert "Traceback" not in ended.error, self.told[-1]
-        return ended
+            program, *verb, unit = shlex.split(line.command, comments=True)
+            assert program == "systemctl", line
+            self.hosts[line.host].systemctl(" ".join(verb), unit)
 
-    def type_all(self, lines: Sequence[Line], words: Mapping[str, str] | None = None) -> str:
-        """One line after the other; what they wrote to standard output.
-
-        Who only looks, and does not like it, looks again: on a busy machine a node may not answer in time.
-        """
-        said = []
-        for line in lines:
-            deadline = time.monotonic() + LOOK_S
-            while True:
-                looks = line.host == OPERATOR and line.command in LOOKS and time.monotonic() < deadline
-                ended = self.type(line, words, may_fail=looks)
-                if ended.status == 0:
-                    said.append(ended.out)
-                    break
-        return "".join(said)
-
-    def run(self, *words: str, within_s: float = 90.0) -> Ended:
-        """A command on the operator's machine."""
-        done = subprocess.run(
-            [*self.network.prefix(OPERATOR), *words],
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Run a program on the operator's machine, and print a transcript for failure reports."""
+        result = subprocess.run(
+            [*self.prefix(), "timeout", "120", *words],
             cwd=self.home,
             env=self.environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=within_s,
-            check=False,
         )
-        return Ended(done.returncode, done.stdout, done.stderr)
+        print(f"$ {shlex.join(words)} -> {result.returncode}\n{result.stderr[-2000:]}{result.stdout[-2000:]}")
+        assert "Traceback" not in result.stderr
+        return result
 
     def environment(self) -> dict[str, str]:
         kept = environment()
-        return kept | {"PATH": f"{self._path}:{kept['PATH']}"}
+        return kept | {"PATH": f"{self.bin}:{kept['PATH']}"}
 
     def prefix(self) -> list[str]:
         return self.network.prefix(OPERATOR)
 
-    def _scp(self, command: str) -> Ended:
-        """`cp` has the same rules about folders that are there and that are not."""
 
-        def place_of(word: str) -> str:
-            remote = re.fullmatch(r"root@([^:]+):(.*)", word)
-            return (
-                str(self.hosts[remote[1]].path(remote[2])) + ("/" if word.endswith("/") else "")
-                if remote
-                else word
-            )
-
-        words = [place_of(word) for word in shlex.split(command)[1:]]
-        return self.run("cp", "-L", *words)
-
-    def _on_host(self, host: Host, words: list[str]) -> Ended:
-        match words:
-            case ["systemctl", verb, unit]:
-                host.systemctl(verb, unit)
-            case ["chown", *_]:
-                pass
-            case _:
-                raise AssertionError(f"{words} is not played here")
-        return Ended(0, "", "")
-
-    def end(self) -> None:
-        for host in self.hosts.values():
-            host.end()
-
-    def logs(self, lines: int = 30) -> str:
-        """What was typed, and the last words of every service."""
-        found = ["\n".join(self.told)]
-        for host in self.hosts.values():
-            for log in sorted(host.folder.glob("*.log")):
-                tail = log.read_text(errors="replace").splitlines()[-lines:]
-                found.append(f"--- {host.name} {log.name}\n" + "\n".join(tail))
-        return "\n".join(found)
+@contextlib.contextmanager
+def running_machines(folder, hosts):
+    """Create the network and start sshd on every host. Print the end of each log afterwards."""
+    need_namespaces()
+    libfaketime()
+    with network(OPERATOR, hosts) as created:
+        machines = Machines(folder, created, hosts)
+        try:
+            write_ssh_files(machines.bin, created, machines.hosts.values())
+            for host in machines.hosts.values():
+                start_sshd(machines.bin, host)
+            yield machines
+        finally:
+            for host in machines.hosts.values():
+                host.kill()
+                for log in sorted(host.folder.glob("*.log")):
+                    print(f"--- {host.name} {log.name}", *log.read_text().splitlines()[-20:], sep="\n")

@@ -1,4 +1,4 @@
-"""Machines of a network of their own: one namespace each, names that all of them know, and one wire."""
+"""An isolated network with one namespace per host and shared host names."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 _NAMES = Path("/etc/netns")
-"""`ip netns exec NAME` lays the files of `NAME/` here over those of /etc."""
+"""`ip netns exec NAME` mounts the files in `NAME/` over those in /etc."""
 
 
 class Network:
-    """Namespaces on one bridge. The first is the operator's and has the bridge."""
+    """Namespaces joined by a bridge in the operator's namespace."""
 
     def __init__(self, operator: str, hosts: Sequence[str]) -> None:
         self._id = secrets.token_hex(3)
@@ -28,13 +28,16 @@ class Network:
         return f"tk-{self._id}-{list(self._addresses).index(host)}"
 
     def prefix(self, host: str) -> list[str]:
-        """What stands before a command that is to run on that host; the process it starts is the command's own."""
+        """Return the command prefix that runs a program on `host` without an extra process."""
         return ["ip", "netns", "exec", self.namespace(host)]
+
+    def etc(self, host: str) -> Path:
+        return _NAMES / self.namespace(host)
 
     def make(self) -> None:
         names = "".join(f"{address} {host}\n" for host, address in self._addresses.items())
         for host in self._addresses:
-            folder = _NAMES / self.namespace(host)
+            folder = self.etc(host)
             folder.mkdir(parents=True)
             (folder / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
             _ip("netns", "add", self.namespace(host))
@@ -55,14 +58,14 @@ class Network:
             self._in(host, "link", "set", "eth0", "up")
 
     def cut(self, host: str) -> None:
-        """The host's cable is pulled out."""
+        """Disconnect a host."""
         self._in(host, "link", "set", "eth0", "down")
 
     def mend(self, host: str) -> None:
         self._in(host, "link", "set", "eth0", "up")
 
     def remove(self) -> None:
-        """Whatever of it was made. The processes in it have to be over."""
+        """Delete the namespaces. Their processes must have exited."""
         for host in self._addresses:
             with contextlib.suppress(subprocess.CalledProcessError):
                 _ip("netns", "del", self.namespace(host))
@@ -87,10 +90,10 @@ def _ip(*words: str) -> None:
 
 @contextlib.contextmanager
 def network(operator: str, hosts: Sequence[str]) -> Iterator[Network]:
-    """A network that is gone afterwards, whatever happens."""
-    made = Network(operator, hosts)
+    """Create a network and always remove it afterwards."""
+    created = Network(operator, hosts)
     try:
-        made.make()
-        yield made
+        created.make()
+        yield created
     finally:
-        made.remove()
+        created.remove()

@@ -1,4 +1,4 @@
-"""What a machine must have for these tests: what is missing is a skip with its reason, or a failure."""
+"""System requirements of the slow tests."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _FAKETIME = (
 
 
 def missing(what: str) -> None:
-    """Skips, or fails where everything is to be there."""
+    """Skip the test, or fail it if `TICKETING_TESTS_COMPLETE` is set."""
     if os.environ.get("TICKETING_TESTS_COMPLETE"):
         pytest.fail(what)
     pytest.skip(what)
 
 
 def need_namespaces() -> None:
-    """Root and iproute2."""
+    """Require root and iproute2."""
     if os.geteuid() != 0:
         missing("network namespaces need root")
     if shutil.which("ip") is None:
@@ -32,7 +32,7 @@ def need_namespaces() -> None:
 
 
 def libfaketime() -> str:
-    """The library that fakes clocks."""
+    """Require libfaketime and return its path."""
     try:
         return faketime_library()
     except FileNotFoundError as error:
@@ -41,7 +41,7 @@ def libfaketime() -> str:
 
 
 def faketime_library() -> str:
-    """As `libfaketime`, outside of tests: FileNotFoundError where there is none."""
+    """Return the path of libfaketime, or raise `FileNotFoundError`."""
     for path in _FAKETIME:
         if Path(path).exists():
             return path

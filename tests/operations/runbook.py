@@ -1,4 +1,4 @@
-"""The commands of docs/operations/runbook.md, section by section, as they stand there."""
+"""Extract the commands from the pages in docs/operations."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-RUNBOOK = Path(__file__).parents[2] / "docs" / "operations/runbook.md"
+PAGES = Path(__file__).parents[2] / "docs" / "operations"
 
 _PROMPT = re.compile(r"^(?P<host>[a-z][a-z.]*)[$#] (?P<command>.*)$")
 
 
 class Line(NamedTuple):
-    """One command, and the machine on whose prompt it stands."""
+    """A command and the host in its prompt."""
 
     host: str
     command: str
 
 
 def sections(text: str) -> dict[str, list[Line]]:
-    """The commands of each `## ` section, in order: what follows a prompt in its ```console blocks."""
+    """Map each `##` heading to the commands in its console blocks."""
     found: dict[str, list[Line]] = {}
     title, inside = "", False
     for row in text.splitlines():
@@ -27,11 +27,12 @@ def sections(text: str) -> dict[str, list[Line]]:
             inside = row == "```console"
         elif not inside and row.startswith("## "):
             title = row[3:]
-            found[title] = []
         elif inside and (prompt := _PROMPT.match(row)):
-            found[title].append(Line(prompt["host"], prompt["command"]))
+            found.setdefault(title, []).append(Line(prompt["host"], prompt["command"]))
     return found
 
 
-def read_runbook() -> dict[str, list[Line]]:
-    return sections(RUNBOOK.read_text())
+def read_page(name):
+    found = sections((PAGES / f"{name}.md").read_text())
+    assert found, f"{name}.md has no commands to run"
+    return found

@@ -1,4 +1,4 @@
-"""Certificates that do not do: one clear line wherever they are met, warnings before the end, a way back (F110)."""
+"""Invalid and expiring certificates on real nodes: reports, warnings and recovery."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ def ago(days: float) -> datetime.datetime:
     return datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=days)
 
 
-def expired(authority: Pem) -> Pem:
-    return make_node_certificate(authority, "node", HOSTS, ago(NODE_DAYS + 3))
+def expired(ca: Pem) -> Pem:
+    return make_node_certificate(ca, "node", HOSTS, ago(NODE_DAYS + 3))
 
 
-def not_yet_valid(authority: Pem) -> Pem:
-    return make_node_certificate(authority, "node", HOSTS, ago(-10))
+def not_yet_valid(ca: Pem) -> Pem:
+    return make_node_certificate(ca, "node", HOSTS, ago(-10))
 
 
-def for_another_host(authority: Pem) -> Pem:
-    return make_node_certificate(authority, "node", ("elsewhere.example",), ago(0))
+def for_another_host(ca: Pem) -> Pem:
+    return make_node_certificate(ca, "node", ("elsewhere.example",), ago(0))
 
 
-def of_another_authority(_authority: Pem) -> Pem:
+def from_another_ca(_ca: Pem) -> Pem:
     return make_node_certificate(make_authority("somebody else", ago(0)), "node", HOSTS, ago(0))
 
 
@@ -47,30 +47,30 @@ FAULTS: dict[str, tuple[Issue, str]] = {
     "expired": (expired, "certificate has expired"),
     "not yet valid": (not_yet_valid, "certificate is not yet valid"),
     "wrong name": (for_another_host, "IP address mismatch, certificate is not valid for '127.0.0.1'"),
-    "wrong authority": (of_another_authority, "unable to get local issuer certificate"),
+    "wrong ca": (from_another_ca, "unable to get local issuer certificate"),
 }
 
 
-def authority_of(cluster: Cluster) -> Pem:
+def cluster_ca(cluster: Cluster) -> Pem:
     folder = cluster.folder / "ca"
     return Pem((folder / "ca.pem").read_bytes(), (folder / "ca.key").read_bytes())
 
 
-def put(node: NodeProcess, pair: Pem) -> None:
+def install(node: NodeProcess, pair: Pem) -> None:
     (node.folder / "tls" / "node.key").write_bytes(pair.key)
     (node.folder / "tls" / "node.pem").write_bytes(pair.certificate)
 
 
 async def command(cluster: Cluster, *words: str | Path) -> Ended:
-    ended = await asyncio.to_thread(
+    result = await asyncio.to_thread(
         run_ticketing, *words, "--config", cluster.folder / "client.toml", folder=cluster.folder
     )
-    assert "Traceback" not in ended.error
-    return ended
+    assert "Traceback" not in result.error
+    return result
 
 
-def findings(ended: Ended, check: str) -> list[dict[str, Any]]:
-    return [found for found in json.loads(ended.out)["findings"] if found["check"] == check]
+def findings(result: Ended, check: str) -> list[dict[str, Any]]:
+    return [found for found in json.loads(result.out)["findings"] if found["check"] == check]
 
 
 @pytest.fixture
@@ -81,14 +81,14 @@ async def cluster(make_cluster: MakeCluster) -> Cluster:
     return made
 
 
-async def test_whoever_meets_a_bad_certificate_says_in_one_line_what_is_wrong_with_it(
+async def test_peers_clients_and_operators_report_an_invalid_certificate(
     cluster: Cluster,
 ) -> None:
     leader = await cluster.leader()
     bad = cluster.others(leader)[0]
     good = cluster.others(bad)
-    for name, (issue, said) in FAULTS.items():
-        put(bad, issue(authority_of(cluster)))
+    for name, (issue, reason) in FAULTS.items():
+        install(bad, issue(cluster_ca(cluster)))
         bad.kill()
         marks = {node.place: node.log.stat().st_size for node in cluster.nodes}
         bad.start()
@@ -99,86 +99,84 @@ async def test_whoever_meets_a_bad_certificate_says_in_one_line_what_is_wrong_wi
                 return [row for row in log.read().decode().splitlines() if event in row]
 
         for node in good:  # peers that dial it
-            await until(lambda: lines(node, "TLS with a peer failed"), f"{name}: {node.place} says so")  # noqa: B023
-            assert said in lines(node, "TLS with a peer failed")[0], name
-        await until(lambda: lines(bad, "certificate unfit"), f"{name}: it says so itself")
-        assert said in lines(bad, "certificate unfit")[0], name
+            await until(lambda: lines(node, "TLS with a peer failed"), f"{name}: {node.place} logs the error")  # noqa: B023
+            assert reason in lines(node, "TLS with a peer failed")[0], name
+        await until(lambda: lines(bad, "certificate unfit"), f"{name}: it logs its own error")
+        assert reason in lines(bad, "certificate unfit")[0], name
 
         refused = await command(cluster, "acquire", "k", "--addr", bad.client, "--wait", "1")  # a client
         assert refused.status == REFUSED, (name, refused)
         (line,) = [row for row in refused.error.splitlines() if row.startswith("error: ")]
-        assert said in line, (name, line)
+        assert reason in line, (name, line)
         assert bad.client in line, (name, line)
 
         checked = await command(cluster, "status", "--check", "-o", "json")  # an operator
         assert checked.status == UNHEALTHY, (name, checked)
         (fault,) = [row for row in json.loads(checked.out)["faults"] if row.startswith(bad.place)]
-        assert said in fault, (name, fault)
+        assert reason in fault, (name, fault)
 
         seen = findings(await command(cluster, "doctor", "-o", "json"), "certificates")
         wrong = {found["subject"] for found in seen if found["verdict"] == "fail"}
         assert {bad.client, str(bad.folder / "tls" / "node.pem")} <= wrong, (name, seen)
-    put(bad, make_node_certificate(authority_of(cluster), "node", HOSTS, ago(0)))
+    install(bad, make_node_certificate(cluster_ca(cluster), "node", HOSTS, ago(0)))
     await cluster.whole()  # it reads the files as soon as they change
 
 
-async def test_the_end_of_a_certificate_is_told_before_it_comes(cluster: Cluster) -> None:
+async def test_expiry_is_announced(cluster: Cluster) -> None:
     leader = await cluster.leader()
     assert json.loads((await command(cluster, "status", "--check", "-o", "json")).out)["warnings"] == []
-    put(leader, make_node_certificate(authority_of(cluster), "node", HOSTS, ago(NODE_DAYS - 5)))
+    install(leader, make_node_certificate(cluster_ca(cluster), "node", HOSTS, ago(NODE_DAYS - 5)))
     leader.signal(1)
-    await until(lambda: "certificate ends soon" in leader.log.read_text(), "the log tells")
-    ended = await command(cluster, "status", "--check", "-o", "json")
-    assert ended.status == UNHEALTHY, ended
-    assert json.loads(ended.out)["faults"] == []
-    (fault,) = json.loads(ended.out)["warnings"]
-    assert fault.startswith(f"{leader.place}'s certificate ends in 4 days"), fault
+    await until(lambda: "certificate ends soon" in leader.log.read_text(), "the expiry warning")
+    result = await command(cluster, "status", "--check", "-o", "json")
+    assert result.status == UNHEALTHY, result
+    assert json.loads(result.out)["faults"] == []
+    assert [item["code"] for item in json.loads(result.out)["findings"]] == ["certificate_expiring"]
     doctor = await command(cluster, "doctor", "-o", "json")
-    assert doctor.status == 0, "a warning, no fault"
+    assert doctor.status == 0, "expiry is only a warning"
     warned = [found for found in findings(doctor, "certificates") if found["verdict"] == "warn"]
     assert {found["subject"] for found in warned} >= {leader.place, leader.client}
-    assert all("ends in 4 days" in found["detail"] for found in warned)
+    assert all("in 4 days" in found["detail"] for found in warned)
     shown = await asyncio.to_thread(
         run_ticketing, "cert", "show", "--check", "--dir", cluster.folder, folder=cluster.folder
     )
     assert shown.status == UNHEALTHY, shown
 
 
-async def test_certificates_that_ended_while_all_is_running_are_renewed_without_losing_a_lock(
+async def test_expired_certificates_are_rotated_without_losing_a_lock(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
     leader = await cluster.leader()
     session = await open_session(leader)
     held = await session.acquire(b"held", 0, 250)
     term = (await told_status(leader))["raft"]["term"]
-    # None that has ended is taken over while the present one passes: so these end in use.
+    # A reload rejects an expired certificate, so these must expire while they are in use.
     ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=6)
     for node in cluster.nodes:
         issued = ends - datetime.timedelta(days=NODE_DAYS)
-        put(node, make_node_certificate(authority_of(cluster), "node", HOSTS, issued))
+        install(node, make_node_certificate(cluster_ca(cluster), "node", HOSTS, issued))
         node.signal(1)
     await until(lambda: all("reloaded" in node.log.read_text() for node in cluster.nodes), "all have them")
-    await until(lambda: datetime.datetime.now(datetime.UTC) > ends, "they end")
+    await until(lambda: datetime.datetime.now(datetime.UTC) > ends, "they expire")
     for node in cluster.nodes:
         node.signal(1)
     await until(
-        lambda: all("certificate unfit" in node.log.read_text() for node in cluster.nodes), "all say so"
+        lambda: all("certificate unfit" in node.log.read_text() for node in cluster.nodes),
+        "all nodes log the expiry",
     )
-    assert (await session.extend(held.token, 250, b"held")).what == "X", (
-        "connections keep what they began with"
-    )
+    assert (await session.extend(held.token, 250, b"held")).what == "X", "open connections survive expiry"
     refused = await command(cluster, "acquire", "k", "--wait", "1")
     assert "certificate has expired" in refused.error, refused
 
     renewed = await asyncio.to_thread(
-        run_ticketing, "cert", "renew", "--dir", cluster.folder, folder=cluster.folder
+        run_ticketing, "cert", "rotate", "--dir", cluster.folder, folder=cluster.folder
     )
     assert renewed.status == 0, renewed
 
     async def fresh() -> bool:
         return (await command(cluster, "acquire", "k", "--wait", "5", "--", "true")).status == 0
 
-    await until_told(fresh, "new connections are let in", within_s=20)
+    await until_told(fresh, "new connections are accepted", within_s=20)
     status = await until_told(leader.status, "it answers", within_s=20)
     assert status["raft"]["term"] == term
     assert (await session.release(held.token, b"held")).what == "R"

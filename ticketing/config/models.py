@@ -145,7 +145,7 @@ class LimitsTable(msgspec.Struct, frozen=True, kw_only=True):
     sessions: Count = _LIMITS.sessions
     """Client sessions."""
     held_back: Count = _LIMITS.held_back
-    """Requests deferred until a leader can serve them."""
+    """Requests that a new leader defers until its first entry is applied."""
     unauthenticated: Count = _SHELL.unauthenticated
     """Connections that have not authenticated yet."""
     unauthenticated_per_source: Count = _SHELL.unauthenticated_per_source

@@ -114,6 +114,8 @@ def write(target: Target, files: Mapping[str, bytes], expected: Mapping[str, str
     All files are staged and flushed before the first is renamed into place.
     """
     lines = [f"expect {_path(name)} {quote(expected.get(name, 'absent'))}" for name in files]
+    cleanup = "; ".join(f'rm -f "$(resolve {_path(name)}).pushing"' for name in files)
+    lines.append(f"trap {quote(cleanup)} EXIT")
     lines += [f"stage {_path(name)} '{base64.b64encode(data).decode()}'" for name, data in files.items()]
     lines += ["trap '' HUP INT TERM", *(f"publish {_path(name)}" for name in files)]
     lines += [f'sync "$(dirname {_path(name)})"' for name in files]
