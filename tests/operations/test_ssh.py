@@ -1,10 +1,12 @@
 """The SSH transport of `config push`, against a real sshd in a network namespace."""
 
 import os
+import shutil
 
 import pytest
 
 from tests.operations.machines import running_machines
+from tests.operations.needs import missing
 from tests.operations.sshd import SERVICE_UID
 from ticketing.cli.errors import CommandFailed
 from ticketing.cli.remote.ssh import Target, inspect, write
@@ -92,3 +94,11 @@ def test_unusable_targets_fail_the_inspection(remote):
     ):
         with pytest.raises(CommandFailed, match=message):
             inspect(TARGET._replace(**change), FILES, "state")
+
+
+def test_sudo(remote):
+    if not shutil.which("sudo"):
+        missing("this test needs sudo")
+    write(TARGET._replace(destination="guest@a.example", settings=PushTable(sudo=True)), FILES, {})
+    assert contents(remote) == FILES
+    assert permissions(remote / "node.toml") == (SERVICE_UID, SERVICE_UID, 0o600)

@@ -12,6 +12,7 @@ import msgspec
 import typer
 
 from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.completers import choices
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
@@ -25,7 +26,12 @@ app = new_app()
 
 @app.command(epilog=example("ticketing init --host a.example --host b.example --host c.example"))
 def init(
-    nodes: Annotated[str, typer.Option(metavar="N", help="3 or 5; 1 is a standalone node.")] = "3",
+    nodes: Annotated[
+        str,
+        typer.Option(
+            metavar="N", help="3 or 5; 1 is a standalone node.", autocompletion=choices("1", "3", "5")
+        ),
+    ] = "3",
     host: Annotated[
         list[str] | None,
         typer.Option(

@@ -69,22 +69,6 @@ def give_all_to_owner(created: Path, reference: Path) -> None:
     give_folder_to_owner(created, reference)
 
 
-def is_strangers(folder: Path) -> bool:
-    """Whether root is at work in the folder of another user."""
-    return os.geteuid() == 0 and folder.is_dir() and folder.stat().st_uid != 0
-
-
-def strangers_warning(folder: Path) -> str:
-    """What to say where root is about to run a node in the folder of another user; empty where that is not so."""
-    if not is_strangers(folder):
-        return ""
-    user = user_name(folder.stat().st_uid)
-    return (
-        f"{folder} belongs to {user}, and the node runs as root: what it writes there {user} cannot read;"
-        f" start it as {user}"
-    )
-
-
 def user_name(number: int) -> str:
     """Return the login name for a user id."""
     try:

@@ -21,9 +21,11 @@ from ticketing.admin.leader import LeaderClient, new_id
 from ticketing.admin.models import Change, Member, Members, objects, parse
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.node.list import describe_change
+from ticketing.cli.completers import complete_node
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials.reload import reload_node
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.processes import LOG, last_lines, node_pid, start_detached
 from ticketing.cli.options import (
     AdminConfig,
@@ -58,7 +60,9 @@ app = new_app()
 
 @app.command(epilog=example("ticketing node replace --node 2 --host d.example --reason 'bad disk'"))
 def replace(
-    node: Annotated[str, typer.Option("--node", metavar="N", help="The node: 2 or node-2.")],
+    node: Annotated[
+        str, typer.Option("--node", metavar="N", help="The node: 2 or node-2.", autocompletion=complete_node)
+    ],
     host: Annotated[
         str | None,
         typer.Option("--host", metavar="HOST", help="Move the node to this host, with the same ports."),
@@ -154,6 +158,8 @@ class Replacement:
         ):
             hint = f"stop it first with `ticketing node stop --node {self._name}`, or move it with --host"
             raise CommandFailed(f"{self._name} is running on this machine with the same addresses", hint=hint)
+        if start and old:
+            node_owner(old.file)  # Raises if the node could not run as its owner.
         if not resuming:
             self._check_new(target, yes=yes)
         if not resuming or self._name not in cluster.operations.replacements:
