@@ -25,7 +25,7 @@ import uvloop
 from benchmarks.cluster import BenchCluster
 from benchmarks.rawclient import connect_to_leader, frames, owner
 from benchmarks.tables import table
-from ticketing.admin.client import AdminAccess, ask_all
+from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.protocol.decoder import Reply
 
@@ -68,9 +68,9 @@ async def hold(cluster: BenchCluster, locks: int) -> None:
 def leader_pid(cluster: BenchCluster) -> int:
     """Return the leader's process id."""
     facts = read_admin_file(Path(cluster.view["admin_config"]))
-    answers = ask_all(AdminAccess(facts.nodes, facts.token, facts.tls), "/v1/status")
-    place = next(answer.place for answer in answers if answer.facts is not None and answer.facts["serving"])
-    return next(node.pid for node in cluster.nodes if node.place == place)
+    answers = fetch_statuses(AdminAccess(facts.nodes, facts.token, facts.tls))
+    place = next(answer.name for answer in answers if answer.body is not None and answer.body["serving"])
+    return next(node.pid for node in cluster.nodes if node.name == place)
 
 
 @contextlib.contextmanager
