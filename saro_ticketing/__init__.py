@@ -1,12 +1,21 @@
 """An alias of `ticketing.client` for programs written against the third-party `saro_ticketing` client."""
 
 from ticketing.client import (
+    AuthError,
+    BrokerClosed,
     Counters,
     Event,
     EventKind,
+    Indeterminate,
     IndeterminateCancelledError,
+    InsufficientLease,
     InvalidInputError,
+    LeaseLost,
+    Lock,
+    LockTimeout,
     Lost,
+    NotConnected,
+    ServerBusy,
     Ticket,
     TicketBroker,
     TicketError,
@@ -14,12 +23,21 @@ from ticketing.client import (
 )
 
 __all__ = [
+    "AuthError",
+    "BrokerClosed",
     "Counters",
     "Event",
     "EventKind",
+    "Indeterminate",
     "IndeterminateCancelledError",
+    "InsufficientLease",
     "InvalidInputError",
+    "LeaseLost",
+    "Lock",
+    "LockTimeout",
     "Lost",
+    "NotConnected",
+    "ServerBusy",
     "Ticket",
     "TicketBroker",
     "TicketError",

@@ -4,12 +4,21 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ticketing.client import (
+        AuthError,
+        BrokerClosed,
         Counters,
         Event,
         EventKind,
+        Indeterminate,
         IndeterminateCancelledError,
+        InsufficientLease,
         InvalidInputError,
+        LeaseLost,
+        Lock,
+        LockTimeout,
         Lost,
+        NotConnected,
+        ServerBusy,
         Ticket,
         TicketBroker,
         TicketError,
@@ -19,12 +28,21 @@ if TYPE_CHECKING:
 __version__ = "0.1.0"
 
 __all__ = [
+    "AuthError",
+    "BrokerClosed",
     "Counters",
     "Event",
     "EventKind",
+    "Indeterminate",
     "IndeterminateCancelledError",
+    "InsufficientLease",
     "InvalidInputError",
+    "LeaseLost",
+    "Lock",
+    "LockTimeout",
     "Lost",
+    "NotConnected",
+    "ServerBusy",
     "Ticket",
     "TicketBroker",
     "TicketError",

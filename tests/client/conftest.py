@@ -1,41 +1,38 @@
-from __future__ import annotations
-
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
 
-from tests.client.scripted import Server, Time, turns
+from tests.client.support.fake_server import FakeClock, Server, run_pending
+from tests.client.support.threaded_server import ThreadedServer
 from ticketing.client import TicketBroker
-
-MakeServer = Callable[..., Awaitable[Server]]
-MakeBroker = Callable[..., TicketBroker]
 
 
 @pytest.fixture(autouse=True)
-async def nothing_unheard() -> AsyncIterator[None]:
-    """Whatever reaches the loop's exception handler, and any task that is left, fails the test."""
+async def no_leaks():
+    """Fail the test on an unhandled exception or a leaked task."""
     loop = asyncio.get_running_loop()
-    heard: list[dict[str, Any]] = []
-    loop.set_exception_handler(lambda _, context: heard.append(context))
+    unhandled: list[dict[str, Any]] = []
+    loop.set_exception_handler(lambda _, context: unhandled.append(context))
     yield
-    await turns()
+    await run_pending()
     left = [task for task in asyncio.all_tasks() if task.get_name().startswith("ticketing")]
     assert not left
-    assert not heard
+    assert not unhandled
 
 
 @pytest.fixture
-async def clock() -> Time:
-    return Time()
+async def clock(monkeypatch):
+    # The background thread runs on real time, and would mistake a clock jump for a stalled loop.
+    monkeypatch.setattr("ticketing.client.runtime.SUPERVISE_S", 3600)
+    return FakeClock()
 
 
 @pytest.fixture
-async def new_server(nothing_unheard: None) -> AsyncIterator[MakeServer]:
+async def new_server(no_leaks):
     servers: list[Server] = []
 
-    async def make(**options: Any) -> Server:
+    async def make(**options):
         server = Server()
         for name, value in options.items():
             assert hasattr(server, name), name
@@ -50,10 +47,10 @@ async def new_server(nothing_unheard: None) -> AsyncIterator[MakeServer]:
 
 
 @pytest.fixture
-async def new_broker(new_server: MakeServer, clock: Time) -> AsyncIterator[MakeBroker]:
+async def new_broker(new_server, clock):
     brokers: list[TicketBroker] = []
 
-    def make(*servers: Server, **options: Any) -> TicketBroker:
+    def make(*servers, **options):
         broker = TicketBroker([server.address for server in servers], clock=clock.now_ns, **options)
         brokers.append(broker)
         return broker
@@ -61,7 +58,14 @@ async def new_broker(new_server: MakeServer, clock: Time) -> AsyncIterator[MakeB
     yield make
     for broker in brokers:
         closing = asyncio.ensure_future(broker.aclose())
-        await turns()
+        await run_pending()
         if not closing.done():
             await clock.jump(6)
         await closing
+
+
+@pytest.fixture
+def threaded():
+    threaded = ThreadedServer()
+    yield threaded
+    threaded.stop()

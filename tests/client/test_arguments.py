@@ -1,11 +1,8 @@
-"""What is refused before anything is sent (spec 2, 10)."""
-
-from __future__ import annotations
+"""Argument validation."""
 
 import math
 import pickle
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -53,9 +50,7 @@ NAN, INFINITE = math.nan, math.inf
         ("key", 1e300, 30, 0, "wait"),
     ],
 )
-async def test_bad_input_is_refused_with_field_and_value(
-    key: Any, wait: Any, lease: Any, budget: Any, field: str
-) -> None:
+async def test_invalid_input_reports_field_and_value(key, wait, lease, budget, field):
     broker = TicketBroker.connect("127.0.0.1:1")
     with pytest.raises(InvalidInputError) as caught:
         await broker.acquire(key, wait, lease, budget)
@@ -67,11 +62,11 @@ async def test_bad_input_is_refused_with_field_and_value(
     assert caught.value.range
     with pytest.raises(InvalidInputError):
         broker.acquire_sync(key, wait, lease, budget)
-    assert broker._cluster is None
+    assert broker._runtime is None
 
 
 @given(st.one_of(st.floats(0, 255), st.integers(0, 255), st.timedeltas(timedelta(0), timedelta(seconds=255))))
-def test_waits_and_leases_are_rounded_up_and_never_clipped(value: float | timedelta) -> None:
+def test_waits_and_leases_are_rounded_up_not_clamped(value):
     exact = value.total_seconds() if isinstance(value, timedelta) else value
     amount = arguments.wait_ns(value)
     assert abs(amount - exact * SECOND) <= 1
@@ -81,7 +76,7 @@ def test_waits_and_leases_are_rounded_up_and_never_clipped(value: float | timede
     assert (seconds == 0) == (exact == 0)
 
 
-def test_float_noise_is_no_further_second() -> None:
+def test_float_error_does_not_add_a_second():
     assert arguments.lease_seconds(0.1 * 3 * 10) == 3
     assert arguments.lease_seconds(1e-12) == 1
     assert arguments.lease_seconds(timedelta(milliseconds=1)) == 1
@@ -91,7 +86,7 @@ def test_float_noise_is_no_further_second() -> None:
     "addrs",
     [[], "127.0.0.1:5225", ["127.0.0.1"], ["::1:5225"], ["host:0"], ["host:99999"], [5225], 5, ["a b:1"]],
 )
-def test_addresses_are_checked_when_the_broker_is_made(addrs: Any) -> None:
+def test_constructor_validates_addresses(addrs):
     with pytest.raises(TicketError) as caught:
         TicketBroker(addrs)
     assert caught.value.kind == "invalid_input"
@@ -99,7 +94,7 @@ def test_addresses_are_checked_when_the_broker_is_made(addrs: Any) -> None:
 
 
 @pytest.mark.parametrize("token", ["caf\udce9", b"secret", 5, None])
-def test_a_token_that_is_no_text_is_refused_without_being_shown(token: Any) -> None:
+def test_invalid_client_token_is_not_shown(token):
     with pytest.raises(InvalidInputError) as caught:
         TicketBroker(["127.0.0.1:5225"], token=token)
     assert caught.value.field == "token"
@@ -108,19 +103,19 @@ def test_a_token_that_is_no_text_is_refused_without_being_shown(token: Any) -> N
         assert "secret" not in shown
 
 
-def test_a_token_is_not_shown_with_what_a_broker_was_made_with() -> None:
+def test_repr_hides_the_client_token():
     broker = TicketBroker(["127.0.0.1:1"], token="s3cret")
     assert "s3cret" not in f"{broker!r} {broker._settings!r}"
 
 
-def test_names_and_ipv6_literals_are_addresses_and_each_counts_once() -> None:
+def test_names_and_ipv6_are_accepted_and_deduplicated():
     assert arguments.addresses(iter(["[::1]:5225", "node-1.example:5225", "[::1]:5225"])) == (
         "[::1]:5225",
         "node-1.example:5225",
     )
 
 
-def test_errors_are_told_by_kind_or_text_and_can_be_pickled() -> None:
+def test_errors_have_a_kind_and_can_be_pickled():
     error = IndeterminateCancelledError("indeterminate", "the text")
     copy = pickle.loads(pickle.dumps(error))
     assert type(copy) is IndeterminateCancelledError

@@ -1,6 +1,4 @@
-"""Cancelling (spec 10): nothing acquired is ever lost on the way, at whatever moment the caller leaves."""
-
-from __future__ import annotations
+"""Cancelling an acquire at any moment never leaks a grant."""
 
 import asyncio
 import random
@@ -8,19 +6,16 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.locking import LockServer
-from tests.client.scripted import Time, turns
-from tests.client.test_acquire import acquiring
-from ticketing.client import IndeterminateCancelledError, Ticket, TicketBroker, TicketError
+from tests.client.support.fake_server import run_pending
+from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.steps import acquiring, dispatcher_of
+from ticketing.client import IndeterminateCancelledError, Ticket, TicketError
 from ticketing.protocol import frames
 
-MakeLocks = Callable[..., LockServer]
+MakeLocks = Callable[..., FakeLockTable]
 
 
-async def test_before_any_byte_may_have_left_it_is_a_plain_cancellation_and_nothing_is_sent(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_before_sending_is_plain(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
@@ -30,7 +25,7 @@ async def test_before_any_byte_may_have_left_it_is_a_plain_cancellation_and_noth
         await call
     assert not isinstance(caught.value, TicketError)
     assert await broker.wait_ready(5)
-    # The same in the turn of the loop in which it was queued behind another.
+    # Also when it is queued behind another request in the same iteration.
     first = asyncio.ensure_future(broker.acquire("first", 5, 30, 0))
     second = asyncio.ensure_future(acquiring(broker))
     third = asyncio.ensure_future(broker.acquire("third", 5, 30, 0))
@@ -40,21 +35,19 @@ async def test_before_any_byte_may_have_left_it_is_a_plain_cancellation_and_noth
         await second
     assert not isinstance(caught.value, TicketError)
     for key in (b"first", b"third"):
-        asked = await server.next(frames.Q)
-        assert asked.key == key
-        asked.timeout()
+        request = await server.next(frames.Q)
+        assert request.key == key
+        request.timeout()
     for call in (first, third):
         with pytest.raises(TicketError):
             await call
 
 
-async def test_after_that_it_is_indeterminate_and_cancelled_at_the_server_on_the_same_session(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_after_sending_is_indeterminate_and_uses_the_same_session(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
-    asked = await server.next(frames.Q)
+    request = await server.next(frames.Q)
     call.cancel()
     with pytest.raises(IndeterminateCancelledError) as caught:
         await call
@@ -63,94 +56,85 @@ async def test_after_that_it_is_indeterminate_and_cancelled_at_the_server_on_the
     assert isinstance(caught.value, asyncio.CancelledError)
     assert caught.value.kind == "indeterminate"
     cancel = await server.next(frames.CANCEL)
-    assert (cancel.session, cancel.ident, cancel.key) == (asked.session, asked.ident, b"key")
+    assert (cancel.session, cancel.ident, cancel.key) == (request.session, request.ident, b"key")
     cancel.released()
-    await turns()
+    await run_pending()
     assert server.quiet
-    assert not asked.session.lost
+    assert not request.session.lost
 
 
-async def test_a_cancel_without_an_answer_for_three_seconds_closes_its_session(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_unanswered_cancel_closes_the_session(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
-    asked = await server.next(frames.Q)
+    request = await server.next(frames.Q)
     call.cancel()
     await asyncio.wait([call])
     await server.next(frames.CANCEL)
-    await clock.pass_by(2.9, server)
-    assert not asked.session.lost
-    await clock.pass_by(0.2, server)
-    assert asked.session not in server.sessions
-    # The server may still have it: the cancel goes on over the next session.
+    await clock.advance(2.9, server)
+    assert not request.session.lost
+    await clock.advance(0.2, server)
+    assert request.session not in server.sessions
+    # The server may still have the request, so the cancel moves to the next session.
     cancel = await server.next(frames.CANCEL)
-    assert cancel.ident == asked.ident
-    assert cancel.session is not asked.session
+    assert cancel.ident == request.ident
+    assert cancel.session is not request.session
     cancel.not_held()
 
 
-async def test_a_grant_that_crosses_the_cancel_is_given_back_by_its_token(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_grant_that_crosses_the_cancel_is_released(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
-    asked = await server.next(frames.Q)
+    request = await server.next(frames.Q)
     call.cancel()
     await asyncio.wait([call])
     cancel = await server.next(frames.CANCEL)
-    asked.grant(5)
+    request.grant(5)
     given_back = await server.next(frames.RELEASE)
     assert given_back.ident == 5
     cancel.released()
     given_back.not_held()
-    await turns()
-    assert not asked.session.lost
+    await run_pending()
+    assert not request.session.lost
 
 
 @pytest.mark.parametrize("late", ["timeout", "grant"])
-async def test_an_answer_after_the_answer_to_its_cancel_is_no_fault(
-    new_server: MakeServer, new_broker: MakeBroker, late: str
-) -> None:
+async def test_response_after_a_confirmed_cancel_is_accepted(new_server, new_broker, late):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
-    asked = await server.next(frames.Q)
+    request = await server.next(frames.Q)
     call.cancel()
     await asyncio.wait([call])
     (await server.next(frames.CANCEL)).not_held()
-    await turns()
+    await run_pending()
     if late == "timeout":
-        asked.timeout()
+        request.timeout()
     else:
-        asked.grant(6)
+        request.grant(6)
         given_back = await server.next(frames.RELEASE)
         assert given_back.ident == 6
         given_back.not_held()
-    await turns()
-    assert not asked.session.lost
+    await run_pending()
+    assert not request.session.lost
 
 
-async def test_a_grant_that_was_read_and_not_returned_yet_is_given_back(
-    new_server: MakeServer, new_broker: MakeBroker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_grant_read_but_not_returned_is_released(new_server, new_broker, monkeypatch):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.Q)
-    cluster = broker._cluster
-    assert cluster is not None
-    (session,) = [session for session in cluster.pool.sessions if session.acquires()]
+    request = await server.next(frames.Q)
+    dispatcher = dispatcher_of(broker)
+    (session,) = [session for session in dispatcher.pool.sessions if session.acquires()]
     read = session.data_received
 
-    def read_and_leave(data: bytes) -> None:
+    def read_and_leave(data):
         read(data)
         call.cancel()
 
     monkeypatch.setattr(session, "data_received", read_and_leave)
-    asked.grant(5)
+    request.grant(5)
     with pytest.raises(IndeterminateCancelledError):
         await call
     given_back = await server.next(frames.RELEASE)
@@ -158,34 +142,30 @@ async def test_a_grant_that_was_read_and_not_returned_yet_is_given_back(
     given_back.released()
 
 
-async def test_on_a_published_server_the_session_is_closed(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_closes_a_legacy_session(new_server, new_broker):
     server = await new_server(extended=False)
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.ACQUIRE)
+    request = await server.next(frames.ACQUIRE)
     call.cancel()
     with pytest.raises(IndeterminateCancelledError):
         await call
-    await turns()
-    assert asked.session.lost
+    await run_pending()
+    assert request.session.lost
 
 
-async def test_wait_for_and_task_group_see_a_cancellation(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_wait_for_and_task_group_see_a_cancellation(new_server, new_broker):
     server = await new_server()
-    server.answer = lambda asked: asked.released() if asked.opcode == frames.CANCEL else None
+    server.answer = lambda request: request.released() if request.opcode == frames.CANCEL else None
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(acquiring(broker), 0.01)
 
-    async def group_with_an_error() -> None:
+    async def group_with_an_error():
         async with asyncio.TaskGroup() as group:
             group.create_task(acquiring(broker))
-            await turns()
+            await run_pending()
             raise ValueError
 
     with pytest.raises(ExceptionGroup) as caught:
@@ -194,12 +174,12 @@ async def test_wait_for_and_task_group_see_a_cancellation(
     assert not caught.group_contains(TicketError)
 
 
-async def holds_after_cancelling_at(step: int, locks: LockServer, broker: TicketBroker) -> bool:
-    """Runs acquire and release as a task that is cancelled after `step` turns of the loop; then nothing may be
+async def holds_after_cancelling_at(step, locks, broker):
+    """Runs acquire and release as a task that is cancelled after `step` loop iterations; then nothing may be
     held, and the broker must work. False once the task was done before.
     """
 
-    async def work() -> None:
+    async def work():
         ticket = await broker.acquire("key", 5, 200, 0)
         assert locks.holder(b"key") == ticket.token
         await ticket.release()
@@ -215,19 +195,16 @@ async def holds_after_cancelling_at(step: int, locks: LockServer, broker: Ticket
         assert await broker.settled(5)
     assert locks.holder(b"key") is None
     assert not locks.waiting(b"key")
-    assert broker._cluster is not None
-    assert not len(broker._cluster.retries.open)
-    assert not any(session.acquires() for session in broker._cluster.pool.sessions)
+    assert not len(dispatcher_of(broker).retries.open)
+    assert not any(session.acquires() for session in dispatcher_of(broker).pool.sessions)
     async with await broker.acquire("key", 0, 200, 0) as ticket:
         assert locks.holder(b"key") == ticket.token
     return reached
 
 
-async def test_cancelled_at_any_turn_of_the_loop_nothing_stays_held(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_at_any_iteration_leaves_the_key_free(new_server, new_broker):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     steps = 0
@@ -237,11 +214,9 @@ async def test_cancelled_at_any_turn_of_the_loop_nothing_stays_held(
     assert steps > 3
 
 
-async def test_cancelled_at_any_turn_while_it_connects_nothing_stays_held(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_while_connecting_leaves_the_key_free(new_server, new_broker):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     steps = 0
     reached = True
     while reached:
@@ -262,15 +237,13 @@ async def test_cancelled_at_any_turn_while_it_connects_nothing_stays_held(
     assert steps > 6
 
 
-async def test_cancelled_while_it_waits_in_the_queue_it_leaves_the_queue(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_cancel_removes_the_request_from_the_queue(new_server, new_broker):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     broker = new_broker(server)
     async with await acquiring(broker):
         waiters = [asyncio.ensure_future(acquiring(broker, wait=100)) for _ in range(20)]
-        await turns()
+        await run_pending()
         assert locks.waiting(b"key") == 20
         for waiter in waiters:
             waiter.cancel()
@@ -282,18 +255,16 @@ async def test_cancelled_while_it_waits_in_the_queue_it_leaves_the_queue(
     assert locks.holder(b"key") is None
 
 
-async def test_random_cancellations_and_cuts_leave_no_stuck_key(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_random_cancels_and_disconnects_leave_all_keys_free(new_server, new_broker):
     """Callers come and go at random while sessions are cut; in the end every key is free."""
     rng = random.Random(20)
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     outcomes: dict[str, int] = {}
 
-    async def caller() -> None:
+    async def caller():
         for _ in range(80):
             key = f"key-{rng.randrange(4)}"
             try:
@@ -310,7 +281,7 @@ async def test_random_cancellations_and_cuts_leave_no_stuck_key(
                 outcome = str(error.kind)
             outcomes[outcome] = outcomes.get(outcome, 0) + 1
 
-    async def cutter() -> None:
+    async def cutter():
         while any(not one.done() for one in callers):
             await asyncio.sleep(0.03)
             if server.open_sessions:
@@ -324,11 +295,9 @@ async def test_random_cancellations_and_cuts_leave_no_stuck_key(
     assert outcomes["left"] > 20
 
 
-async def test_a_grant_is_never_lost_between_wait_for_and_its_timeout(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_wait_for_timeout_never_leaks_a_grant(new_server, new_broker):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     for number in range(300):
@@ -341,23 +310,21 @@ async def test_a_grant_is_never_lost_between_wait_for_and_its_timeout(
         assert locks.holder(b"key") is None
 
 
-async def test_closing_the_broker_ends_what_waits_and_leaves_the_queue(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_closing_cancels_sent_acquires(new_server, new_broker):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     broker = new_broker(server)
     other = new_broker(server)
     async with await acquiring(other):
         sent = asyncio.ensure_future(acquiring(broker, wait=100))
-        await turns()
+        await run_pending()
         assert locks.waiting(b"key") == 1
         await broker.aclose()
         with pytest.raises(TicketError) as caught:
             await sent
         assert caught.value.kind == "indeterminate"
         assert locks.waiting(b"key") == 0
-    await turns()
+    await run_pending()
     assert len(server.open_sessions) == 2
     for call in (acquiring(broker), broker.wait_ready(1), broker.release("key", 1)):
         with pytest.raises(TicketError) as caught:
@@ -366,9 +333,7 @@ async def test_closing_the_broker_ends_what_waits_and_leaves_the_queue(
     await broker.aclose()
 
 
-async def test_closing_the_broker_ends_what_was_not_sent(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_closing_fails_unsent_acquires(new_server, new_broker):
     server = await new_server(leader=None)
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))

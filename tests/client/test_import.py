@@ -1,6 +1,4 @@
-"""What importing the client loads, and under which names it is found."""
-
-from __future__ import annotations
+"""The client's imports and exports."""
 
 import subprocess
 import sys
@@ -9,21 +7,21 @@ SCRIPT = """
 import sys
 import {module}
 heavy = {{"typer", "rich", "textual", "aiohttp", "cryptography", "msgspec", "uvloop", "tomli_w"}}
-rooms = {{"server", "node", "raft", "locks", "config", "cli", "tui"}}
+packages = {{"server", "node", "raft", "locks", "config", "cli", "tui"}}
 loaded = {{name.split(".")[0] for name in sys.modules}}
 print(sorted(heavy & loaded), sorted(name for name in sys.modules if name.startswith("ticketing.")
-      and name.split(".")[1] in rooms))
+      and name.split(".")[1] in packages))
 """
 
 
-def test_the_client_loads_nothing_but_the_standard_library_and_the_wire() -> None:
+def test_client_imports_no_server_code_or_dependency():
     for module in ("ticketing.client", "saro_ticketing"):
         script = SCRIPT.format(module=module)
         done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
         assert done.stdout.strip() == "[] []", module
 
 
-def test_its_names_are_found_in_all_three_places() -> None:
+def test_all_three_packages_export_the_same_names():
     import saro_ticketing
     import ticketing
     from ticketing import client

@@ -1,6 +1,4 @@
-"""What is left of a lease: the conservative end, `lost`, `extend` (spec 10)."""
-
-from __future__ import annotations
+"""The conservative lease end, `lost` and manual extension."""
 
 import asyncio
 from fractions import Fraction
@@ -9,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.scripted import Time, turns
-from tests.client.test_release import held
+from tests.client.support.fake_server import run_pending
+from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.steps import held
 from ticketing.client import TicketError
 from ticketing.client.acquire import conservative_end_ns
 from ticketing.clock import linux_clock
@@ -32,10 +30,8 @@ rates = st.fractions(1 - RATE, 1 + RATE, max_denominator=10**6)
     client=rates,
     leader=rates,
 )
-def test_the_conservative_end_is_never_after_the_leaders(
-    way: int, wait: int, back: int, lease: int, client: Fraction, leader: Fraction
-) -> None:
-    """True times in ns from the first byte on; each clock runs at a rate of its own within its bounds."""
+def test_conservative_end_never_exceeds_the_leaders(way, wait, back, lease, client, leader):
+    """Times are real nanoseconds since the send. Each clock has its own rate error."""
     granted = way + wait
     leaders_end = granted + Fraction(lease * SECOND) / leader
     waited_ms = int(wait * leader) // MS
@@ -46,38 +42,32 @@ def test_the_conservative_end_is_never_after_the_leaders(
 
 
 @given(lease=st.integers(1, 250), elapsed=st.integers(0, 300 * SECOND), waited_ms=st.integers(0, 2**32 - 1))
-def test_a_wrong_waited_adds_nothing_beyond_the_moment_of_the_answer(
-    lease: int, elapsed: int, waited_ms: int
-) -> None:
+def test_wrong_queue_time_is_bounded_by_the_response_time(lease, elapsed, waited_ms):
     end_ns = conservative_end_ns(0, elapsed, lease, waited_ms)
     assert end_ns <= elapsed + lease * SECOND * 998 // 1000
     assert end_ns >= lease * SECOND * 998 // 1000
 
 
-async def test_what_is_left_is_counted_from_the_first_byte_and_what_was_waited(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_remaining_time_counts_from_send_plus_queue_time(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     call = asyncio.ensure_future(broker.acquire("key", 10, 30, 0))
-    asked = await server.next(frames.Q)
-    await clock.pass_by(6, server)
-    asked.grant(5, waited_ms=4000)
+    request = await server.next(frames.Q)
+    await clock.advance(6, server)
+    request.grant(5, waited_ms=4000)
     ticket = await call
     left = ticket.conservative_remaining()
     assert (30 + 4) * 0.998 - 6 - 1 < left <= (30 + 4) * 0.998 - 6
-    await clock.pass_by(20, server)
+    await clock.advance(20, server)
     assert ticket.conservative_remaining() <= left - 20
     assert not ticket.lost
-    await clock.pass_by(8, server)
+    await clock.advance(8, server)
     assert ticket.conservative_remaining() == 0.0
     assert ticket.lost
 
 
-async def test_the_end_of_the_lease_reaches_whoever_awaits_it_without_any_network(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_expiry_wakes_waiters_without_network(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=2)
@@ -89,7 +79,7 @@ async def test_the_end_of_the_lease_reaches_whoever_awaits_it_without_any_networ
     assert await ticket.lost is True
 
 
-async def test_awaiting_lost_ends_with_the_release(new_server: MakeServer, new_broker: MakeBroker) -> None:
+async def test_release_wakes_lost_waiters(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
@@ -102,34 +92,30 @@ async def test_awaiting_lost_ends_with_the_release(new_server: MakeServer, new_b
     assert ticket.conservative_remaining() == 0.0
 
 
-async def test_an_extension_is_counted_from_its_own_first_byte(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_extension_counts_from_its_send_time(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=30)
-    await clock.pass_by(20, server)
+    await clock.advance(20, server)
     call = asyncio.ensure_future(ticket.extend())
-    asked = await server.next(frames.EXTEND)
-    assert (asked.ident, asked.lease, asked.key) == (7, 30, b"key")
-    await clock.pass_by(1, server)
+    request = await server.next(frames.EXTEND)
+    assert (request.ident, request.lease, request.key) == (7, 30, b"key")
+    await clock.advance(1, server)
     before = ticket.conservative_remaining()
     assert before < 10
-    asked.extended()
+    request.extended()
     assert await call is True
     assert 28 < ticket.conservative_remaining() <= 30 * 0.998 - 1
     await release(server, ticket)
 
 
-async def release(server: object, ticket: object) -> None:
-    call = asyncio.ensure_future(ticket.release())  # type: ignore[attr-defined]
-    (await server.next(frames.RELEASE)).released()  # type: ignore[attr-defined]
+async def release(server, ticket):
+    call = asyncio.ensure_future(ticket.release())
+    (await server.next(frames.RELEASE)).released()
     await call
 
 
-async def test_an_extension_with_a_shorter_lease_never_shortens(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_shorter_extension_does_not_shorten_the_lease(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=30)
@@ -141,25 +127,23 @@ async def test_an_extension_with_a_shorter_lease_never_shortens(
     await release(server, ticket)
 
 
-async def test_an_answer_counts_from_the_earliest_try_without_one_and_its_least_lease(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_ambiguous_extension_uses_earliest_time_and_shortest_lease(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=10)
     first = asyncio.ensure_future(ticket.extend(60))
     await server.next(frames.EXTEND)
-    await clock.pass_by(1, server)
+    await clock.advance(1, server)
     second = asyncio.ensure_future(ticket.extend(100))
     await server.next(frames.EXTEND)
-    await clock.pass_by(1, server)
+    await clock.advance(1, server)
     for session in server.open_sessions:
         if session is server.log[-1].session:
             session.send(frames.encode_extended(7, b"key"))
     assert await first is True
     assert 56 < ticket.conservative_remaining() <= 60 * 0.998 - 2
     assert not second.done()
-    await turns()
+    await run_pending()
     while not server.quiet:
         await server.next(frames.EXTEND)
     server.log[-1].extended()
@@ -168,7 +152,7 @@ async def test_an_answer_counts_from_the_earliest_try_without_one_and_its_least_
     await release(server, ticket)
 
 
-async def test_an_n_makes_the_ticket_lost(new_server: MakeServer, new_broker: MakeBroker) -> None:
+async def test_not_held_response_marks_the_ticket_lost(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
@@ -180,20 +164,18 @@ async def test_an_n_makes_the_ticket_lost(new_server: MakeServer, new_broker: Ma
     assert told.done()
     assert ticket.lost
     assert ticket.conservative_remaining() == 0.0
-    # Nothing revives it, and nothing is asked.
+    # A lost ticket sends no extension.
     assert await ticket.extend() is False
     assert server.quiet
 
 
-async def test_an_unanswered_extension_leaves_the_end_as_it_was(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_unanswered_extension_keeps_the_old_end(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=30)
     call = asyncio.ensure_future(ticket.extend())
-    await turns()
-    await clock.pass_by(5.1, server)
+    await run_pending()
+    await clock.advance(5.1, server)
     with pytest.raises(TicketError) as caught:
         await call
     assert caught.value.kind == "io"
@@ -203,56 +185,52 @@ async def test_an_unanswered_extension_leaves_the_end_as_it_was(
     await release(server, ticket)
 
 
-async def test_a_ticket_that_is_released_is_not_extended(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_released_ticket_cannot_be_extended(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
     call = asyncio.ensure_future(ticket.release())
-    asked = await server.next(frames.RELEASE)
+    request = await server.next(frames.RELEASE)
     with pytest.raises(TicketError) as caught:
         await ticket.extend()
     assert caught.value.kind == "invalid_input"
-    asked.released()
+    request.released()
     await call
     with pytest.raises(TicketError):
         await ticket.extend()
     assert server.quiet
 
 
-async def test_an_n_with_extension_and_release_under_way_belongs_to_the_one_sent_first(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_not_held_response_matches_the_extension_before_the_release(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
     extending = asyncio.ensure_future(ticket.extend())
-    asked = await server.next(frames.EXTEND)
+    request = await server.next(frames.EXTEND)
     releasing = asyncio.ensure_future(ticket.release())
     asked_release = await server.next(frames.RELEASE)
-    assert asked.session is asked_release.session
-    asked.not_held()
+    assert request.session is asked_release.session
+    request.not_held()
     assert await extending is False
     assert not releasing.done()
     asked_release.not_held()
     assert await releasing is False
 
 
-def test_the_clock_counts_what_was_slept_and_is_not_ahead_of_a_stop_between_readings() -> None:
+def test_clock_counts_suspend_and_tolerates_pauses():
     now = 0
     slept = 0
     stops: list[int] = []
 
-    def monotonic() -> int:
+    def monotonic():
         nonlocal now
         now += 10
         return now
 
-    def raw() -> int:
+    def raw():
         return now
 
-    def boottime() -> int:
+    def boottime():
         nonlocal now
         value = now + slept
         if stops:
@@ -264,8 +242,19 @@ def test_the_clock_counts_what_was_slept_and_is_not_ahead_of_a_stop_between_read
     slept += 5 * SECOND
     second = clock()
     assert 5 * SECOND <= second - first <= 5 * SECOND + 100
-    # A stop bends one reading; it is made anew.
+    # A pause distorts one reading, so the clock repeats it.
     stops.append(SECOND)
     third = clock()
     assert SECOND <= third - second <= SECOND + 100
     assert clock() >= third
+
+
+async def test_acquire_block_does_not_raise_after_expiry(new_server, new_broker, clock):
+    server = await new_server()
+    FakeLockTable(server)
+    broker = new_broker(server)
+    async with await broker.acquire("key", 5, 2, 0) as ticket:
+        await clock.advance(3, server)
+        server.answer = lambda request: request.not_held()
+    assert ticket.lost
+    assert await ticket.release() is False

@@ -1,6 +1,4 @@
-"""Nothing of a key is kept once it was released: the short form of `benchmarks/client_memory.py`."""
-
-from __future__ import annotations
+"""The client keeps nothing for released keys. `benchmarks.client_memory` is the long version."""
 
 import asyncio
 import gc
@@ -10,31 +8,30 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.locking import LockServer
-from tests.client.scripted import Server, turns
+from tests.client.support.fake_server import run_pending
+from tests.client.support.lock_table import FakeLockTable
 from ticketing import client
-from ticketing.client import TicketBroker, TicketError
+from ticketing.client import TicketError
 
-ROOM = Path(client.__file__).parent
+PACKAGE = Path(client.__file__).parent
 
 
-def objects() -> Counter[str]:
-    """The client's own, by class."""
+def objects():
+    """Count the client's live objects by class."""
     gc.collect()
     kinds = (type(thing) for thing in gc.get_objects())
     return Counter(kind.__qualname__ for kind in kinds if str(kind.__module__).startswith("ticketing."))
 
 
-def client_bytes() -> int:
-    """Allocated by lines of the client and of the protocol, and still there."""
-    files = [tracemalloc.Filter(True, f"{room}/*") for room in (ROOM, ROOM.parent / "protocol")]
+def client_bytes():
+    """Return the live bytes allocated by the client and protocol packages."""
+    files = [tracemalloc.Filter(True, f"{package}/*") for package in (PACKAGE, PACKAGE.parent / "protocol")]
     statistics = tracemalloc.take_snapshot().filter_traces(files).statistics("filename")
     return sum(statistic.size for statistic in statistics)
 
 
-async def use_new_keys(server: Server, broker: TicketBroker, first: int, count: int) -> None:
-    async def work(number: int) -> None:
+async def use_new_keys(server, broker, first, count):
+    async def work(number):
         async with await broker.acquire(f"key-{number}", 5, 30, 0, auto_extend=True) as ticket:
             if number % 5 == 0:
                 await ticket.extend()
@@ -43,7 +40,7 @@ async def use_new_keys(server: Server, broker: TicketBroker, first: int, count: 
                     await broker.acquire(ticket.key, 0, 30, 0)
             if number % 5 == 2:
                 waiting = asyncio.ensure_future(broker.acquire(ticket.key, 5, 30, 0))
-                await turns(2)
+                await run_pending(2)
                 waiting.cancel()
                 await asyncio.wait([waiting])
 
@@ -51,14 +48,14 @@ async def use_new_keys(server: Server, broker: TicketBroker, first: int, count: 
         await asyncio.gather(*[work(number + offset) for offset in range(25)])
         server.keep_alive()
     assert await broker.settled(5)
-    await turns()
+    await run_pending()
     server.log.clear()
     gc.collect()
 
 
-async def test_thousands_of_new_keys_leave_nothing(new_server: MakeServer, new_broker: MakeBroker) -> None:
+async def test_memory_does_not_grow_with_new_keys(new_server, new_broker):
     server = await new_server()
-    LockServer(server)
+    FakeLockTable(server)
     broker = new_broker(server)
     await use_new_keys(server, broker, 0, 500)
     before = objects()
@@ -67,7 +64,7 @@ async def test_thousands_of_new_keys_leave_nothing(new_server: MakeServer, new_b
         await use_new_keys(server, broker, 500, 500)
         allocated = client_bytes()
         await use_new_keys(server, broker, 1000, 2000)
-        # What was given up is remembered for a while, within a bound: its owners, a few dozen bytes each.
+        # A session remembers a bounded number of cancelled owner IDs.
         assert client_bytes() - allocated < 2000 // 5 * 400 + 10_000
     finally:
         tracemalloc.stop()

@@ -1,22 +1,18 @@
-"""The client on real nodes: rounds of cancels and cut connections, a leader that dies, leases that go on or end."""
-
-from __future__ import annotations
+"""The client against real nodes, with cancels, disconnects and a leader crash."""
 
 import asyncio
 import gc
 import random
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import pytest
 
-from tests.client.proxy import Proxy
-from tests.client.rounds import Rounds, left_behind
-from tests.client.scripted import turns
+from tests.client.support.fake_server import run_pending
+from tests.client.support.proxy import Proxy
+from tests.client.support.stress import RandomLoad, left_behind
 from tests.e2e.cluster import Cluster
-from ticketing.client import Counters, Ticket, TicketBroker, TicketError
+from ticketing.client import Counters, TicketBroker, TicketError
 from ticketing.client.net import connection
 
 pytestmark = pytest.mark.process
@@ -25,7 +21,7 @@ KEYS = [f"seat/{number}" for number in range(6)]
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
     try:
         cluster.start()
@@ -36,39 +32,38 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 @pytest.fixture(autouse=True)
-async def nothing_unheard() -> AsyncIterator[None]:
-    """What reaches the exception handler, or a task that is left, fails the test."""
-    heard: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.append(context))
+async def no_leaks():
+    """Fail the test on an unhandled exception or a leaked task."""
+    unhandled: list[dict[str, Any]] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
     before = asyncio.all_tasks()
     yield
-    await turns()
+    await run_pending()
     gc.collect()
-    assert not heard, heard[:3]
+    assert not unhandled, unhandled[:3]
     left = asyncio.all_tasks() - before - {asyncio.current_task()}
     assert {task.get_name() for task in left} == set()
 
 
-async def nothing_stays_held(cluster: Cluster, broker: TicketBroker) -> None:
-    """Judged by another client: whatever was held is free long before a lease could have ended."""
-    # Only while there is no leader can it take longer than the tries of one release have.
-    assert await broker.settled(6) or await broker.settled(6)
+async def nothing_stays_held(cluster, broker):
+    """Check with a second client that every key is free long before its lease could expire."""
+    assert await broker.settled(6)
     assert not left_behind(broker)
-    async with TicketBroker(cluster.addresses, token=cluster.token) as judge:
-        assert await judge.wait_ready(10)
+    async with TicketBroker(cluster.addresses, token=cluster.token) as checker:
+        assert await checker.wait_ready(10)
         for key in KEYS:
-            ticket = await judge.acquire(key, 3, 5, 0)
+            ticket = await checker.acquire(key, 3, 5, 0)
             assert await ticket.release() is True
 
 
-async def test_random_cancels_and_cuts_leave_no_key_held(cluster: Cluster) -> None:
+async def test_random_cancels_and_disconnects_leave_no_key_held(cluster):
     rng = random.Random(11)
     proxies = [Proxy(address) for address in cluster.addresses]
     for proxy in proxies:
         await proxy.start()
     calm = False
 
-    async def cutter() -> None:
+    async def cutter():
         while not calm:
             await asyncio.sleep(rng.uniform(0, 0.1))
             rng.choice(proxies).cut_one(rng)
@@ -76,26 +71,26 @@ async def test_random_cancels_and_cuts_leave_no_key_held(cluster: Cluster) -> No
     with mock.patch.multiple(connection, BACKOFF_MIN_S=0.005, BACKOFF_MAX_S=0.02):
         async with TicketBroker([proxy.address for proxy in proxies], token=cluster.token) as broker:
             assert await broker.wait_ready(10)
-            rounds = Rounds(broker, KEYS, rng, leave_s=0.02)
+            rounds = RandomLoad(broker, KEYS, rng, leave_s=0.02)
             cutting = asyncio.ensure_future(cutter())
             await asyncio.gather(rounds.run(3000), asyncio.to_thread(rounds.run_in_thread, 50))
             calm = True
             await cutting
             await nothing_stays_held(cluster, broker)
-    assert not rounds.faults, rounds.faults[:5]
+    assert not rounds.violations, rounds.violations[:5]
     assert rounds.outcomes["held"] > 100, rounds.outcomes
     assert rounds.outcomes["left"] > 100, rounds.outcomes
     for proxy in proxies:
         await proxy.stop()
 
 
-async def test_a_leader_that_dies_takes_no_grant_along_and_leaves_no_ghost(cluster: Cluster) -> None:
+async def test_leader_crash_keeps_grants_and_leaks_none(cluster):
     rng = random.Random(12)
     leader = await cluster.leader()
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         assert await broker.wait_ready(10)
         kept = await broker.acquire("kept", 5, 60, 0)
-        rounds = Rounds(broker, KEYS, rng, leave_s=0.02)
+        rounds = RandomLoad(broker, KEYS, rng, leave_s=0.02)
         running = asyncio.ensure_future(rounds.run(3000))
         await asyncio.sleep(0.3)
         leader.kill()
@@ -104,9 +99,9 @@ async def test_a_leader_that_dies_takes_no_grant_along_and_leaves_no_ghost(clust
         await cluster.leader(cluster.others(leader))
         assert await broker.wait_ready(10)
         await nothing_stays_held(cluster, broker)
-        assert not rounds.faults, rounds.faults[:5]
+        assert not rounds.violations, rounds.violations[:5]
         assert rounds.outcomes["held"] > 100, rounds.outcomes
-        # What was held before is held after, and can be extended and released.
+        # The grant survives the leader change.
         with pytest.raises(TicketError):
             await broker.acquire("kept", 0, 5, 0)
         assert await kept.extend() is True
@@ -114,15 +109,15 @@ async def test_a_leader_that_dies_takes_no_grant_along_and_leaves_no_ghost(clust
         assert await kept.release() is True
 
 
-async def test_a_lease_goes_on_while_the_block_runs_and_ends_without(cluster: Cluster) -> None:
+async def test_only_auto_extended_leases_outlive_their_length(cluster):
     counters = Counters()
     async with TicketBroker(cluster.addresses, token=cluster.token, on_event=counters) as broker:
         assert await broker.wait_ready(10)
 
-        async def without() -> Ticket:
+        async def without():
             async with await broker.acquire("without", 5, 1, 0) as ticket:
                 assert await ticket.lost.wait() is True
-                # Until the leader's own end the key is nobody else's; then it is the next one's.
+                # The next waiter gets the key when the leader expires the lease.
                 async with await broker.acquire("without", 5, 5, 0) as second:
                     assert second.token > ticket.token
             return ticket

@@ -1,6 +1,4 @@
-"""Events for those who count: what they say, and that a callback cannot hurt."""
-
-from __future__ import annotations
+"""The `on_event` callback and `Counters`."""
 
 import asyncio
 import gc
@@ -9,18 +7,15 @@ import warnings
 
 import pytest
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.locking import LockServer
-from tests.client.scripted import Time, turns, until
-from tests.client.test_bridge import Serving
+from tests.client.support.fake_server import run_pending, until
+from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.threaded_server import ThreadedServer
 from ticketing.client import Counters, Event, EventKind, TicketBroker, TicketError
 
 
-async def test_waits_holds_and_timeouts_are_counted(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_waits_holds_and_timeouts_are_counted(new_server, new_broker, clock):
     server = await new_server()
-    LockServer(server)
+    FakeLockTable(server)
     counters = Counters()
     broker = new_broker(server, on_event=counters)
     assert await broker.wait_ready(5)
@@ -31,9 +26,9 @@ async def test_waits_holds_and_timeouts_are_counted(
             await broker.acquire("key", 0, 30, 0)
         assert counters.failed == {"timeout": 1}
         waiting = asyncio.ensure_future(broker.acquire("key", 20, 30, 0))
-        await turns()
+        await run_pending()
         assert counters.waiting == 1
-        await clock.pass_by(4, server)
+        await clock.advance(4, server)
         assert await ticket.extend() is True
     second = await waiting
     assert (counters.waiting, counters.holding, counters.acquired) == (0, 1, 2)
@@ -48,11 +43,9 @@ async def test_waits_holds_and_timeouts_are_counted(
     assert counters.sessions == 0
 
 
-async def test_a_hold_ends_once_however_it_ends(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_each_hold_emits_one_ended_event(new_server, new_broker, clock):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     counters = Counters()
     broker = new_broker(server, on_event=counters)
     ticket = await broker.acquire("key", 5, 30, 0)
@@ -60,10 +53,10 @@ async def test_a_hold_ends_once_however_it_ends(
     assert await ticket.release() is False
     assert counters.ended == {"not_held": 1}
     ticket = await broker.acquire("key", 5, 30, 0)
-    answer, server.answer = server.answer, lambda asked: None
+    answer, server.answer = server.answer, lambda request: None
     call = asyncio.ensure_future(ticket.release())
-    await turns()
-    await clock.pass_by(5.1, server)
+    await run_pending()
+    await clock.advance(5.1, server)
     with pytest.raises(TicketError):
         await call
     server.answer = answer
@@ -74,19 +67,17 @@ async def test_a_hold_ends_once_however_it_ends(
         del ticket
         await broker.acquire("key", 5, 30, 0)
         gc.collect()
-    await turns()
+    await run_pending()
     assert counters.ended == {"not_held": 1, "unanswered": 1, "collected": 1}
     assert counters.holding == 0
-    # A release by key and token is no hold of this broker's.
+    # A release by key and token emits no event.
     assert await broker.release("key", 99) is False
     assert counters.ended["not_held"] == 1
 
 
-async def test_waits_that_are_left_are_told_with_their_reason(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_failed_waits_report_their_reason(new_server, new_broker):
     server = await new_server()
-    LockServer(server)
+    FakeLockTable(server)
     counters = Counters()
     broker = new_broker(server, on_event=counters)
     plain = asyncio.ensure_future(broker.acquire("key", 5, 30, 0))
@@ -96,25 +87,23 @@ async def test_waits_that_are_left_are_told_with_their_reason(
     assert counters.failed == {"cancelled": 1}
     async with await broker.acquire("key", 5, 30, 0):
         sent = asyncio.ensure_future(broker.acquire("key", 5, 30, 0))
-        await turns()
+        await run_pending()
         sent.cancel()
         await asyncio.wait([sent])
     assert counters.failed == {"cancelled": 1, "indeterminate": 1}
     with pytest.raises(TicketError):
         await broker.acquire("key", -1, 30, 0)
-    # Input that is refused was no wait.
+    # Invalid input emits no event.
     assert counters.waiting == 0
     assert sum(counters.failed.values()) == 2
 
 
-async def test_a_callback_that_raises_is_logged_and_breaks_nothing(
-    new_server: MakeServer, new_broker: MakeBroker, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_callback_exception_is_logged_and_ignored(new_server, new_broker, caplog):
     server = await new_server()
-    locks = LockServer(server)
+    locks = FakeLockTable(server)
     seen: list[Event] = []
 
-    def bad(event: Event) -> None:
+    def bad(event):
         seen.append(event)
         raise ValueError(event.kind)
 
@@ -130,19 +119,19 @@ async def test_a_callback_that_raises_is_logged_and_breaks_nothing(
     assert sum("on_event" in record.message for record in caplog.records) == 1
 
 
-async def test_what_is_no_callback_is_refused() -> None:
+async def test_non_callable_is_refused():
     with pytest.raises(TicketError, match="on_event") as caught:
-        TicketBroker(["127.0.0.1:1"], on_event=7)  # type: ignore[arg-type]
+        TicketBroker(["127.0.0.1:1"], on_event=7)
     assert caught.value.kind == "invalid_input"
 
 
-def test_calls_from_threads_are_told_as_well() -> None:
-    serving = Serving()
+def test_blocking_calls_emit_events():
+    threaded = ThreadedServer()
     counters = Counters()
     try:
-        with TicketBroker([serving.address], on_event=counters) as broker:
+        with TicketBroker([threaded.address], on_event=counters) as broker:
             with broker.acquire_sync("key", 5, 30, 0):
                 assert counters.holding == 1
             assert counters.ended == {"released": 1}
     finally:
-        serving.stop()
+        threaded.stop()

@@ -1,13 +1,10 @@
-"""TLS: the four modes, and no way back from any of them (spec 3, 10)."""
-
-from __future__ import annotations
+"""The four TLS modes."""
 
 import asyncio
 import datetime
 import ipaddress
 import logging
 import ssl
-from pathlib import Path
 
 import pytest
 import uvloop
@@ -16,15 +13,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.locking import LockServer
-from tests.client.scripted import Time, turns, until
+from tests.client.support.fake_server import run_pending, until
+from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.steps import dispatcher_of
 from ticketing.client import TicketBroker, TicketError
 from ticketing.protocol import frames
 
 
-def certificate(folder: Path) -> Path:
-    """One that is its own authority, for 127.0.0.1, with its key in the same file."""
+def certificate(folder):
+    """Write a self-signed certificate for 127.0.0.1 and its key to one file."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test")])
     now = datetime.datetime.now(datetime.UTC)
@@ -53,24 +50,24 @@ def certificate(folder: Path) -> Path:
 
 
 @pytest.fixture
-def pem(tmp_path: Path) -> Path:
+def pem(tmp_path):
     return certificate(tmp_path)
 
 
-def serving(pem: Path) -> ssl.SSLContext:
+def server_context(pem):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pem)
     return context
 
 
-async def acquires(broker: TicketBroker) -> None:
+async def acquires(broker):
     async with await broker.acquire("key", 5, 30, 0):
         pass
 
 
-async def test_a_ca_file_is_trusted_and_nothing_else(new_server: MakeServer, pem: Path) -> None:
-    server = await new_server(tls=serving(pem))
-    server.answer = lambda asked: asked.grant(5) if asked.opcode == frames.Q else asked.released()
+async def test_only_the_given_ca_is_trusted(new_server, pem):
+    server = await new_server(tls=server_context(pem))
+    server.answer = lambda request: request.grant(5) if request.opcode == frames.Q else request.released()
     async with TicketBroker([server.address], tls=str(pem)) as broker:
         await acquires(broker)
     async with TicketBroker([server.address], tls="system-roots") as broker:
@@ -81,17 +78,15 @@ async def test_a_ca_file_is_trusted_and_nothing_else(new_server: MakeServer, pem
     assert len(server.log) == 2
 
 
-async def test_without_verification_it_connects_and_warns(
-    new_server: MakeServer, pem: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    server = await new_server(tls=serving(pem))
+async def test_insecure_mode_connects_and_warns(new_server, pem, caplog):
+    server = await new_server(tls=server_context(pem))
     with caplog.at_level(logging.WARNING, "ticketing.client"):
         async with TicketBroker([server.address], tls="insecure-skip-verify") as broker:
             assert await broker.wait_ready(5)
     assert "verification" in caplog.text
 
 
-async def test_a_client_with_tls_never_speaks_plainly(new_server: MakeServer, pem: Path) -> None:
+async def test_tls_never_falls_back_to_plain_tcp(new_server, pem):
     server = await new_server()
     async with TicketBroker([server.address], tls=pem) as broker:
         assert not await broker.wait_ready(0.5)
@@ -102,16 +97,16 @@ async def test_a_client_with_tls_never_speaks_plainly(new_server: MakeServer, pe
     assert not server.open_sessions
 
 
-async def test_a_client_without_tls_is_told_what_the_server_may_expect(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time, pem: Path
-) -> None:
-    server = await new_server(tls=serving(pem))
+async def test_plain_client_suggests_tls(new_server, new_broker, clock, pem):
+    server = await new_server(tls=server_context(pem))
     broker = new_broker(server)
     call = asyncio.ensure_future(broker.acquire("key", 4, 30, 0))
     await until(
-        lambda: broker._cluster is not None and all(one.session for one in broker._cluster.pool.connections)
+        lambda: (
+            broker._runtime is not None and all(one.session for one in dispatcher_of(broker).pool.connections)
+        )
     )
-    await turns()
+    await run_pending()
     await clock.jump(3.1)
     await clock.jump(1)
     with pytest.raises(TicketError, match=r"no banner .* may expect TLS") as caught:
@@ -119,7 +114,7 @@ async def test_a_client_without_tls_is_told_what_the_server_may_expect(
     assert caught.value.kind == "timeout"
 
 
-def test_a_ca_file_that_cannot_be_used_is_told_when_the_broker_is_made(tmp_path: Path) -> None:
+def test_constructor_refuses_an_unusable_ca_file(tmp_path):
     empty = tmp_path / "empty.pem"
     empty.write_text("nothing")
     for mode in (tmp_path / "missing.pem", empty, "on"):
@@ -129,34 +124,34 @@ def test_a_ca_file_that_cannot_be_used_is_told_when_the_broker_is_made(tmp_path:
         assert "system-roots" in str(caught.value)
 
 
-async def test_a_leader_that_was_not_configured_is_dialled_over_verified_tls(
-    new_server: MakeServer, pem: Path
-) -> None:
-    leader = await new_server(tls=serving(pem))
-    leader.answer = lambda asked: asked.grant(5) if asked.opcode == frames.Q else asked.released()
-    server = await new_server(tls=serving(pem), leader=leader.address)
+async def test_verified_tls_follows_hints(new_server, pem):
+    leader = await new_server(tls=server_context(pem))
+    leader.answer = lambda request: request.grant(5) if request.opcode == frames.Q else request.released()
+    server = await new_server(tls=server_context(pem), leader=leader.address)
     async with TicketBroker([server.address], tls=pem) as broker:
         await acquires(broker)
         assert leader.connections == 1
-        # Eight at most; the oldest makes room.
+        # The ninth hinted address evicts the oldest.
         for port in range(1, 12):
-            server.tell(frames.encode_leader(f"127.0.0.1:{port}"))
-        await until(lambda: broker._cluster is not None and len(broker._cluster.pool.connections) == 2 + 8)
+            server.broadcast(frames.encode_leader(f"127.0.0.1:{port}"))
+        await until(
+            lambda: broker._runtime is not None and len(dispatcher_of(broker).pool.connections) == 2 + 8
+        )
         await asyncio.sleep(0.01)
 
 
-async def test_many_answers_at_once_come_through_on_uvloop_as_well(new_server: MakeServer, pem: Path) -> None:
-    server = await new_server(tls=serving(pem))
-    LockServer(server)
+async def test_large_response_batch_works_on_uvloop(new_server, pem):
+    server = await new_server(tls=server_context(pem))
+    FakeLockTable(server)
 
-    async def work() -> list[int]:
+    async def work():
         async with TicketBroker([server.address], tls=str(pem)) as broker:
 
-            async def one(number: int) -> int:
+            async def one(number):
                 async with await broker.acquire(f"{number}-".ljust(120, "k"), 5, 30, 0) as ticket:
                     return ticket.token
 
-            # Several times what one read takes.
+            # The responses fill the read buffer several times.
             return await asyncio.gather(*[one(number) for number in range(2000)])
 
     tokens = await asyncio.to_thread(uvloop.run, work())

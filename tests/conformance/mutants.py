@@ -103,7 +103,7 @@ MUTANTS = (
     Mutant(
         "any-hint-followed-without-tls",
         "client/net/pool.py",
-        "if not verified(self._settings.tls):",
+        "if not (local or verified(self._settings.tls)):",
         "if False:",
     ),
     Mutant("too-many-hinted-addresses", "client/net/pool.py", "HINTED_MAX = 8", "HINTED_MAX = 80"),
@@ -133,15 +133,15 @@ MUTANTS = (
     ),
     Mutant(
         "late-extension-revives-ticket",
-        "client/ticket.py",
-        "        if self._is_lost():\n            # The end was seen",
-        "        if False:\n            # The end was seen",
+        "client/lease.py",
+        "if outcome == NOT_HELD or self.is_lost():",
+        "if outcome == NOT_HELD:",
     ),
     Mutant(
         "not-held-release-does-not-set-lost",
-        "client/ticket.py",
-        "        elif outcome == NOT_HELD:\n            self._result = False\n            self._lost = True",
-        "        elif outcome == NOT_HELD:\n            self._result = False",
+        "client/lease.py",
+        "self._lost = True\n                # After a retry",
+        "# After a retry",
     ),
     Mutant("future-domain-accepted", "client/domain.py", "AHEAD_MAX_S = 60 *", "AHEAD_MAX_S = 600 *"),
     Mutant(
@@ -179,9 +179,9 @@ MUTANTS = (
     Mutant("short-nonce-accepted", "protocol/handshake.py", "NONCE_CHARS_MIN = 16", "NONCE_CHARS_MIN = 8"),
     Mutant(
         "dropped-ticket-not-released",
-        "client/broker.py",
-        "cluster.loop.call_soon_threadsafe(cluster.retries.add, release)",
-        "pass",
+        "client/ticket.py",
+        "if lease is None or lease.release_started or sys.is_finalizing():",
+        "if True:",
     ),
     Mutant("close-does-not-drain", "client/net/dispatcher.py", "\nDRAIN_S = 5.0", "\nDRAIN_S = 0.0"),
     Mutant("last-releases-not-sent", "client/net/dispatcher.py", "session.flush()", "pass"),

@@ -2,22 +2,40 @@
 
 from ticketing.client.broker import TicketBroker
 from ticketing.client.errors import (
+    AuthError,
+    BrokerClosed,
+    Indeterminate,
     IndeterminateCancelledError,
+    InsufficientLease,
     InvalidInputError,
+    LeaseLost,
+    LockTimeout,
+    NotConnected,
+    ServerBusy,
     TicketError,
     TicketErrorKind,
 )
+from ticketing.client.lock import Lock
 from ticketing.client.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
 
 __all__ = [
+    "AuthError",
+    "BrokerClosed",
     "Counters",
     "Event",
     "EventKind",
+    "Indeterminate",
     "IndeterminateCancelledError",
+    "InsufficientLease",
     "InvalidInputError",
+    "LeaseLost",
+    "Lock",
+    "LockTimeout",
     "Lost",
+    "NotConnected",
+    "ServerBusy",
     "Ticket",
     "TicketBroker",
     "TicketError",

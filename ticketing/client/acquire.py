@@ -8,7 +8,19 @@ from __future__ import annotations
 
 import asyncio
 
-from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
+from ticketing.client.errors import (
+    AuthError,
+    BrokerClosed,
+    Indeterminate,
+    IndeterminateCancelledError,
+    InsufficientLease,
+    LockTimeout,
+    NotConnected,
+    ServerBusy,
+    TicketError,
+    TicketErrorKind,
+)
+from ticketing.client.lease import LeaseState
 from ticketing.client.net.connection import jitter
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import (
@@ -20,6 +32,7 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     WAIT_OVER,
     Acquire,
+    Retryable,
 )
 from ticketing.client.net.session import CloseReason
 from ticketing.client.telemetry import EventKind, failure_detail
@@ -53,9 +66,14 @@ def retry_pause_ns(redirects: int) -> int:
 
 
 async def acquire(
-    dispatcher: Dispatcher, key: bytes, wait_ns: int, lease_s: int, budget_ns: int
-) -> tuple[Acquire, int]:
-    """Return the granted request and the conservative end of its lease, or raise TicketError."""
+    dispatcher: Dispatcher,
+    key: bytes,
+    wait_ns: int,
+    lease_s: int,
+    budget_ns: int,
+    cancels: list[Retryable] | None = None,
+) -> LeaseState:
+    """Return the granted lease, or raise TicketError. The cancel of a lost request is appended to `cancels`."""
     events = dispatcher.settings.events
     started_ns = dispatcher.recent_ns()
     wait_end_ns = started_ns + wait_ns if wait_ns else 0
@@ -65,7 +83,7 @@ async def acquire(
     try:
         if len(dispatcher.waiting) >= WAITING_MAX:
             text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
-            raise TicketError(TicketErrorKind.BUSY, text)  # noqa: TRY301 - reported like any other failure
+            raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
         dispatcher.submit(request, started_ns)
         redirects = 0
         try:
@@ -81,12 +99,23 @@ async def acquire(
             raise
         end_ns = _check_grant(dispatcher, request, wait_ns, budget_ns)
     except BaseException as error:
+        if cancels is not None and request.cancel is not None:
+            cancels.append(request.cancel)
         if events is not None:
             events.emit(EventKind.FAILED, key, failure_detail(error), dispatcher.clock() - started_ns)
         raise
     if events is not None:
         events.emit(EventKind.ACQUIRED, key, "", request.read_ns - started_ns)
-    return request, end_ns
+    return LeaseState(
+        dispatcher.settings,
+        dispatcher.domains,
+        key,
+        request.token,
+        request.domain,
+        lease_s,
+        end_ns,
+        request.read_ns,
+    )
 
 
 def _check_grant(dispatcher: Dispatcher, request: Acquire, wait_ns: int, budget_ns: int) -> int:
@@ -100,12 +129,10 @@ def _check_grant(dispatcher: Dispatcher, request: Acquire, wait_ns: int, budget_
     dispatcher.release_unwanted(request)
     key = escaped(request.key)
     if dispatcher.closing:
-        raise TicketError(
-            TicketErrorKind.INDETERMINATE,
+        raise Indeterminate(
             f"'{key}' was granted while the broker was closing, and is being released",
         )
-    raise TicketError(
-        TicketErrorKind.INSUFFICIENT_LEASE,
+    raise InsufficientLease(
         f"'{key}' was granted with {max(0, left) / SECOND:.3f} s left of a lease of {request.lease} s, "
         f"less than the budget of {budget_ns / SECOND:g} s; it is being released",
     )
@@ -135,7 +162,7 @@ def _clean_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) ->
 def refusal_error(refusal: CloseReason | None) -> TicketError:
     """Build the error for a cluster that refuses this client at every address."""
     if refusal is None or refusal.kind == AUTH_FAILED:
-        return TicketError(TicketErrorKind.AUTH, f"the cluster rejected the client token ({AUTH_FAILED})")
+        return AuthError(f"the cluster rejected the client token ({AUTH_FAILED})")
     kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 
@@ -144,13 +171,12 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
     outcome, key = request.outcome, escaped(request.key)
     within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
     if outcome == TIMEOUT:
-        return TicketError(
-            TicketErrorKind.TIMEOUT,
+        return LockTimeout(
             f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
         )
     if outcome == BUSY:
         text = f"the server refused the acquire of '{key}': it exceeds a server limit, or the nodes' clocks disagree"
-        return TicketError(TicketErrorKind.BUSY, text)
+        return ServerBusy(text)
     if outcome in (WAIT_OVER, NO_SESSION):
         if request.session is None:
             cause = "no session to a serving leader"
@@ -159,21 +185,15 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
         else:
             cause = "the event loop was too busy to send the request"
         text = f"{cause}{within}; nothing was sent for '{key}'{dispatcher.pool.describe_problems()}"
-        return (
-            TicketError(TicketErrorKind.TIMEOUT, text)
-            if outcome == WAIT_OVER
-            else TicketError(TicketErrorKind.NOT_CONNECTED, text)
-        )
+        return LockTimeout(text) if outcome == WAIT_OVER else NotConnected(text)
     if outcome == NOT_LEADING:
-        return TicketError(
-            TicketErrorKind.NOT_CONNECTED, f"cannot acquire '{key}': the leader is changing; retry shortly"
-        )
+        return NotConnected(f"cannot acquire '{key}': the leader is changing; retry shortly")
     if outcome == REFUSED:
         return refusal_error(dispatcher.pool.refusal)
     if outcome == CLOSED:
-        return TicketError(TicketErrorKind.CLOSED, f"the broker was closed; nothing was sent for '{key}'")
+        return BrokerClosed(f"the broker was closed; nothing was sent for '{key}'")
     assert outcome == UNANSWERED, outcome
     text = (
         f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"
     )
-    return TicketError(TicketErrorKind.INDETERMINATE, text)
+    return Indeterminate(text)

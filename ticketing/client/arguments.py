@@ -40,6 +40,12 @@ def invalid(field: str, value: object, allowed: str, problem: str) -> InvalidInp
     return InvalidInputError(f"{field}: {problem}", field, value, allowed)
 
 
+def check_callback(name: str, callback: object) -> None:
+    """Validate an optional callback."""
+    if callback is not None and not callable(callback):
+        raise invalid(name, callback, "a callable", f"expected a callable, not {type(callback).__name__}")
+
+
 def token_text(token: object) -> str:
     """Validate a client token: any text that UTF-8 can encode."""
     if not isinstance(token, str):
@@ -63,12 +69,12 @@ def fencing_token(token: object) -> int:
 def key_bytes(key: object) -> bytes:
     """Validate a key and return it as UTF-8."""
     if not isinstance(key, str):
-        raise invalid("key", key, KEY_RANGE, f"expected a str, not {type(key).__name__}")
+        raise invalid("key", key, KEY_RANGE, f"expected a str, not {type(key).__name__}: {key!r:.160}")
     try:
         raw = key.encode()
     except UnicodeEncodeError:
         raise invalid(
-            "key", key, KEY_RANGE, f"{key!r} contains a lone surrogate, which UTF-8 cannot encode"
+            "key", key, KEY_RANGE, f"{key[:160]!r} contains a lone surrogate, which UTF-8 cannot encode"
         ) from None
     if 0 < len(raw) <= KEY_BYTES_MAX and b" " not in raw and b"\n" not in raw and b"\r" not in raw:
         return raw

@@ -1,134 +1,95 @@
-"""Extends a ticket by itself while its block runs.
+"""Extend leases while their blocks run.
 
-A timer of the broker's loop, no task. The first extension is asked for when a third of the lease is over, that is at
-end - 2/3 x 0.998 x lease, and so on from each new end. One that was not answered is asked for again after a twelfth
-of the lease, at least 0.1 s. It stops with the ticket (release, `close`, collection), with the broker, at its limit,
-and once the lease is lost: nothing is asked for after that, so nothing is revived.
+A lease is extended when a third of it has passed. Extension stops on release, on loss, at the ticket's time limit
+and when the broker closes. All leases share one timer, so a short block costs no timer and no thread switch.
 """
 
 from __future__ import annotations
 
 import asyncio
-import weakref
-from typing import TYPE_CHECKING
+from functools import partial
 
-from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.futures import post
+from ticketing.client.lease import LeaseState
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import UNANSWERED, Extension
 from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.net.timer import NEVER, DeadlineTimer
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import EXTENDED
 from ticketing.units import MS, SECOND
 
-if TYPE_CHECKING:
-    from ticketing.client.net.dispatcher import Dispatcher
-    from ticketing.client.ticket import Ticket
-
 PAUSE_MIN_NS = 100 * MS
+_SCAN_NS = 20_000
+"""Minimum pause between scans, per lease."""
 
 
 def extend_at_ns(end_ns: int, lease_s: int) -> int:
-    """When the lease that ends at `end_ns` is to be extended: a third of it is over by then."""
+    """Return when a third of the lease has passed."""
     return end_ns - lease_s * SECOND * 998 // 1500
 
 
 def pause_ns(lease_s: int) -> int:
-    """How long after a failure it is tried again; also the longest sleep, as timers may stand still in a suspend."""
+    """Return the pause after a failure. It is also the longest sleep, because timers may stop during suspend."""
     return max(lease_s * SECOND // 12, PAUSE_MIN_NS)
 
 
-class AutoExtension:
-    """One ticket's. Lives on the broker's loop once it is started; a ticket has one at most."""
+class AutoExtender:
+    """Extends a set of leases through one dispatcher. Any thread may call `add` and `discard`."""
 
-    __slots__ = ("__weakref__", "_by_ns", "_cluster", "_errand", "_limit_ns", "_next_ns", "_ticket", "_timer")
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.leases: dict[LeaseState, None] = {}
+        self._dispatcher = dispatcher
+        self._in_flight: dict[LeaseState, Extension] = {}
+        self._timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._scan)
 
-    def __init__(self, limit_ns: int) -> None:
-        """`limit_ns`: nothing is asked for later than that after the start."""
-        self._limit_ns = limit_ns
-        self._by_ns = 0
-        self._next_ns = 0
-        self._ticket: weakref.ref[Ticket] | None = None
-        self._cluster: Dispatcher | None = None
-        self._errand: Extension | None = None
-        self._timer: asyncio.TimerHandle | None = None
+    def add(self, lease: LeaseState, now: int) -> None:
+        """Start extending a lease."""
+        self.leases[lease] = None
+        wake_ns = _next_check_ns(lease, now)
+        if wake_ns < self._timer.at_ns:
+            post(self._dispatcher.loop, self._timer.wake_by, wake_ns)
 
-    def start(self, cluster: Dispatcher, ticket: Ticket) -> None:
-        """Begins. Entering the block of one ticket again changes nothing."""
-        if self._cluster is not None or cluster.retries.stopped:
+    def discard(self, lease: LeaseState) -> None:
+        """Stop extending a lease, and withdraw an unanswered extension."""
+        self.leases.pop(lease, None)
+        if request := self._in_flight.get(lease):
+            post(self._dispatcher.loop, self._dispatcher.retries.finish, request, UNANSWERED)
+
+    def _scan(self, now: int) -> None:
+        if self._dispatcher.retries.stopped:
             return
-        self._cluster = cluster
-        # Weak: a block that was dropped half-way must not be extended for ever.
-        self._ticket = weakref.ref(ticket)
-        self._by_ns = cluster.clock() + self._limit_ns
-        self._next_ns = extend_at_ns(ticket._end_ns, ticket._lease_s)
-        self._look()
+        earliest = NEVER
+        for lease in list(self.leases):
+            if lease.release_started or lease.is_lost(now) or now >= lease.extend_until_ns:
+                self.leases.pop(lease, None)
+                continue
+            check_ns = _next_check_ns(lease, now)
+            if check_ns <= now:
+                self._extend(lease, now)
+                check_ns = now + pause_ns(lease.lease_s)
+            earliest = min(earliest, check_ns)
+        self._timer.wake_by(max(earliest, now + min(_SCAN_NS * len(self.leases), PAUSE_MIN_NS)))
 
-    def stop(self) -> None:
-        """Asks for nothing more, and withdraws what is asked for. May be called again."""
-        cluster = self._cluster
-        if cluster is None:
+    def _extend(self, lease: LeaseState, now: int) -> None:
+        if lease in self._in_flight:
             return
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        errand, self._errand = self._errand, None
-        if errand is not None:
-            cluster.retries.finish(errand, UNANSWERED)
-
-    def _look(self) -> None:
-        cluster, ticket = self._cluster, self._ticket() if self._ticket is not None else None
-        assert cluster is not None
-        self._timer = None
-        now = cluster.clock()
-        if (
-            ticket is None
-            or cluster.retries.stopped
-            or ticket._asked
-            or ticket._is_lost()
-            or now >= self._by_ns
-        ):
-            self.stop()
-        elif now >= self._next_ns:
-            self._ask(cluster, ticket, now)
-        else:
-            self._sleep(cluster, min(self._next_ns - now, pause_ns(ticket._lease_s)))
-
-    def _sleep(self, cluster: Dispatcher, duration_ns: int) -> None:
-        self._timer = cluster.loop.call_later(duration_ns / SECOND, self._look)
-
-    def _ask(self, cluster: Dispatcher, ticket: Ticket, now: int) -> None:
-        # Not sent again past the end: the answer would be of no use.
-        deadline = min(now + RETRY_NS, ticket._end_ns)
-        errand = Extension(
-            ticket.token, ticket._key, ticket.domain, deadline, ticket._lease_s, self._answered
+        # A response after the lease's end would be useless, so retries stop there.
+        request = self._in_flight[lease] = lease.new_extension(
+            lease.lease_s, min(now + RETRY_NS, lease.end_ns)
         )
-        self._errand = errand
-        if not cluster.retries.add(errand):
-            self._failed(cluster, ticket, now)
+        request.wait(self._dispatcher.loop).add_done_callback(partial(self._finished, lease))
+        if not self._dispatcher.retries.add(request):
+            request.resolve(UNANSWERED)
 
-    def _answered(self, errand: Retryable, outcome: int) -> None:
-        if self._errand is not errand:
-            return  # withdrawn
-        assert isinstance(errand, Extension)
-        cluster, ticket = self._cluster, self._ticket() if self._ticket is not None else None
-        assert cluster is not None
-        self._errand = None
-        if ticket is None:
-            self.stop()
-            return
-        ticket._take_extension(errand, outcome)
-        if outcome == EXTENDED:
-            self._next_ns = extend_at_ns(ticket._end_ns, ticket._lease_s)
-            self._look()
-        elif outcome == UNANSWERED:
-            self._failed(cluster, ticket, cluster.clock())
-        else:
-            self.stop()
+    def _finished(self, lease: LeaseState, outcome: asyncio.Future[int]) -> None:
+        del self._in_flight[lease]
+        if outcome.result() == UNANSWERED and not (lease.release_started or self._dispatcher.retries.stopped):
+            lease.next_extension_ns = self._dispatcher.clock() + pause_ns(lease.lease_s)
+            self._dispatcher.settings.logger.warning(
+                "cannot extend the lease of '%s'; %.1f s are left", escaped(lease.key), lease.remaining_s()
+            )
 
-    def _failed(self, cluster: Dispatcher, ticket: Ticket, now: int) -> None:
-        self._errand = None
-        cluster.settings.logger.warning(
-            "the lease of '%s' could not be extended; %.1f s are left",
-            escaped(ticket._key),
-            ticket.conservative_remaining(),
-        )
-        self._next_ns = now + pause_ns(ticket._lease_s)
-        self._look()
+
+def _next_check_ns(lease: LeaseState, now: int) -> int:
+    due_ns = max(extend_at_ns(lease.end_ns, lease.lease_s), lease.next_extension_ns)
+    return min(due_ns, now + pause_ns(lease.lease_s))

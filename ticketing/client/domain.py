@@ -10,7 +10,10 @@ import time
 from collections.abc import Callable
 from enum import Enum
 
+from ticketing.client.threads import GlobalLock
 from ticketing.protocol.handshake import Banner
+
+_switching = GlobalLock()
 
 AHEAD_MAX_S = 60 * 86_400
 """Refuse a first token dated further ahead than this. Each bootstrap adds at most 12 days."""
@@ -30,7 +33,7 @@ class Verdict(Enum):
 
 
 class DomainTracker:
-    """The domain that a broker follows."""
+    """The domain that a broker follows. Any thread may use it."""
 
     def __init__(self, allow_ahead: bool = False) -> None:
         self.current: str | None = None
@@ -52,6 +55,14 @@ class DomainTracker:
 
         Legacy servers report no domain. They count as current until some node reports one.
         """
+        with _switching:
+            verdict = self._observe(banner)
+        if verdict is Verdict.NEWER:
+            for listener in list(self.listeners):
+                listener()
+        return verdict
+
+    def _observe(self, banner: Banner) -> Verdict:
         domain = banner.domain
         if domain is None:
             return Verdict.CURRENT if self.current is None else Verdict.OLDER
@@ -75,7 +86,4 @@ class DomainTracker:
         self.current = domain
         self._first_token = first_token
         self._standalone = banner.standalone
-        if verdict is Verdict.NEWER:
-            for listener in list(self.listeners):
-                listener()
         return verdict

@@ -32,6 +32,8 @@ class TicketErrorKind(StrEnum):
     """Not sent: there is no session to a serving leader."""
     CLOSED = "closed"
     """Not sent: the broker is closed, or the ticket belongs to the parent process."""
+    LEASE_LOST = "lease_lost"
+    """The lease was lost inside a `broker.lock()` block."""
 
 
 class TicketError(Exception):
@@ -45,6 +47,62 @@ class TicketError(Exception):
 
     def __str__(self) -> str:
         return self.message
+
+
+class _FixedKindError(TicketError):
+    """An error whose class determines its kind."""
+
+    def __init__(self, *args: str) -> None:
+        # The message comes last, because pickle and Celery pass `args`, which starts with the kind.
+        super().__init__(self.kind, args[-1] if args else self.kind.value)
+
+
+class LockTimeout(_FixedKindError):  # noqa: N818
+    """The key was not granted within the wait."""
+
+    kind = TicketErrorKind.TIMEOUT
+
+
+class ServerBusy(_FixedKindError):  # noqa: N818
+    """The server refused the request because of a limit or a failed clock check."""
+
+    kind = TicketErrorKind.BUSY
+
+
+class Indeterminate(_FixedKindError):  # noqa: N818
+    """The request got no response, so a grant may exist. Do not enter the critical section."""
+
+    kind = TicketErrorKind.INDETERMINATE
+
+
+class InsufficientLease(_FixedKindError):  # noqa: N818
+    """The grant had less time left than `min_work_budget`."""
+
+    kind = TicketErrorKind.INSUFFICIENT_LEASE
+
+
+class AuthError(_FixedKindError):
+    """The cluster rejected the client token."""
+
+    kind = TicketErrorKind.AUTH
+
+
+class NotConnected(_FixedKindError):  # noqa: N818
+    """A try-acquire found no serving leader."""
+
+    kind = TicketErrorKind.NOT_CONNECTED
+
+
+class BrokerClosed(_FixedKindError):  # noqa: N818
+    """The broker is closed, or the ticket belongs to the parent process."""
+
+    kind = TicketErrorKind.CLOSED
+
+
+class LeaseLost(_FixedKindError):  # noqa: N818
+    """The lease was lost inside a `broker.lock()` block, so another client may have held the key."""
+
+    kind = TicketErrorKind.LEASE_LOST
 
 
 class InvalidInputError(TicketError):

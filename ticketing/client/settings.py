@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import ssl
@@ -10,7 +9,7 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ticketing.client.telemetry import EventEmitter
+from ticketing.client.telemetry import ClientLogger, EventEmitter
 from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text
 
@@ -20,10 +19,11 @@ class Settings:
     """Options shared by all of a broker's connections."""
 
     addresses: tuple[str, ...]
-    token: str = field(repr=False)
+    tokens: tuple[str, ...] = field(repr=False)
+    """Spellings of the client token, in the order in which they are tried."""
     tls: ssl.SSLContext | None
     name: str
-    logger: logging.Logger
+    logger: ClientLogger
     clock: Clock
     events: EventEmitter | None
 

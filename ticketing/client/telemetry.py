@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 from collections.abc import Callable
 from enum import StrEnum
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from ticketing.client.errors import TicketError
+from ticketing.client.threads import GlobalLock, call_application
+
+_counting = GlobalLock()
 
 
 class EventKind(StrEnum):
@@ -47,6 +50,14 @@ class Event(NamedTuple):
 OnEvent = Callable[[Event], object]
 
 
+class ClientLogger(logging.LoggerAdapter[logging.Logger]):
+    """A logger that the background thread can use even if gevent or eventlet has patched the handlers' locks."""
+
+    def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
+        """Pass a record to the application's logger."""
+        call_application(partial(self.logger.log, level, msg, *args, **kwargs))
+
+
 class EventEmitter:
     """Calls the application's callback and contains its exceptions."""
 
@@ -59,8 +70,11 @@ class EventEmitter:
 
     def emit(self, kind: EventKind, key: bytes, detail: str = "", nanoseconds: int = 0) -> None:
         """Report one event."""
+        call_application(partial(self._deliver, Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9)))
+
+    def _deliver(self, event: Event) -> None:
         try:
-            self._callback(Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9))
+            self._callback(event)
         except Exception as error:
             level = logging.DEBUG if self._warned else logging.WARNING
             self._warned = True
@@ -99,11 +113,10 @@ class Counters:
         """Total seconds waited, including failed acquires."""
         self.held_s = 0.0
         """Total seconds of finished holds."""
-        self._lock = threading.Lock()
 
     def __call__(self, event: Event) -> None:
         """Count one event."""
-        with self._lock:
+        with _counting:
             self._count(event)
 
     def _count(self, event: Event) -> None:

@@ -1,4 +1,4 @@
-"""What a caller holds: one grant, with its fencing token, its conservative end and its way back."""
+"""The application's handle for a granted lock."""
 
 from __future__ import annotations
 
@@ -8,390 +8,249 @@ import warnings
 from collections.abc import Generator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from ticketing.client import arguments
 from ticketing.client.arguments import Seconds
-from ticketing.client.auto_extend import AutoExtension
-from ticketing.client.errors import TicketError, TicketErrorKind
-from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
-from ticketing.client.net.retries import RETRY_NS, expired_by_ns
-from ticketing.client.telemetry import EventKind
-from ticketing.clock import Clock
+from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
+from ticketing.client.futures import post, running_loop
+from ticketing.client.lease import LeaseState
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import UNANSWERED, Retryable
+from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.runtime import Runtime
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import EXTENDED, NOT_HELD, RELEASE, RELEASED
+from ticketing.protocol.frames import EXTENDED
 from ticketing.units import SECOND
-
-if TYPE_CHECKING:
-    from ticketing.client.broker import TicketBroker
-    from ticketing.client.net.dispatcher import Dispatcher
-
-_LOOK_S = 1.0
-"""The loop's timers may stand still while the machine is suspended; the elapsed clock is asked this often."""
 
 
 class Lost:
-    """Whether a ticket's lease is over, or cannot be proved to go on. True or false, and awaitable.
+    """Whether a ticket's lease is over or cannot be proved valid. Use it as a boolean, or await it.
 
-    It becomes true when the server said that the token holds nothing, when its domain is over, or at the
-    conservative end; without any network. Awaiting it returns True then, and False once the ticket was released.
+    It becomes true when the server reports that the token holds nothing, when the domain is replaced, or when
+    `conservative_remaining()` runs out. Checking it needs no network.
     """
 
-    __slots__ = ("_ticket",)
+    __slots__ = ("_lease", "_runtime", "_ticket")
 
-    def __init__(self, ticket: Ticket) -> None:
-        self._ticket = ticket
+    def __init__(self, ticket: Ticket, runtime: Runtime, lease: LeaseState) -> None:
+        self._ticket = ticket  # prevents the release on garbage collection
+        self._runtime = runtime
+        self._lease = lease
 
     def __bool__(self) -> bool:
-        return self._ticket._is_lost()
+        return self._lease.is_lost()
 
     def __repr__(self) -> str:
         return f"<lost: {bool(self)}>"
 
     def is_set(self) -> bool:
-        """The same as its truth."""
+        """Return `bool(self)`."""
         return bool(self)
 
     async def wait(self) -> bool:
-        """Returns True once the ticket is lost, False once it was released."""
-        ticket = self._ticket
-        return await ticket._broker._on_its_loop(ticket._wait_lost)
+        """Return True when the lease is lost, or False when the ticket is released."""
+        return await self._lease.wait_lost()
 
     def wait_sync(self) -> bool:
-        """`wait` for a thread without a loop."""
-        ticket = self._ticket
-        return ticket._broker._sync(ticket._wait_lost)
+        """Blocking form of `wait`."""
+        return self._runtime.call_sync(lambda _: self._lease.wait_lost())
 
     def __await__(self) -> Generator[object, None, bool]:
         return self.wait().__await__()
 
 
 class Ticket:
-    """One grant. Made by `TicketBroker.acquire`; a context manager in both worlds.
+    """A granted lock. Any thread or loop of the process that acquired it may use it.
 
-    Leaving the context releases and waits for the answer. An error of the release is raised only where the body
-    raised none; otherwise it is added to the body's error as a note. Where it was acquired with `auto_extend`, the
-    lease is extended from entering the context to the release.
+    Leaving its `with` or `async with` block releases the lock and waits for the response. A failed release is raised,
+    or added as a note if the block raised. With `auto_extend`, the lease is extended while the block runs.
     """
 
     __slots__ = (
         "__weakref__",
-        "_asked",
-        "_auto",
-        "_began_ns",
+        "_block_loop",
         "_broker",
-        "_clock",
-        "_cluster",
-        "_end_ns",
-        "_errand",
-        "_key",
-        "_lease_s",
-        "_longest_s",
-        "_lost",
-        "_lost_waiters",
-        "_release_waiters",
-        "_result",
+        "_extend_ns",
+        "_lease",
+        "_runtime",
         "domain",
         "token",
     )
 
-    def __init__(
-        self,
-        broker: TicketBroker,
-        clock: Clock,
-        key: bytes,
-        token: int,
-        domain: str | None,
-        lease_s: int,
-        end_ns: int,
-        auto: AutoExtension | None = None,
-    ) -> None:
-        self._broker = broker
-        self._clock = clock
-        self._key = key
-        self.token = token
-        """The fencing token: a plain int, larger than every earlier one of this cluster."""
-        self.domain = domain
-        """`<first token>.<16 hex digits>`; None from a published server, which does not say."""
-        self._lease_s = self._longest_s = lease_s
-        self._end_ns = end_ns
-        self._auto = auto
-        self._began_ns = 0
-        """When it was handed out; 0 where nobody is told of its end (any more)."""
-        self._lost = False
-        self._result: bool | None = None
-        self._errand: Retryable | None = None
-        self._release_waiters: list[asyncio.Future[int]] | None = None
-        self._lost_waiters: list[asyncio.Future[None]] | None = None
-        self._asked = False
-        """Whether a release was begun, whatever became of it. Set last: see `__del__`."""
+    def __init__(self, broker: object, runtime: Runtime, lease: LeaseState, extend_ns: int = 0) -> None:
+        self._broker = broker  # an unreferenced broker closes itself
+        self._runtime = runtime
+        self._lease = lease
+        self._extend_ns = extend_ns
+        self._block_loop: asyncio.AbstractEventLoop | None = None
+        self.token = lease.token
+        """The fencing token, larger than every earlier one from this cluster."""
+        self.domain = lease.domain
+        """`<first token>.<16 hex digits>`, or None from a legacy server."""
 
     def __repr__(self) -> str:
-        if self._result is not None:
-            state = "released" if self._result else "was not held any more"
-        else:
+        if self._lease.released is None:
             state = f"{self.conservative_remaining():.3f} s left"
-        return f"<Ticket '{escaped(self._key)}' token={self.token} {state}>"
+        else:
+            state = "released" if self._lease.released else "no longer held"
+        return f"<Ticket '{escaped(self._lease.key)}' token={self.token} {state}>"
+
+    # A real copy would release the lock when it is collected.
+    def __copy__(self) -> Ticket:
+        return self
+
+    def __deepcopy__(self, memo: object) -> Ticket:
+        return self
 
     @property
     def key(self) -> str:
-        """The key that is held."""
-        return self._key.decode()
-
-    def conservative_remaining(self) -> float:
-        """Seconds that are left at least, by a fresh reading of the elapsed clock; 0.0 once released or lost.
-
-        No substitute for fencing: the process may stop right after the reading.
-        """
-        if self._result is not None or self._is_over():
-            return 0.0
-        return max(0, self._end_ns - self._clock()) / SECOND
+        """The locked key."""
+        return self._lease.key.decode()
 
     @property
     def lost(self) -> Lost:
-        """True, or awaited to be true, once the lease is over or cannot be proved to go on."""
-        return Lost(self)
+        """True once the lease is over or cannot be proved valid. Also awaitable."""
+        return Lost(self, self._runtime, self._lease)
 
-    def _is_over(self) -> bool:
-        return self._lost or self._broker._domains.is_over(self.domain)
+    @property
+    def lost_while_held(self) -> bool:
+        """Whether the lease was lost before the release started. Unlike `lost`, this ignores a slow release."""
+        return self._lease.lost_while_held if self._lease.release_started else self._lease.is_lost()
 
-    def _is_lost(self) -> bool:
-        # A ticket that was released in time is not lost by its end.
-        return self._is_over() or (self._result is not True and self._clock() >= self._end_ns)
+    def conservative_remaining(self) -> float:
+        """Return the seconds for which the lease is certainly valid, or 0.0 once it is released or lost.
 
-    async def _wait_lost(self, cluster: Dispatcher) -> bool:
-        while not self._is_lost():
-            if self._result is not None:
-                return False
-            future = cluster.loop.create_future()
-            left_s = (self._end_ns - self._clock()) / SECOND
-            timer = cluster.loop.call_later(min(max(left_s, 0.001), _LOOK_S), _wake, future)
-            wake = partial(_wake, future)
-            self._broker._domains.listeners.add(wake)
-            if self._lost_waiters is None:
-                self._lost_waiters = []
-            self._lost_waiters.append(future)
-            try:
-                await future
-            finally:
-                timer.cancel()
-                self._broker._domains.listeners.discard(wake)
-                if future in (self._lost_waiters or ()):
-                    self._lost_waiters.remove(future)
-        return True
-
-    def _tell_waiters(self) -> None:
-        waiters, self._lost_waiters = self._lost_waiters, None
-        for future in waiters or ():
-            _wake(future)
-
-    # --- release
+        This does not replace fencing: the process can pause right after the call.
+        """
+        return self._lease.remaining_s()
 
     async def release(self) -> bool:
-        """Gives the key back. True: released. False: it was not held any more when the server looked.
+        """Release the lock. Concurrent calls share one request, and later calls return the same result.
 
-        Tried again within 5 s from the first call, which calls made meanwhile share; then `io`, after which, as after
-        a cancelled call, it can be called again. Once answered, every further call returns the same.
+        Returns:
+            True if the server released the key, or False if this ticket no longer held it.
+
+        Raises:
+            TicketError: Kind `io` after 5 s without a response; the call may be repeated. Kind `closed` if the
+                broker is closed.
+
         """
-        if self._result is not None:
-            return self._result
-        cluster = self._broker._cluster
-        if cluster is not None and not cluster.retries.stopped and cluster.loop is asyncio.get_running_loop():
-            return await self._release(cluster)
-        return await self._broker._on_its_loop(self._release)
+        if self._lease.released is None:
+            loop = asyncio.get_running_loop()
+            request = self._start_release(loop)
+            try:
+                await request.wait(loop)
+            except BaseException:
+                self._leave_unattended(request)
+                raise
+        return self._release_result()
 
     def release_sync(self) -> bool:
-        """`release` for a thread without a loop."""
-        if self._result is not None:
-            return self._result
-        return self._broker._sync(self._release)
+        """Blocking form of `release`."""
+        if self._lease.released is None:
+            self._runtime.check_may_block()
+            request = self._start_release(None)
+            try:
+                self._runtime.call_sync(partial(_outcome, request))
+            except BrokerClosed:
+                pass  # closing has resolved the request
+            except BaseException:
+                self._leave_unattended(request)
+                raise
+        return self._release_result()
 
     def close(self) -> None:
-        """Queues the release and does not wait for it. Does nothing where it was released or is being released."""
-        if self._result is None:
-            self._broker._post(self._close)
+        """Start the release without waiting for it. Does nothing in a forked child."""
+        if self._lease.released is None and not self._runtime.inherited:
+            self._release_in_background(defer=False)
 
-    async def _release(self, cluster: Dispatcher) -> bool:
-        if self._result is not None:
-            return self._result
+    def _release_in_background(self, *, defer: bool) -> None:
         try:
-            return self._released(await self._begin_release(cluster))
-        except asyncio.CancelledError:
-            if self._result is None:  # nobody hears any more whether it was answered, or that it was not
-                until_ns = expired_by_ns(self._clock(), self._longest_s)
-                if self._errand is not None:
-                    self._errand.expired_by_ns = until_ns
-                else:
-                    cluster.retries.mark_unsettled(until_ns)
-            raise
-
-    def _released(self, outcome: int) -> bool:
-        if outcome == UNANSWERED:
-            seconds = RETRY_NS // SECOND
-            raise TicketError(
-                TicketErrorKind.IO,
-                f"no answer to the release of '{escaped(self._key)}' within {seconds} s: "
-                "it may be held until its lease ends, and can be released again",
-            )
-        return outcome == RELEASED
-
-    def _begin_release(self, cluster: Dispatcher, expired_by_ns: int = 0) -> asyncio.Future[int]:
-        """Sees to it that a release is under way, and returns what its outcome will be told to. `expired_by_ns`: where
-        nobody waits for that.
-        """
-        future: asyncio.Future[int] = cluster.loop.create_future()
-        waiters = self._release_waiters or []
-        # Of a loop that was closed while it waited there is nobody left to be told.
-        self._release_waiters = [waiter for waiter in waiters if not waiter.get_loop().is_closed()]
-        self._release_waiters.append(future)
-        if self._errand is not None and self._cluster is cluster:
-            self._errand.expired_by_ns = max(self._errand.expired_by_ns, expired_by_ns)
-            return future
-        if self._auto is not None:
-            self._auto.stop()
-        now = cluster.recent_ns()
-        deadline = now + RETRY_NS
-        errand = Retryable(
-            RELEASE, self.token, self._key, self.domain, deadline, expired_by_ns, self._release_answered
-        )
-        self._errand = errand
-        self._cluster: Dispatcher = cluster
-        self._asked = True
-        if not cluster.retries.add(errand, now):
-            self._errand = self._release_waiters = None
-            self._tell_end(UNANSWERED)
-            if cluster.retries.stopped:
-                text = f"the broker was closed; '{escaped(self._key)}' may be held until its lease ends"
-                raise TicketError(TicketErrorKind.CLOSED, text)
-            raise TicketError(
-                TicketErrorKind.IO,
-                f"too many releases are under way; '{escaped(self._key)}' may be held until its lease ends",
-            )
-        return future
-
-    def _close(self, cluster: Dispatcher) -> None:
-        if self._result is not None:
-            return
-        try:
-            self._begin_release(cluster, expired_by_ns(self._clock(), self._longest_s))
+            self._leave_unattended(self._start_release(running_loop(), defer=defer))
         except TicketError as error:
-            cluster.settings.logger.warning("%s", error)
+            self._runtime.shared.retries.mark_unsettled(self._lease.expired_by_ns())
+            post(self._runtime.shared.loop, self._runtime.settings.logger.warning, "%s", str(error))
 
-    def _release_answered(self, errand: Retryable, outcome: int) -> None:
-        if self._errand is errand:
-            self._errand = None
-        if outcome == RELEASED:
-            self._result = True
-        elif outcome == NOT_HELD:
-            self._result = False
-            self._lost = True
-        if self._began_ns:
-            self._tell_end(outcome)
-        waiters, self._release_waiters = self._release_waiters, None
-        for future in waiters or ():
-            if not future.done():
-                future.set_result(outcome)
-        if outcome != UNANSWERED and self._lost_waiters is not None:
-            self._tell_waiters()
+    def _start_release(self, loop: asyncio.AbstractEventLoop | None, *, defer: bool = False) -> Retryable:
+        """Queue a release, or return the one in progress. Finalizers `defer`, as they may interrupt the dispatcher."""
+        lease, runtime = self._lease, self._runtime
+        direct = runtime.direct(loop)
+        if direct is None:
+            runtime.check_process()
+        now = runtime.settings.clock()
+        request = lease.new_release(now)
+        # No call separates the check from the assignment, so another thread cannot run between them.
+        if (current := lease.release) is not None:
+            return current
+        lease.release = request
+        if lease.extend_until_ns:
+            runtime.stop_extending(lease)
+        retries = (direct or runtime.shared).retries
+        if retries.add(request, now) if direct and not defer else retries.add_threadsafe(request):
+            return request
+        if defer:
+            post(runtime.shared.loop, request.resolve, UNANSWERED)
+        else:
+            request.resolve(UNANSWERED)
+        consequence = f"'{escaped(lease.key)}' may be held until its lease expires"
+        if retries.stopped:
+            raise BrokerClosed(f"the broker is closed; {consequence}")
+        raise TicketError(TicketErrorKind.IO, f"too many releases are in progress; {consequence}")
 
-    def _tell_end(self, outcome: int) -> None:
-        """Once a ticket, if at all: a release may be repeated."""
-        began_ns, self._began_ns = self._began_ns, 0
-        events = self._broker._settings.events
-        if began_ns and events is not None:
-            events.emit(EventKind.ENDED, self._key, _OUTCOMES[outcome], self._clock() - began_ns)
+    def _leave_unattended(self, request: Retryable) -> None:
+        """No caller will see this release fail, so `TicketBroker.settled` must account for it."""
+        request.expired_by_ns = self._lease.expired_by_ns()
+        if request.outcome == UNANSWERED:
+            self._runtime.shared.retries.mark_unsettled(request.expired_by_ns)
 
-    # --- extension
+    def _release_result(self) -> bool:
+        if self._lease.released is None:
+            raise TicketError(
+                TicketErrorKind.IO,
+                f"no response to the release of '{escaped(self._lease.key)}' within {RETRY_NS // SECOND} s; "
+                "release it again, or it may be held until its lease expires",
+            )
+        return self._lease.released
 
     async def extend(self, lease: Seconds | None = None) -> bool:
-        """Has the lease counted anew: `lease` seconds, by default as many as before; never fewer than were left.
+        """Restart the lease. This never shortens it and never revives a lost ticket.
 
-        True: extended. False: nothing is held any more, and `lost` is true. `io` where no answer came within 5 s: the
-        conservative end is as before. A lost ticket is never revived; one that is being released cannot be extended.
+        Args:
+            lease: The new length, 1 to 250 s. Defaults to the current length.
+
+        Returns:
+            True if the lease was extended, or False if it is lost.
+
+        Raises:
+            TicketError: Kind `io` after 5 s without a response; the old lease still applies. Kind `invalid_input`
+                if the ticket is released.
+
         """
-        lease_s = self._extension(lease)
-        return await self._broker._on_its_loop(partial(self._extend, lease_s=lease_s))
+        return await self._runtime.call(partial(self._extend, lease))
 
     def extend_sync(self, lease: Seconds | None = None) -> bool:
-        """`extend` for a thread without a loop."""
-        lease_s = self._extension(lease)
-        return self._broker._sync(partial(self._extend, lease_s=lease_s))
+        """Blocking form of `extend`."""
+        return self._runtime.call_sync(partial(self._extend, lease))
 
-    def _extension(self, lease: Seconds | None) -> int:
-        return self._lease_s if lease is None else arguments.lease_seconds(lease)
-
-    async def _extend(self, cluster: Dispatcher, lease_s: int) -> bool:
-        if self._result is not None or self._errand is not None:
-            raise TicketError(
-                TicketErrorKind.INVALID_INPUT, f"the ticket for '{escaped(self._key)}' is released"
-            )
-        if self._is_lost():
+    async def _extend(self, length: Seconds | None, dispatcher: Dispatcher) -> bool:
+        lease = self._lease
+        lease_s = lease.lease_s if length is None else arguments.lease_seconds(length)
+        failed = f"cannot extend '{escaped(lease.key)}'"
+        if lease.release is not None or lease.released is not None:
+            raise TicketError(TicketErrorKind.INVALID_INPUT, f"{failed}: the ticket is released")
+        if lease.is_lost():
             return False
-        self._longest_s = max(self._longest_s, lease_s)
-        future: asyncio.Future[int] = cluster.loop.create_future()
-        errand = Extension(
-            self.token,
-            self._key,
-            self.domain,
-            self._clock() + RETRY_NS,
-            lease_s,
-            partial(self._extension_answered, future),
-        )
-        if not cluster.retries.add(errand):
-            raise TicketError(TicketErrorKind.IO, "too many releases and extensions are under way")
-        outcome = await future
+        request = lease.new_extension(lease_s, dispatcher.clock() + RETRY_NS)
+        if not dispatcher.retries.add(request):
+            raise TicketError(TicketErrorKind.IO, f"{failed}: too many requests are in progress")
+        outcome = await request.wait(dispatcher.loop)
         if outcome == UNANSWERED:
-            raise TicketError(
-                TicketErrorKind.IO,
-                f"no answer to the extension of '{escaped(self._key)}': its lease may end as it was",
-            )
-        return outcome == EXTENDED and not self._is_lost()
-
-    def _extension_answered(self, future: asyncio.Future[int], errand: Retryable, outcome: int) -> None:
-        # Done here and not by the caller, who may have been cancelled.
-        assert isinstance(errand, Extension)
-        self._take_extension(errand, outcome)
-        if not future.done():
-            future.set_result(outcome)
-
-    def _take_extension(self, errand: Extension, outcome: int) -> None:
-        if self._is_lost():
-            # The end was seen, or could have been: an answer that comes later revives nothing.
-            self._lost = True
-            self._tell_waiters()
-        elif outcome == EXTENDED:
-            # The server never shortens: it takes the greater of the two leases.
-            self._lease_s = max(self._lease_s, errand.lease)
-            self._end_ns = max(self._end_ns, errand.start_ns + self._lease_s * SECOND * 998 // 1000)
-        elif outcome == NOT_HELD:
-            self._lost = True
-            self._tell_waiters()
-        events = self._broker._settings.events
-        if events is not None:
-            events.emit(EventKind.EXTENDED, self._key, _OUTCOMES[outcome])
-
-    def _begin_auto(self, cluster: Dispatcher) -> None:
-        if self._auto is not None and not self._asked:
-            self._auto.start(cluster, self)
-
-    # --- contexts and the end
-
-    async def __aenter__(self) -> Ticket:
-        if self._auto is not None:
-            self._broker._post(self._begin_auto)
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            await self.release()
-        except TicketError as failure:
-            _prefer(error, failure)
+            raise TicketError(TicketErrorKind.IO, f"{failed}: no response; the old lease still applies")
+        return outcome == EXTENDED and not lease.is_lost()
 
     def __enter__(self) -> Ticket:
-        if self._auto is not None:
-            self._broker._post(self._begin_auto)
+        if self._extend_ns and not self._lease.extend_until_ns:
+            self._runtime.start_extending(self._lease, self._extend_ns)
         return self
 
     def __exit__(
@@ -400,42 +259,55 @@ class Ticket:
         try:
             self.release_sync()
         except TicketError as failure:
-            _prefer(error, failure)
+            self._release_failed(error, failure)
+        finally:
+            self._finish_block()
 
-    def __del__(self) -> None:
-        # An instance whose __init__ did not come to its end lacks the last of its attributes. Once a release was
-        # begun, its outcome was told to whoever asked for it.
+    async def __aenter__(self) -> Ticket:
+        self._block_loop = running_loop()
+        return self.__enter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         try:
-            if self._asked:
-                return
-        except AttributeError:
-            return
-        if sys.is_finalizing():
-            return
-        if not self._broker._collected(self._key, self.token, self.domain, self._began_ns, self._auto):
-            return
-        if self._clock() < self._end_ns and not self._lost:
-            warnings.warn(
-                f"{self!r} was never released; it is now", ResourceWarning, source=self, stacklevel=2
+            # A coroutine that is collected after its loop was closed cannot await.
+            if kind is not GeneratorExit or running_loop() is self._block_loop:
+                await self.release()
+        except TicketError as failure:
+            self._release_failed(error, failure)
+        finally:
+            self._finish_block()
+
+    def _release_failed(self, error: BaseException | None, failure: TicketError) -> None:
+        if self._runtime.inherited:
+            return  # a forked child leaves the block, and the parent keeps the lock
+        if error is None:
+            raise failure
+        error.add_note(f"the lock could not be released: {failure}")
+
+    def _finish_block(self) -> None:
+        if not self._lease.release_started and not self._runtime.inherited:
+            self._release_in_background(defer=True)
+        if self._lease.lost_while_held:
+            self._runtime.settings.logger.warning(
+                "the lease of '%s' (token %d) was lost inside its block", escaped(self._lease.key), self.token
             )
 
-
-_OUTCOMES = {
-    RELEASED: "released",
-    NOT_HELD: "not_held",
-    EXTENDED: "extended",
-    UNANSWERED: "unanswered",
-}
-"""As they are told to the event callback."""
-
-
-def _prefer(error: BaseException | None, failure: TicketError) -> None:
-    """Raises the failure of a release unless the body has an error of its own."""
-    if error is None:
-        raise failure
-    error.add_note(f"the lock could not be released: {failure}")
+    def __del__(self) -> None:
+        # The attribute is missing if a signal interrupted `__init__`.
+        lease = getattr(self, "_lease", None)
+        if lease is None or lease.release_started or sys.is_finalizing():
+            return
+        runtime = self._runtime
+        if runtime.inherited or runtime.shared.retries.stopped:
+            return
+        post((runtime.direct(running_loop()) or runtime.shared).loop, lease.report_end, "collected")
+        message = f"{self!r} was never released; releasing it now"
+        self._release_in_background(defer=True)
+        if not lease.lost_while_held:
+            warnings.warn(message, ResourceWarning, source=self, stacklevel=2)
 
 
-def _wake(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
+async def _outcome(request: Retryable, dispatcher: Dispatcher) -> int:
+    return await request.wait(dispatcher.loop)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import _socket
 import asyncio
+import contextlib
 import logging
 import os
 import random
@@ -14,12 +16,15 @@ from ticketing.client.net.resolver import Resolver, SocketAddress
 from ticketing.client.net.session import STEP_NS, CloseReason, Session
 from ticketing.client.settings import Settings
 from ticketing.protocol.fields import split_address
+from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.units import SECOND
 
 BACKOFF_MIN_S = 0.1
 BACKOFF_MAX_S = 3.2
 SHORT_SESSION_NS = SECOND
 """A shorter session does not reset the back-off."""
+REDIAL = "redial"
+"""A session that is closed with this kind is replaced at once."""
 _STEP_S = STEP_NS / SECOND
 
 
@@ -56,11 +61,15 @@ class Connection:
         settings: Settings,
         address: str,
         number: int,
-        new_session: Callable[[str], Session],
+        new_session: Callable[[str, str], Session],
         on_down: Callable[[Connection], None],
     ) -> None:
         """`on_down` is called after each failed attempt and each closed session."""
         self.address = address
+        self.node = address
+        """The node that the latest session reached."""
+        self.attempted = False
+        """The first attempt has succeeded or failed."""
         self.configured = address in settings.addresses
         self.session: Session | None = None
         self.error: CloseReason | None = None
@@ -75,9 +84,17 @@ class Connection:
         self._resolver = Resolver(self._host, port)
         self._backoff = Backoff()
         self._rotation = number
+        self._spelling = 0
         self._socket: socket.socket | None = None
         self._pending: asyncio.Task[Session] | asyncio.TimerHandle | None = None
         self._established = self._stopped = False
+
+    @property
+    def is_indirect(self) -> bool:
+        """Whether a configured address has a session to a node with another address, as behind a load balancer."""
+        return (
+            self.configured and self.session is not None and self.session.open and self.node != self.address
+        )
 
     def dial(self) -> None:
         """Start an attempt."""
@@ -85,9 +102,10 @@ class Connection:
             self._pending = self._loop.create_task(self._open_session(), name=f"ticketing {self.address}")
             self._pending.add_done_callback(self._dialled)
 
-    def mark_established(self) -> None:
+    def mark_established(self, node: str) -> None:
         """Record that the pool accepted the session."""
-        self._established = True
+        self._established = self.attempted = True
+        self.node = node
         self.error = None
 
     def stop(self) -> list[asyncio.Future[Session] | asyncio.Future[None]]:
@@ -101,11 +119,12 @@ class Connection:
         return [future for future in closing if isinstance(future, asyncio.Future)]
 
     def drop_socket(self) -> None:
-        """Close this process's descriptor without using the loop or sending anything."""
+        """Give up this process's reference to the socket without using the loop or sending anything."""
         self._stopped = True
-        # Detach it, so that the socket object cannot close the number again after it is reused.
-        if self._socket is not None and (descriptor := self._socket.detach()) >= 0:
-            os.close(descriptor)
+        if self._socket is not None and (descriptor := self._socket.fileno()) >= 0:
+            # The transport still knows this descriptor, so its number must not be reused.
+            with contextlib.suppress(OSError), contextlib.closing(_socket.socket()) as unconnected:
+                os.dup2(unconnected.fileno(), descriptor, inheritable=False)
 
     def _dialled(self, task: asyncio.Task[Session]) -> None:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
@@ -122,7 +141,14 @@ class Connection:
         self.failures = 0 if self._established else self.failures + 1
         self._established = False
         self.session = self._socket = None
+        if reason.kind == AUTH_FAILED:
+            self._spelling = (self._spelling + 1) % len(self._settings.tokens)
+        if reason.kind == REDIAL or (reason.kind == AUTH_FAILED and self._spelling):
+            self.failures = 0
+            self.dial()
+            return
         self.error = reason
+        self.attempted = True
         pause = self._backoff.pause_s()
         level = logging.WARNING if self.failures <= 1 else logging.INFO
         self._settings.logger.log(level, "%s: %s; next try in %.1f s", self.address, reason.detail, pause)
@@ -131,7 +157,7 @@ class Connection:
 
     async def _open_session(self) -> Session:
         sock = await self._connect_any()
-        session = self.session = self._new_session(self.address)
+        session = self.session = self._new_session(self.address, self._settings.tokens[self._spelling])
         tls = self._settings.tls
         try:
             async with asyncio.timeout(_STEP_S):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
 
 from ticketing.client.domain import DomainTracker
 from ticketing.client.net.pool import ConnectionPool
@@ -38,6 +37,7 @@ class Dispatcher:
     def __init__(self, loop: asyncio.AbstractEventLoop, settings: Settings, domains: DomainTracker) -> None:
         self.loop = loop
         self.settings = settings
+        self.domains = domains
         self.clock = settings.clock
         self.pool = ConnectionPool(loop, settings, domains, self._new_session, self._pool_changed)
         self.retries = RetryQueue(loop, self.clock, domains, self.pool)
@@ -47,23 +47,10 @@ class Dispatcher:
         """Acquires are refused. Releases and extensions work until `retries` stops."""
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
         self._changed = asyncio.Event()
+        self._starting = True
 
-    def start(self) -> None:
-        """Connect, and close when the loop shuts down. Must be called on the loop."""
-        self._shutdown_hook = self._close_with_loop()
-        with contextlib.suppress(StopIteration):
-            self._shutdown_hook.__anext__().send(None)  # registers the generator with the loop
-        self.pool.start()
-
-    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
-        """`asyncio.run` finalizes async generators after all tasks, so their last releases are included."""
-        try:
-            yield
-        finally:
-            await self.close(0)
-
-    def _new_session(self, address: str) -> Session:
-        return Session(self.loop, self.settings, address, self.pool, self, self.retries)
+    def _new_session(self, address: str, token: str) -> Session:
+        return Session(self.loop, self.settings, address, token, self.pool, self, self.retries)
 
     def recent_ns(self) -> int:
         """Return a clock reading from this loop iteration, which is cheaper than a new one."""
@@ -80,9 +67,10 @@ class Dispatcher:
             session.submit(request, now)
         elif pool.refusal is not None:
             request.settle(REFUSED)
-        elif request.wait_end_ns:
+        elif request.wait_end_ns or pool.starting:
             self.waiting[request] = None
-            self._timer.wake_by(request.wait_end_ns)
+            self._timer.wake_by(request.wait_end_ns or NEVER)
+            pool.start()
         else:
             request.settle(NO_SESSION)
 
@@ -108,7 +96,9 @@ class Dispatcher:
         cancel = self.cancel_for(request)
         if not request.session.extended:
             self.retries.mark_unsettled(cancel.expired_by_ns)  # legacy servers have no cancel
-        elif not self.retries.add(cancel, send=send):
+            return cancel
+        request.cancel = cancel
+        if not self.retries.add(cancel, send=send):
             self.settings.logger.warning("cannot queue a cancel; the key may be held until its lease expires")
         return cancel
 
@@ -134,7 +124,8 @@ class Dispatcher:
 
     def _pool_changed(self) -> None:
         self._changed.set()
-        if self.closing or self.pool.sessions or self.pool.refusal:
+        was_starting, self._starting = self._starting, self.pool.starting
+        if self.closing or self.pool.sessions or self.pool.refusal or was_starting:
             waiting, self.waiting = self.waiting, {}
             for request in waiting:
                 self.submit(request)
@@ -143,6 +134,8 @@ class Dispatcher:
     def _expire(self, now: int) -> None:
         earliest = NEVER
         for request in list(self.waiting):
+            if not request.wait_end_ns:
+                continue  # a try-acquire waits until the pool has started
             if now >= request.wait_end_ns:
                 del self.waiting[request]
                 request.settle(WAIT_OVER)
@@ -158,6 +151,7 @@ class Dispatcher:
 
     async def wait_ready(self, timeout_ns: int) -> bool:
         """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
+        self.pool.start()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_ns / SECOND):
                 while not (self.pool.is_ready or self.token_refused or self.closing):

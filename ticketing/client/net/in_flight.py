@@ -48,6 +48,12 @@ class InFlight:
         """Whether the server still owes a response, even to an abandoned request."""
         return bool(self._open or self._extensions or self._ignored)
 
+    @property
+    def has_open_requests(self) -> bool:
+        """Whether a request that is still wanted has no response."""
+        extensions = (extension for attempts in self._extensions.values() for extension, _, _ in attempts)
+        return bool(self._open) or any(extension.session is not None for extension in extensions)
+
     def register(self, request: Retryable, now: int) -> bool:
         """Register an attempt. Return False if it must not be written because an equivalent one is in flight."""
         if isinstance(request, Extension):

@@ -11,14 +11,18 @@ from typing import Any
 
 from ticketing.client.domain import DomainTracker, Verdict
 from ticketing.client.net.connection import Connection
+from ticketing.client.net.redial import Redialer
 from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, CloseReason, Session
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import EventKind
 from ticketing.client.tls import verified
-from ticketing.protocol.fields import address_problem
+from ticketing.inputs.addresses import is_loopback
+from ticketing.protocol.fields import address_problem, split_address
 from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.protocol.handshake import PROTOCOL
 
+STARTUP_S = 3.0
+"""How long a try-acquire may wait for the pool's first connection to the leader."""
 HINTED_MAX = 8
 """Limit on connections to addresses that come from leader hints instead of the configuration."""
 HINTED_FAILURES_MAX = 5
@@ -33,7 +37,7 @@ class ConnectionPool:
         loop: asyncio.AbstractEventLoop,
         settings: Settings,
         domains: DomainTracker,
-        new_session: Callable[[str], Session],
+        new_session: Callable[[str, str], Session],
         on_change: Callable[[], None],
     ) -> None:
         """`on_change` is called whenever the usable sessions, the refusal or the domain may have changed."""
@@ -43,6 +47,10 @@ class ConnectionPool:
         self.leader: str | None = None
         """The address in the latest leader hint."""
         self.leader_session: Session | None = None
+        self.starting = True
+        """The first search for the leader has not finished."""
+        self._startup_timer: asyncio.TimerHandle | None = None
+        self._redialer = Redialer(loop, self.connections)
         self._loop = loop
         self._settings = settings
         self._domains = domains
@@ -57,6 +65,7 @@ class ConnectionPool:
         """Dial the configured addresses, unless that has been done."""
         if self.connections or self._stopped:
             return
+        self._startup_timer = self._loop.call_later(STARTUP_S, self._end_startup)
         addresses = self._settings.addresses
         # A single address gets a spare connection, because one socket can fail unnoticed.
         for address in addresses * 2 if len(addresses) == 1 else addresses:
@@ -65,7 +74,16 @@ class ConnectionPool:
     def stop(self) -> list[asyncio.Future[Any]]:
         """Close all connections. The returned futures complete when the sockets are closed."""
         self._stopped = True
+        self._redialer.stop()
+        if self._startup_timer is not None:
+            self._startup_timer.cancel()
         return [future for connection in self.connections for future in connection.stop()]
+
+    def drop_sockets(self) -> None:
+        """Give up the sockets when the loop cannot close them: after a fork, or after the loop was closed."""
+        self._stopped = True
+        for connection in self.connections:
+            connection.drop_socket()
 
     @property
     def is_ready(self) -> bool:
@@ -99,7 +117,13 @@ class ConnectionPool:
     def session_opened(self, session: Session, leader: str | None) -> None:
         """Add a session. Its domain counts only once its node names a serving leader."""
         connection = next(each for each in self.connections if each.session is session)
-        connection.mark_established()
+        if not (
+            connection.configured or verified(self._settings.tls) or session.domain == self._domains.current
+        ):
+            # Behind a tunnel, a hinted loopback port may belong to an unrelated local cluster.
+            session.close(PROTOCOL, "the hinted address belongs to another cluster")
+            return
+        connection.mark_established(session.node)
         self._settings.logger.debug("%s: session open, leader %s", session.address, leader)
         self.sessions.append(session)
         if self._settings.events is not None:
@@ -130,7 +154,7 @@ class ConnectionPool:
                 # A node's claim to lead shortens the other sessions' deadlines, but may itself be stale.
                 other.mark_superseded()
         if not connected:
-            self._follow_hint(address)
+            self._follow_hint(session.address, address)
         self._update()
 
     def leadership_denied(self, session: Session) -> None:
@@ -201,14 +225,16 @@ class ConnectionPool:
             self._disconnect(connection)
         self._update()
 
-    def _follow_hint(self, address: str) -> None:
+    def _follow_hint(self, source: str, address: str) -> None:
         if (
             self._stopped
             or address_problem(address)
             or any(each.address == address for each in self.connections)
         ):
             return
-        if not verified(self._settings.tls):
+        # Without verified TLS a hint could be forged, so it must not lead away from this machine.
+        local = all(is_loopback(split_address(each)[0].lower()) for each in (source, address))
+        if not (local or verified(self._settings.tls)):
             return
         self._settings.logger.info("connecting to the leader at %s, which is not configured", address)
         self._connect(address)
@@ -228,4 +254,15 @@ class ConnectionPool:
         leaders = [session for session in usable if session.role == LEADING]
         self.leader_session = max(leaders, key=lambda session: session.node == self.leader, default=None)
         self._candidates = [session for session in usable if session.role == UNKNOWN]
+        if self.is_ready or self._stopped:
+            self._redialer.stop()
+        else:
+            self._redialer.search(self.leader)
+        all_attempted = self.connections and all(each.attempted for each in self.connections)
+        if self.is_ready or (all_attempted and self.leader is None):
+            self.starting = False
+        self._on_change()
+
+    def _end_startup(self) -> None:
+        self.starting = False
         self._on_change()

@@ -57,6 +57,8 @@ class Acquire:
     read_ns: int
     token: int
     waited_ms: int
+    cancel: Retryable | None = None
+    """Set when the client gives up on a sent request, if the server supports cancels."""
 
     def __init__(self, future: asyncio.Future[int], key: bytes, wait_end_ns: int, lease: int) -> None:
         self.future = future
@@ -106,6 +108,7 @@ class Retryable:
         self.deadline_ns = deadline_ns
         self.expired_by_ns = expired_by_ns
         """When the grant has expired even if this request fails. 0 if a caller is told about the failure."""
+        self.attempts = 0
         self.fatal = False
         """Close the session if the current attempt times out."""
         self.session: Carrier | None = None
@@ -114,6 +117,12 @@ class Retryable:
         self.outcome: int | None = None
         self._on_done = on_done
         self._waiters: list[asyncio.Future[int]] = []
+
+    def copy(self, deadline_ns: int, on_done: Callable[[Retryable, int], None] | None = None) -> Retryable:
+        """Return an unsent duplicate of this release or cancel."""
+        return Retryable(
+            self.opcode, self.ident, self.key, self.domain, deadline_ns, self.expired_by_ns, on_done
+        )
 
     def resolve(self, outcome: int) -> None:
         """Report the outcome to the callback and then to the waiters. The first outcome wins."""

@@ -5,19 +5,22 @@ Lookups run on a daemon thread. The loop's executor would delay interpreter exit
 
 from __future__ import annotations
 
+import _socket
 import asyncio
 import socket
-import threading
+from functools import partial
 from typing import Any
 
 from ticketing.client.futures import complete
+from ticketing.client.threads import start_thread
 
-SocketAddress = tuple[socket.AddressFamily, Any]
+SocketAddress = tuple[int, Any]
 """An address family and the argument for `connect`."""
 
 
 def _look_up(host: str, port: int, flags: int) -> list[SocketAddress]:
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags | socket.AI_NUMERICSERV)
+    # gevent and eventlet replace `socket.getaddrinfo` with versions that need their own thread's scheduler.
+    found = _socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM, 0, flags | socket.AI_NUMERICSERV)
     return [(family, address) for family, _, _, _, address in found]
 
 
@@ -41,9 +44,7 @@ class Resolver:
             raise OSError(f"{self._host!r} is not a valid host name: {error}") from error
         if self._pending is None or self._pending.done():
             future = asyncio.get_running_loop().create_future()
-            threading.Thread(
-                target=self._resolve, args=[future], name="ticketing-resolve", daemon=True
-            ).start()
+            start_thread(partial(self._resolve, future), "ticketing-resolve")
             self._pending = future
         # If this attempt times out, the next one reuses the lookup.
         found = await asyncio.shield(self._pending)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from ticketing.client.domain import DomainTracker
+from ticketing.client.futures import post
 from ticketing.client.net.pool import ConnectionPool
-from ticketing.client.net.requests import UNANSWERED, Retryable
+from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
 from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
 from ticketing.clock import Clock
 from ticketing.protocol.frames import NOT_HELD, RELEASE
@@ -31,9 +32,11 @@ class RetryQueue:
         self, loop: asyncio.AbstractEventLoop, clock: Clock, domains: DomainTracker, pool: ConnectionPool
     ) -> None:
         self.open: dict[Retryable, None] = {}
+        """Other threads read and add to this, so always iterate over a copy."""
         self.stopped = False
         self.unsettled_until_ns = 0
         """Until then a grant may exist whose background cancel or release was never answered."""
+        self._loop = loop
         self._domains = domains
         self._pool = pool
         self._without_session: dict[Retryable, None] = {}
@@ -54,6 +57,19 @@ class RetryQueue:
             self.send(request, now)
         return True
 
+    def add_threadsafe(self, request: Retryable) -> bool:
+        """Like `add`, for other threads and finalizers."""
+        # Insert before checking `stopped`, so that whoever stops the queue sees every accepted request.
+        self.open[request] = None
+        if len(self.open) > OPEN_MAX or self.stopped or not post(self._loop, self._start, request):
+            self.open.pop(request, None)
+            return False
+        return True
+
+    def _start(self, request: Retryable) -> None:
+        self._timer.wake_by(request.deadline_ns)
+        self.send(request)
+
     def mark_unsettled(self, until_ns: int) -> None:
         """Record that a grant unknown to the application may exist until then."""
         self.unsettled_until_ns = max(self.unsettled_until_ns, until_ns)
@@ -71,6 +87,7 @@ class RetryQueue:
             session.submit(request, now)
         else:
             self._without_session[request] = None
+            self._pool.start()
 
     def resume(self) -> None:
         """Try the held requests again after the sessions or the domain changed."""
@@ -84,7 +101,8 @@ class RetryQueue:
             return
         request.finished = True
         if outcome == UNANSWERED:
-            self.mark_unsettled(request.expired_by_ns)
+            if request.outcome is None:
+                self.mark_unsettled(request.expired_by_ns)
             if request.session is not None:
                 request.session.forget(request)
         request.session = None
@@ -103,11 +121,12 @@ class RetryQueue:
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.open)))
 
     def stop(self) -> None:
-        """Fail the open requests and accept no more."""
+        """Stop sending. Releases and cancels stay in `open`, so that another queue can take them over."""
         self.stopped = True
         self._timer.stop()
         for request in list(self.open):
-            self.finish(request, UNANSWERED)
+            if isinstance(request, Extension):
+                self.finish(request, UNANSWERED)
 
 
 async def all_answered(requests: list[Retryable], timeout_s: float) -> bool:

@@ -125,6 +125,7 @@ class Session(asyncio.BufferedProtocol):
         loop: asyncio.AbstractEventLoop,
         settings: Settings,
         address: str,
+        token: str,
         listener: SessionListener,
         dispatcher: AcquireListener,
         retries: RetryListener,
@@ -154,7 +155,7 @@ class Session(asyncio.BufferedProtocol):
         self._loop = loop
         self._clock = settings.clock
         self._hello = settings.hello()
-        self._handshake = ClientHandshake(settings.token)
+        self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
         self._transport: asyncio.Transport | None = None
         self._queue: list[Acquire | Retryable] = []
@@ -340,6 +341,7 @@ class Session(asyncio.BufferedProtocol):
                 if item.finished or not self._in_flight.register(item, now):
                     continue
                 due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
+                item.attempts += 1
                 if isinstance(item, Extension):
                     parts.append(frames.encode_extend(item.ident, item.lease, item.key))
                 else:
@@ -364,6 +366,11 @@ class Session(asyncio.BufferedProtocol):
             return
         cancel.fatal = True
         self.submit(cancel)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request is queued or unanswered."""
+        return not (self._queue or self._acquires or self._in_flight.has_open_requests)
 
     def acquires(self) -> list[Acquire]:
         """Return the unanswered acquires, followed by the queued ones."""

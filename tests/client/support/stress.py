@@ -1,12 +1,9 @@
-"""Random rounds of callers who come, leave at any moment and lose their sessions; in the end nothing may be left.
+"""Random callers that cancel at any moment while sessions fail. Afterwards no key may be held.
 
-    python -m tests.client.rounds --rounds 20000 --seed 7
+    python -m tests.client.support.stress --rounds 20000 --seed 7
 
-What is drawn comes from the seed; when things happen is up to the loop, so a seed is a kind of weather, not a
-transcript.
+The seed fixes the random choices but not the timing, so a run is not exactly repeatable.
 """
-
-from __future__ import annotations
 
 import argparse
 import asyncio
@@ -20,60 +17,61 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from unittest import mock
 
-from tests.client.locking import LockServer
-from tests.client.scripted import Asked, Server, ServerSession, turns
+from tests.client.support.fake_server import Server, run_pending
+from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.steps import extended_leases
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.client.net import connection
 from ticketing.protocol import frames
 
 CALLERS = 24
 LEASE_S = 200
-FINE = ("timeout", "indeterminate", "not_connected", "insufficient_lease", "io", "busy")
-"""What a round may end with when sessions break."""
+EXPECTED_ERRORS = ("timeout", "indeterminate", "not_connected", "insufficient_lease", "io", "busy")
+"""Error kinds that are expected while sessions fail."""
 
 
-class Rounds:
-    """Callers on one broker, and what they have seen of one another."""
+class RandomLoad:
+    """Runs callers on one broker and checks mutual exclusion between them."""
 
-    def __init__(
-        self, broker: TicketBroker, keys: Sequence[str], rng: random.Random, leave_s: float = 0.004
-    ) -> None:
+    def __init__(self, broker, keys, rng, leave_s=0.004):
         self.outcomes: collections.Counter[str] = collections.Counter()
-        self.faults: list[str] = []
+        self.violations: list[str] = []
         self._broker = broker
         self._keys = keys
         self._rng = rng
         self._leave_s = leave_s
-        """The longest that a caller who leaves has stayed."""
+        """The longest wait before a caller cancels."""
         self._holders: dict[str, int] = {}
         self._tokens: dict[str, int] = {}
         self._lock = threading.Lock()
 
-    # --- what is promised
+    # --- safety checks
 
-    def begin(self, ticket: Ticket) -> None:
-        """Somebody got a ticket: nobody else may hold the key, and tokens only grow."""
+    def begin(self, ticket):
+        """Check that the key has no other holder and that its fencing token increased."""
         with self._lock:
             if ticket.key in self._holders:
-                self.faults.append(f"{ticket.key} is held by {self._holders[ticket.key]} and {ticket.token}")
+                self.violations.append(
+                    f"{ticket.key} is held by {self._holders[ticket.key]} and {ticket.token}"
+                )
             if ticket.token <= self._tokens.get(ticket.key, 0):
-                self.faults.append(f"token {ticket.token} of {ticket.key} does not grow")
+                self.violations.append(f"token {ticket.token} of {ticket.key} does not grow")
             self._tokens[ticket.key] = ticket.token
             self._holders[ticket.key] = ticket.token
 
-    def end(self, ticket: Ticket) -> None:
-        """Its release is about to be invoked."""
+    def end(self, ticket):
+        """Record that a release is about to start."""
         with self._lock:
             if self._holders.pop(ticket.key, None) != ticket.token:
-                self.faults.append(f"{ticket.key} was not held by {ticket.token}")
+                self.violations.append(f"{ticket.key} was not held by {ticket.token}")
 
     # --- callers
 
-    async def run(self, rounds: int, callers: int = CALLERS) -> None:
-        """So many rounds, shared among the callers."""
+    async def run(self, rounds, callers=CALLERS):
+        """Share the rounds among concurrent callers."""
         await asyncio.gather(*[self._caller(rounds // callers) for _ in range(callers)])
 
-    async def _caller(self, rounds: int) -> None:
+    async def _caller(self, rounds):
         kinds: Sequence[Callable[[], Awaitable[str]]] = (
             self._hold,
             self._hold,
@@ -93,33 +91,33 @@ class Rounds:
                 outcome = await kind()
             except TicketError as error:
                 outcome = str(error.kind)
-                if outcome not in FINE:
-                    self.faults.append(f"{kind.__name__}: {error!r}")
+                if outcome not in EXPECTED_ERRORS:
+                    self.violations.append(f"{kind.__name__}: {error!r}")
             self.outcomes[outcome] += 1
 
-    def _acquire(self, wait: float = 3, **options: Any) -> Awaitable[Ticket]:
+    def _acquire(self, wait=3, **options):
         return self._broker.acquire(self._rng.choice(self._keys), wait, LEASE_S, 0, **options)
 
-    async def _work(self) -> None:
+    async def _work(self):
         for _ in range(self._rng.randrange(4)):
             await asyncio.sleep(0)
 
-    async def _give_back(self, ticket: Ticket) -> str:
+    async def _release(self, ticket):
         self.end(ticket)
         return "held" if await ticket.release() else "not held"
 
-    async def _hold(self) -> str:
+    async def _hold(self):
         ticket = await self._acquire()
         self.begin(ticket)
         await self._work()
-        return await self._give_back(ticket)
+        return await self._release(ticket)
 
-    async def _try(self) -> str:
+    async def _try(self):
         ticket = await self._acquire(0)
         self.begin(ticket)
-        return await self._give_back(ticket)
+        return await self._release(ticket)
 
-    async def _leave_by_cancel(self) -> str:
+    async def _leave_by_cancel(self):
         task = asyncio.ensure_future(self._acquire())
         if self._rng.random() < 0.5:
             for _ in range(self._rng.randrange(12)):
@@ -130,33 +128,33 @@ class Rounds:
         (result,) = await asyncio.gather(task, return_exceptions=True)
         if isinstance(result, Ticket):
             self.begin(result)
-            return await self._give_back(result)
+            return await self._release(result)
         if isinstance(result, asyncio.CancelledError):
             return "left"
         assert isinstance(result, TicketError), result
         raise result
 
-    async def _leave_by_wait_for(self) -> str:
+    async def _leave_by_wait_for(self):
         try:
             ticket = await asyncio.wait_for(self._acquire(), self._rng.uniform(0, self._leave_s))
         except TimeoutError:
             return "left"
         self.begin(ticket)
-        return await self._give_back(ticket)
+        return await self._release(ticket)
 
-    async def _leave_by_timeout(self) -> str:
+    async def _leave_by_timeout(self):
         try:
             async with asyncio.timeout(self._rng.uniform(0, self._leave_s)):
                 ticket = await self._acquire()
         except TimeoutError:
             return "left"
         except asyncio.CancelledError:
-            # What `timeout()` before 3.13 makes of the class that is both.
+            # Before Python 3.13, `timeout()` lets IndeterminateCancelledError through.
             return "left"
         self.begin(ticket)
-        return await self._give_back(ticket)
+        return await self._release(ticket)
 
-    async def _leave_the_release(self) -> str:
+    async def _leave_the_release(self):
         ticket = await self._acquire()
         self.begin(ticket)
         self.end(ticket)
@@ -167,14 +165,14 @@ class Rounds:
         await asyncio.wait([task])
         return "held" if await ticket.release() else "not held"
 
-    async def _extend(self) -> str:
+    async def _extend(self):
         ticket = await self._acquire(auto_extend=True)
         self.begin(ticket)
         try:
             async with ticket:
                 try:
                     if not await asyncio.wait_for(ticket.extend(), self._rng.uniform(0, self._leave_s)):
-                        self.faults.append(f"{ticket!r} could not be extended")
+                        self.violations.append(f"{ticket!r} could not be extended")
                 except TimeoutError:
                     pass
                 except TicketError as error:
@@ -184,14 +182,14 @@ class Rounds:
             return str(error.kind)
         return "held"
 
-    async def _close(self) -> str:
+    async def _close(self):
         ticket = await self._acquire()
         self.begin(ticket)
         self.end(ticket)
         ticket.close()
         return "held"
 
-    async def _drop(self) -> str:
+    async def _drop(self):
         ticket = await self._acquire()
         self.begin(ticket)
         self.end(ticket)
@@ -200,8 +198,8 @@ class Rounds:
             del ticket
         return "held"
 
-    def run_in_thread(self, rounds: int) -> None:
-        """The same without a loop: to be run on another thread."""
+    def run_in_thread(self, rounds):
+        """Run rounds through the blocking API."""
         rng = random.Random(self._rng.random())
         for _ in range(rounds):
             try:
@@ -218,116 +216,116 @@ class Rounds:
             self.outcomes["held"] += 1
 
 
-def left_behind(broker: TicketBroker) -> list[str]:
-    """What a broker still has, once all that it gave back is settled."""
-    cluster = broker._cluster
-    assert cluster is not None
+def left_behind(broker):
+    """Describe the requests and leases that the broker still tracks."""
+    dispatchers = broker._runtime.dispatchers()
     found = {
-        "errands": len(cluster.retries.open),
-        "requests": sum(len(session.acquires()) for session in cluster.pool.sessions),
-        "acquires without a session": len(cluster.waiting),
+        "retryable requests": sum(len(each.retries.open) for each in dispatchers),
+        "acquires": sum(len(session.acquires()) for each in dispatchers for session in each.pool.sessions),
+        "acquires without a session": sum(len(each.waiting) for each in dispatchers),
+        "extended leases": len(extended_leases(broker)),
     }
     return [f"{count} {name}" for name, count in found.items() if count]
 
 
-class Weather:
-    """Makes a lock server slow, moody and short of sessions."""
+class FaultInjector:
+    """Injects delays, redirects, lost responses and disconnects."""
 
-    def __init__(self, server: Server, rng: random.Random) -> None:
+    def __init__(self, server, rng):
         self._server = server
         self._rng = rng
         self._cut_s = rng.choice((0.005, 0.02, 0.1))
-        """The mean time between two cuts."""
-        self._good = server.answer
-        self.calm = False
+        """Mean time between disconnects."""
+        self._respond = server.answer
+        self.stopped = False
         server.answer = self._answer
 
-    def _answer(self, asked: Asked) -> None:
-        assert self._good is not None
-        luck = self._rng.random()
-        if self.calm or luck > 0.1:
-            self._good(asked)
-        elif luck < 0.02 and asked.opcode == frames.Q:
-            # Not the leader for this moment; it says so, and takes it back.
-            asked.not_leading()
-            asked.session.send(frames.encode_leader(self._server.address))
-        elif luck < 0.023:
-            self._end(asked.session)
-        elif luck < 0.026:
-            # Done, and the answer is lost with the session.
-            asked.session.mute = True
-            self._good(asked)
-            asked.session.end()
+    def _answer(self, request):
+        assert self._respond is not None
+        draw = self._rng.random()
+        if self.stopped or draw > 0.1:
+            self._respond(request)
+        elif draw < 0.02 and request.opcode == frames.Q:
+            # Deny leadership, and then claim it again.
+            request.not_leading()
+            request.session.send(frames.encode_leader(self._server.address))
+        elif draw < 0.023:
+            self._end(request.session)
+        elif draw < 0.026:
+            # Apply the request but lose its response.
+            request.session.mute = True
+            self._respond(request)
+            request.session.end()
         else:
-            asyncio.get_running_loop().call_later(self._rng.uniform(0, 0.003), self._late, asked)
+            asyncio.get_running_loop().call_later(self._rng.uniform(0, 0.003), self._late, request)
 
-    def _late(self, asked: Asked) -> None:
-        # What a session that is over had asked for is not read any more.
-        if not asked.session.lost and self._good is not None:
-            self._good(asked)
+    def _late(self, request):
+        # Ignore requests from closed sessions.
+        if not request.session.lost and self._respond is not None:
+            self._respond(request)
 
-    def _end(self, session: ServerSession) -> None:
+    def _end(self, session):
         if session.open and not session.lost:
-            word = self._rng.choice(
+            frame = self._rng.choice(
                 (frames.encode_error("shutting_down"), frames.encode_moved(self._server.address), b"")
             )
-            session.send(word)
+            session.send(frame)
             session.end()
 
-    async def blow(self) -> None:
-        """Cuts sessions until it is calm."""
-        while not self.calm:
+    async def disconnect_sessions(self):
+        """Close random sessions until stopped."""
+        while not self.stopped:
             await asyncio.sleep(self._rng.uniform(0, 2 * self._cut_s))
             if self._server.open_sessions:
                 self._end(self._rng.choice(self._server.open_sessions))
 
 
-async def storm(rounds: int, seed: int, threads: int = 0) -> collections.Counter[str]:
-    """All of it against a scripted server. AssertionError where anything was left."""
+async def run_stress(rounds, seed, threads=0):
+    """Run the load against a scripted server and assert that nothing is left behind."""
     loop = asyncio.get_running_loop()
-    heard: list[dict[str, Any]] = []
-    loop.set_exception_handler(lambda _, context: heard.append(context))
+    unhandled: list[dict[str, Any]] = []
+    loop.set_exception_handler(lambda _, context: unhandled.append(context))
     rng = random.Random(seed)
     before = asyncio.all_tasks()
     server = Server()
     await server.start()
-    locks = LockServer(server)
-    weather = Weather(server, rng)
-    impatient = mock.patch.multiple(connection, BACKOFF_MIN_S=0.001, BACKOFF_MAX_S=0.005)
-    impatient.start()  # or sessions that are cut every few milliseconds would mostly be waited for
+    locks = FakeLockTable(server)
+    injector = FaultInjector(server, rng)
+    fast_backoff = mock.patch.multiple(connection, BACKOFF_MIN_S=0.001, BACKOFF_MAX_S=0.005)
+    fast_backoff.start()  # otherwise the run would mostly wait for reconnects
     keys = [f"key-{number}" for number in range(5)]
     broker = TicketBroker([server.address])
     assert await broker.wait_ready(5)
-    storming = Rounds(broker, keys, rng)
-    blowing = asyncio.ensure_future(weather.blow())
+    load = RandomLoad(broker, keys, rng)
+    disconnecting = asyncio.ensure_future(injector.disconnect_sessions())
     helpers = [
-        loop.run_in_executor(None, storming.run_in_thread, rounds // (10 * threads)) for _ in range(threads)
+        loop.run_in_executor(None, load.run_in_thread, rounds // (10 * threads)) for _ in range(threads)
     ]
-    await storming.run(rounds)
+    await load.run(rounds)
     await asyncio.gather(*helpers)
-    weather.calm = True
-    await blowing
+    injector.stopped = True
+    await disconnecting
     assert await broker.settled(6)
-    await turns()
-    assert not storming.faults, storming.faults[:5]
+    await run_pending()
+    assert not load.violations, load.violations[:5]
     assert not left_behind(broker)
     assert [key for key in keys if locks.holder(key.encode()) is not None] == []
     assert [key for key in keys if locks.waiting(key.encode())] == []
-    # The broker is as good as new.
+    # The broker still works.
     for key in keys:
         async with await broker.acquire(key, 5, LEASE_S, 0):
             pass
     await broker.aclose()
-    impatient.stop()
+    fast_backoff.stop()
     await server.stop()
-    await turns()
+    await run_pending()
     gc.collect()
-    assert not heard, heard[:3]
+    assert not unhandled, unhandled[:3]
     assert asyncio.all_tasks() == before
-    return storming.outcomes
+    return load.outcomes
 
 
-def main() -> None:
+def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=20_000, help="of each seed")
     parser.add_argument("--seed", type=int, default=1)
@@ -336,9 +334,9 @@ def main() -> None:
     arguments = parser.parse_args()
     for seed in range(arguments.seed, arguments.seed + arguments.seeds):
         began = time.monotonic()
-        outcomes = asyncio.run(storm(arguments.rounds, seed, arguments.threads))
-        told = ", ".join(f"{name} {count}" for name, count in sorted(outcomes.items()))
-        print(f"seed {seed}: {told}; {time.monotonic() - began:.1f} s")
+        outcomes = asyncio.run(run_stress(arguments.rounds, seed, arguments.threads))
+        summary = ", ".join(f"{name} {count}" for name, count in sorted(outcomes.items()))
+        print(f"seed {seed}: {summary}; {time.monotonic() - began:.1f} s")
 
 
 if __name__ == "__main__":

@@ -1,51 +1,27 @@
-"""Which requests are asked again, and which are not (spec 10): `V`, lost answers, no session."""
-
-from __future__ import annotations
+"""Which acquires are sent again after a redirect, a lost response or a closed session."""
 
 import asyncio
 
 import pytest
 
-from tests.client.conftest import MakeBroker, MakeServer
-from tests.client.scripted import Server, Time, turns, until
-from tests.client.test_acquire import acquiring
-from ticketing.client import Ticket, TicketBroker, TicketError
+from tests.client.support.fake_server import run_pending, until
+from tests.client.support.steps import acquiring, dispatcher_of, failure, two_nodes
+from ticketing.client import TicketError
 from ticketing.client.acquire import retry_pause_ns
 from ticketing.protocol import frames
 
 
-async def failure(call: asyncio.Future[Ticket]) -> TicketError:
-    # Not `asyncio.timeout`: a cancelled acquire may be a TicketError as well.
-    await asyncio.wait([call], timeout=5)
-    assert call.done()
-    with pytest.raises(TicketError) as caught:
-        await call
-    return caught.value
-
-
-async def two_nodes(new_server: MakeServer, new_broker: MakeBroker) -> tuple[Server, Server, TicketBroker]:
-    """The first one leads and both say so."""
-    first = await new_server()
-    second = await new_server(leader=first.address)
-    broker = new_broker(first, second)
-    assert await broker.wait_ready(5)
-    await until(lambda: bool(second.open_sessions))
-    return first, second, broker
-
-
-async def test_a_request_answered_v_is_asked_again_under_a_new_owner_where_an_l_names_the_leader(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_redirected_request_goes_to_the_leader_with_a_new_owner(new_server, new_broker, clock):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker, wait=10))
-    asked = await first.next(frames.Q)
-    asked.not_leading()
-    await clock.pass_by(3, first, second)
+    request = await first.next(frames.Q)
+    request.not_leading()
+    await clock.advance(3, first, second)
     assert first.quiet
     assert second.quiet
-    second.tell(frames.encode_leader(second.address))
+    second.broadcast(frames.encode_leader(second.address))
     again = await second.next(frames.Q)
-    assert again.ident != asked.ident
+    assert again.ident != request.ident
     assert again.wait == 7
     again.grant(9)
     ticket = await call
@@ -53,9 +29,7 @@ async def test_a_request_answered_v_is_asked_again_under_a_new_owner_where_an_l_
     (await second.next(frames.RELEASE)).released()
 
 
-async def test_after_a_v_a_node_that_knows_no_leader_is_not_asked(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_redirected_request_skips_nodes_without_a_leader(new_server, new_broker):
     first = await new_server()
     second = await new_server(leader=None)
     broker = new_broker(first, second)
@@ -63,20 +37,18 @@ async def test_after_a_v_a_node_that_knows_no_leader_is_not_asked(
     await until(lambda: bool(second.open_sessions))
     call = asyncio.ensure_future(acquiring(broker, wait=10))
     (await first.next(frames.Q)).not_leading()
-    await turns()
+    await run_pending()
     assert second.quiet
     # Another request, which nobody has refused yet, may try it.
     other = asyncio.ensure_future(broker.acquire("other", 10, 30, 0))
     (await second.next(frames.Q)).busy()
     assert (await failure(other)).kind == "busy"
-    second.tell(frames.encode_leader(second.address))
+    second.broadcast(frames.encode_leader(second.address))
     (await second.next(frames.Q)).busy()
     assert (await failure(call)).kind == "busy"
 
 
-async def test_the_second_v_is_followed_by_a_pause_that_doubles_up_to_200_ms(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_redirect_pause_doubles_up_to_200_ms(new_server, new_broker, clock):
     assert [retry_pause_ns(number) // 1_000_000 for number in range(1, 9)] == [
         0,
         10,
@@ -93,20 +65,18 @@ async def test_the_second_v_is_followed_by_a_pause_that_doubles_up_to_200_ms(
     call = asyncio.ensure_future(acquiring(broker, wait=1))
     owners = []
     for _ in range(5):
-        asked = await server.next(frames.Q)
-        owners.append(asked.ident)
-        asked.not_leading()
-        server.tell(frames.encode_leader(server.address))
+        request = await server.next(frames.Q)
+        owners.append(request.ident)
+        request.not_leading()
+        server.broadcast(frames.encode_leader(server.address))
     assert len(set(owners)) == 5
-    await turns()
-    await clock.pass_by(1.1, server)
+    await run_pending()
+    await clock.advance(1.1, server)
     error = await failure(call)
     assert error.kind == "timeout"
 
 
-async def test_a_try_without_wait_needs_a_session_to_the_leader(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_try_acquire_needs_a_leader_session(new_server, new_broker):
     server = await new_server(leader=None)
     broker = new_broker(server)
     error = await failure(asyncio.ensure_future(acquiring(broker, wait=0)))
@@ -117,59 +87,52 @@ async def test_a_try_without_wait_needs_a_session_to_the_leader(
     assert not server.log
 
 
-async def test_a_try_without_wait_is_asked_a_second_time_at_most(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_try_acquire_is_redirected_at_most_once(new_server, new_broker):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker, wait=0))
-    asked = await first.next(frames.Q)
-    assert asked.wait == 0
-    second.tell(frames.encode_leader(second.address))
-    await turns()
-    asked.not_leading()
-    asked = await second.next(frames.Q)
-    asked.not_leading()
+    request = await first.next(frames.Q)
+    assert request.wait == 0
+    second.broadcast(frames.encode_leader(second.address))
+    await run_pending()
+    request.not_leading()
+    request = await second.next(frames.Q)
+    request.not_leading()
     assert (await failure(call)).kind == "not_connected"
 
 
-async def test_nothing_is_sent_once_the_wait_is_over(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_nothing_is_sent_after_the_wait(new_server, new_broker, clock):
     server = await new_server(leader="127.0.0.1:1")
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=2))
-    await clock.pass_by(2.1, server)
+    await clock.advance(2.1, server)
     error = await failure(call)
     assert error.kind == "timeout"
     assert not server.log
 
 
-async def test_what_was_not_sent_goes_to_the_next_session_as_the_same_request(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_unsent_requests_move_to_the_next_session(new_server, new_broker, clock):
     first, second, broker = await two_nodes(new_server, new_broker)
     sent = [asyncio.ensure_future(broker.acquire(f"sent-{n}", 60, 30, 0)) for n in range(10)]
-    await turns()
+    await run_pending()
     assert len(first.log) == 10
-    cluster = broker._cluster
-    assert cluster is not None
-    (session,) = [session for session in cluster.pool.sessions if session.acquires()]
+    dispatcher = dispatcher_of(broker)
+    (session,) = [session for session in dispatcher.pool.sessions if session.acquires()]
     session.pause_writing()  # as its transport does when it is full
     unsent = [asyncio.ensure_future(broker.acquire(f"unsent-{n}", 60, 30, 0)) for n in range(10)]
-    await turns()
+    await run_pending()
     requests = session.acquires()[10:]
     first.refuse_connections = True
     first.open_sessions[0].end()
-    await turns()
+    await run_pending()
     for call in sent:
         assert (await failure(call)).kind == "indeterminate"
     assert not any(call.done() for call in unsent)
-    second.tell(frames.encode_leader(second.address))
-    asked = [await second.next() for _ in range(20)]
-    assert [one.key for one in asked if one.opcode == frames.Q] == [b"unsent-%d" % n for n in range(10)]
-    assert [one.ident for one in asked if one.opcode == frames.Q] == [one.owner for one in requests]
+    second.broadcast(frames.encode_leader(second.address))
+    request = [await second.next() for _ in range(20)]
+    assert [one.key for one in request if one.opcode == frames.Q] == [b"unsent-%d" % n for n in range(10)]
+    assert [one.ident for one in request if one.opcode == frames.Q] == [one.owner for one in requests]
     assert len(first.log) == 10
-    for one in asked:
+    for one in request:
         if one.opcode == frames.Q:
             one.timeout()
         else:
@@ -178,109 +141,97 @@ async def test_what_was_not_sent_goes_to_the_next_session_as_the_same_request(
         assert (await failure(call)).kind == "timeout"
 
 
-async def test_no_answer_after_the_session_ended_is_indeterminate_and_cancelled_elsewhere(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_lost_request_is_indeterminate_and_cancelled_elsewhere(new_server, new_broker):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await first.next(frames.Q)
-    asked.session.end()
+    request = await first.next(frames.Q)
+    request.session.end()
     assert (await failure(call)).kind == "indeterminate"
     first.refuse_connections = True
-    second.tell(frames.encode_leader(second.address))
+    second.broadcast(frames.encode_leader(second.address))
     cancel = await second.next(frames.CANCEL)
-    assert (cancel.ident, cancel.key) == (asked.ident, asked.key)
+    assert (cancel.ident, cancel.key) == (request.ident, request.key)
     cancel.released()
-    await turns()
+    await run_pending()
     assert second.quiet
 
 
 @pytest.mark.parametrize("reason", sorted(frames.ERROR_REASONS))
-async def test_every_e_ends_the_session(new_server: MakeServer, new_broker: MakeBroker, reason: str) -> None:
+async def test_every_error_frame_closes_the_session(new_server, new_broker, reason):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.Q)
-    asked.session.send(frames.encode_error(reason))
+    request = await server.next(frames.Q)
+    request.session.send(frames.encode_error(reason))
     error = await failure(call)
     assert error.kind == ("auth" if reason == "auth_failed" else "indeterminate")
-    await turns()
-    assert asked.session.lost
+    await run_pending()
+    assert request.session.lost
 
 
-async def test_m_ends_the_session_and_its_requests_are_not_sent_again(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_moved_frame_closes_the_session_without_resending(new_server, new_broker):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await first.next(frames.Q)
-    asked.session.send(frames.encode_moved(second.address))
+    request = await first.next(frames.Q)
+    request.session.send(frames.encode_moved(second.address))
     assert (await failure(call)).kind == "indeterminate"
-    await turns()
-    assert asked.session.lost
-    # It is the hint for the next one, and the lost one is cancelled there.
+    await run_pending()
+    assert request.session.lost
+    # The frame is also a leader hint, and the cancel follows it.
     (await second.next(frames.CANCEL)).not_held()
     call = asyncio.ensure_future(acquiring(broker))
     (await second.next(frames.Q)).busy()
     assert (await failure(call)).kind == "busy"
 
 
-async def test_an_acquire_unanswered_five_seconds_after_its_wait_has_lost_its_answer(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_response_times_out_five_seconds_after_the_wait(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=3))
-    asked = await server.next(frames.Q)
-    await clock.pass_by(7.8, server)
+    request = await server.next(frames.Q)
+    await clock.advance(7.8, server)
     assert not call.done()
-    await clock.pass_by(0.4, server)
+    await clock.advance(0.4, server)
     assert (await failure(call)).kind == "indeterminate"
-    await turns()
-    assert asked.session.lost
+    await run_pending()
+    assert request.session.lost
 
 
-async def test_an_acquire_unanswered_two_seconds_after_another_was_named_has_lost_its_answer(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_response_times_out_two_seconds_after_a_leader_change(new_server, new_broker, clock):
     for who in ("the session itself", "the new leader"):
         first, second, broker = await two_nodes(new_server, new_broker)
         call = asyncio.ensure_future(acquiring(broker, wait=100))
-        asked = await first.next(frames.Q)
+        request = await first.next(frames.Q)
         reporter = first if who == "the session itself" else second
-        reporter.tell(frames.encode_leader(second.address))
-        await turns()
-        await clock.pass_by(1.8, first, second)
+        reporter.broadcast(frames.encode_leader(second.address))
+        await run_pending()
+        await clock.advance(1.8, first, second)
         assert not call.done(), who
-        await clock.pass_by(0.4, first, second)
+        await clock.advance(0.4, first, second)
         assert (await failure(call)).kind == "indeterminate", who
-        await turns()
-        assert asked.session.lost
+        await run_pending()
+        assert request.session.lost
         (await second.next(frames.CANCEL)).not_held()
 
 
-async def test_an_l_that_names_this_node_again_ends_the_two_seconds(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_renewed_leadership_restores_the_timeout(new_server, new_broker, clock):
     first, second, broker = await two_nodes(new_server, new_broker)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
-    asked = await first.next(frames.Q)
-    second.tell(frames.encode_leader(second.address))
-    await clock.pass_by(1, first, second)
-    second.tell(frames.encode_leader(first.address))
-    await clock.pass_by(3, first, second)
-    asked.timeout()
+    request = await first.next(frames.Q)
+    second.broadcast(frames.encode_leader(second.address))
+    await clock.advance(1, first, second)
+    second.broadcast(frames.encode_leader(first.address))
+    await clock.advance(3, first, second)
+    request.timeout()
     assert (await failure(call)).kind == "timeout"
 
 
-async def test_a_session_silent_for_ten_seconds_is_lost(
-    new_server: MakeServer, new_broker: MakeBroker, clock: Time
-) -> None:
+async def test_silent_session_closes_after_ten_seconds(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker, wait=100))
     await server.next(frames.Q)
-    await clock.pass_by(30, server)
+    await clock.advance(30, server)
     assert not call.done()
     await clock.jump(7.5)
     assert not call.done()
@@ -300,52 +251,44 @@ async def test_a_session_silent_for_ten_seconds_is_lost(
         frames.encode_granted_waited(5, 1 << 63 | 5, 0, b"key"),
     ],
 )
-async def test_a_malformed_or_uncorrelatable_answer_ends_the_session(
-    new_server: MakeServer, new_broker: MakeBroker, answer: bytes
-) -> None:
+async def test_malformed_or_unmatched_response_closes_the_session(new_server, new_broker, answer):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.Q)
-    asked.session.send(answer)
+    request = await server.next(frames.Q)
+    request.session.send(answer)
     assert (await failure(call)).kind == "indeterminate"
-    await turns()
-    assert asked.session.lost
+    await run_pending()
+    assert request.session.lost
 
 
-async def test_an_answer_for_the_right_owner_and_another_key_is_malformed(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_response_with_the_wrong_key_is_malformed(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.Q)
-    asked.session.send(frames.encode_granted_waited(5, asked.ident, 0, b"other"))
+    request = await server.next(frames.Q)
+    request.session.send(frames.encode_granted_waited(5, request.ident, 0, b"other"))
     assert (await failure(call)).kind == "indeterminate"
 
 
-async def test_a_grant_that_waited_longer_than_it_can_have_is_malformed(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_impossible_queue_time_is_malformed(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
-    asked = await server.next(frames.Q)
-    asked.grant(5, waited_ms=2000)
+    request = await server.next(frames.Q)
+    request.grant(5, waited_ms=2000)
     assert (await failure(call)).kind == "indeterminate"
-    await turns()
-    assert asked.session.lost
+    await run_pending()
+    assert request.session.lost
 
 
-async def test_a_published_server_is_asked_with_a_and_never_with_what_it_does_not_know(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_legacy_server_gets_only_legacy_frames(new_server, new_broker):
     server = await new_server(extended=False)
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     call = asyncio.ensure_future(acquiring(broker, wait=0))
-    asked = await server.next(frames.ACQUIRE)
-    asked.grant(5)
+    request = await server.next(frames.ACQUIRE)
+    request.grant(5)
     ticket = await call
     assert ticket.domain is None
     release = asyncio.ensure_future(ticket.release())
@@ -354,9 +297,7 @@ async def test_a_published_server_is_asked_with_a_and_never_with_what_it_does_no
     assert all(not session.hello for session in server.open_sessions)
 
 
-async def test_a_wrong_token_is_told_as_such_everywhere(
-    new_server: MakeServer, new_broker: MakeBroker
-) -> None:
+async def test_wrong_client_token_raises_auth(new_server, new_broker):
     server = await new_server(tokens=("right",))
     broker = new_broker(server, token="wrong")
     with pytest.raises(TicketError) as caught:
@@ -365,7 +306,6 @@ async def test_a_wrong_token_is_told_as_such_everywhere(
     error = await failure(asyncio.ensure_future(acquiring(broker)))
     assert error.kind == "auth"
     server.tokens = ("right", "wrong")
-    cluster = broker._cluster
-    assert cluster is not None
-    await until(lambda: cluster.pool.refusal is None)
+    dispatcher = dispatcher_of(broker)
+    await until(lambda: dispatcher.pool.refusal is None)
     assert await broker.wait_ready(5)

@@ -1,4 +1,4 @@
-"""A server that says what a test tells it to, over real sockets; and a clock that a test moves."""
+"""A scripted server on real sockets, and a clock that tests can advance."""
 
 from __future__ import annotations
 
@@ -17,40 +17,40 @@ from ticketing.protocol.handshake import OK, Banner, ServerHandshake, build_bann
 FIRST_TOKEN = 1_700_000_000 << 20
 DOMAIN = f"{FIRST_TOKEN}.00000000000000aa"
 OWN = "own"
-"""In place of an address: the server's own."""
+"""As `leader`: the server's own address."""
 
 
-class Time:
-    """Elapsed clock and loop clock in one, both real plus what the test adds."""
+class FakeClock:
+    """Adds the same offset to the elapsed clock and the loop's clock."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self._added_ns = 0
         self._loop = asyncio.get_running_loop()
         real = self._loop.time
-        self._loop.time = lambda: real() + self._added_ns / 1e9  # type: ignore[method-assign]
+        self._loop.time = lambda: real() + self._added_ns / 1e9
 
-    def now_ns(self) -> int:
+    def now_ns(self):
         return time.monotonic_ns() + self._added_ns
 
-    async def jump(self, seconds: float) -> None:
-        """Moves on at once: nobody hears anything meanwhile."""
+    async def jump(self, seconds):
+        """Advance the clock in one step, without keep-alives."""
         self._added_ns += round(seconds * 1e9)
-        await turns()
+        await run_pending()
 
-    async def pass_by(self, seconds: float, *servers: Server) -> None:
-        """Moves on in steps, between which the servers send their keep-alives."""
+    async def advance(self, seconds, *servers):
+        """Advance the clock in steps, with keep-alives from the servers in between."""
         left = seconds
         while left > 0:
             step = min(left, 2.0)
             for server in servers:
                 server.keep_alive()
-            await turns()
+            await run_pending()
             await self.jump(step)
             left -= step
 
 
-async def turns(count: int = 12) -> None:
-    """Lets everybody do what can be done now, sockets included."""
+async def run_pending(count=12):
+    """Run the callbacks and socket events that are ready."""
     for _ in range(count):
         await asyncio.sleep(0)
     await asyncio.sleep(0.002)
@@ -58,15 +58,15 @@ async def turns(count: int = 12) -> None:
         await asyncio.sleep(0)
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Waits, in real time, for what others do; fails after ten seconds."""
+async def until(condition):
+    """Poll for a condition for up to ten seconds."""
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - nobody tells
+        while not condition():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.001)
 
 
-class Asked(NamedTuple):
-    """A request, and the session that it came by."""
+class Request(NamedTuple):
+    """A request and the session that carried it."""
 
     session: ServerSession
     opcode: int
@@ -75,47 +75,47 @@ class Asked(NamedTuple):
     ident: int
     key: bytes
 
-    def grant(self, token: int, waited_ms: int = 0) -> None:
+    def grant(self, token, waited_ms=0):
         if self.opcode == frames.Q:
             self.session.send(frames.encode_granted_waited(token, self.ident, waited_ms, self.key))
         else:
             assert self.opcode == frames.ACQUIRE
             self.session.send(frames.encode_granted(token, self.ident, self.key))
 
-    def timeout(self) -> None:
+    def timeout(self):
         self.session.send(frames.encode_timeout(self.ident, self.key))
 
-    def busy(self) -> None:
+    def busy(self):
         self.session.send(frames.encode_busy(self.ident, self.key))
 
-    def not_leading(self) -> None:
+    def not_leading(self):
         self.session.send(frames.encode_not_leading(self.ident, self.key))
 
-    def released(self) -> None:
+    def released(self):
         self.session.send(frames.encode_released(self.ident, self.key))
 
-    def not_held(self) -> None:
+    def not_held(self):
         self.session.send(frames.encode_not_held(self.ident, self.key))
 
-    def extended(self) -> None:
+    def extended(self):
         self.session.send(frames.encode_extended(self.ident, self.key))
 
 
 class ServerSession(asyncio.Protocol):
-    """One connection as the server has it."""
+    """The server side of one connection."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server):
         self.server = server
         self.open = False
         self.lost = False
         self.mute = False
-        """What it says is lost on the way."""
+        """Drop all outgoing bytes."""
         self.hello = b""
         self._decoder = RequestDecoder()
         self._transport: asyncio.Transport | None = None
         self._handshake: ServerHandshake | None = None
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         server = self.server
@@ -138,7 +138,7 @@ class ServerSession(asyncio.Protocol):
         if not server.silent:
             transport.write(banner)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data):
         if not self.open:
             assert self._handshake is not None
             self._handshake.feed(data)
@@ -156,36 +156,36 @@ class ServerSession(asyncio.Protocol):
         assert self._transport is not None
         for opcode, wait, lease, ident, key in self._decoder.feed(data):
             if self._transport.is_closing():
-                return  # what stood behind the request that ended the session is not looked at
+                return  # ignore requests after the one that closed the session
             if opcode == frames.HELLO:
                 self.hello = key
                 continue
-            self.server.asked(Asked(self, opcode, wait, lease, ident, key))
+            self.server.receive(Request(self, opcode, wait, lease, ident, key))
         assert self._decoder.problem is None, self._decoder.detail
 
-    def connection_lost(self, exc: Exception | None) -> None:
+    def connection_lost(self, exc):
         self.lost = True
         self.open = False
         self.server.sessions.remove(self)
 
-    def send(self, data: bytes) -> None:
+    def send(self, data):
         assert self._transport is not None
         if not self.mute:
             self._transport.write(data)
 
-    def end(self) -> None:
+    def end(self):
         assert self._transport is not None
         self._transport.close()
 
-    def pause_reading(self) -> None:
+    def pause_reading(self):
         assert self._transport is not None
         self._transport.pause_reading()
 
 
 class Server:
-    """Listens on a free port of loopback. By default it leads, accepts anybody and answers nothing."""
+    """Listens on a free loopback port. By default it leads, accepts any client and answers no request."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.address = ""
         self.extended = True
         self.standalone = False
@@ -200,57 +200,57 @@ class Server:
         self.sessions: list[ServerSession] = []
         self.connections = 0
         self.nonces = itertools.count(1)
-        self.log: list[Asked] = []
-        self.answer: Callable[[Asked], None] | None = None
-        self._inbox: asyncio.Queue[Asked] = asyncio.Queue()
+        self.log: list[Request] = []
+        self.answer: Callable[[Request], None] | None = None
+        self._inbox: asyncio.Queue[Request] = asyncio.Queue()
         self._server: asyncio.Server | None = None
 
-    async def start(self, port: int = 0) -> None:
+    async def start(self, port=0):
         loop = asyncio.get_running_loop()
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind(("127.0.0.1", port))
-        # Inherited by what is accepted: a client soon feels that nothing is read.
+        # Accepted sockets inherit the small buffer, so back-pressure starts early.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
         self._server = await loop.create_server(lambda: ServerSession(self), sock=sock, ssl=self.tls)
         host, bound = sock.getsockname()
         self.address = f"{host}:{bound}"
 
-    async def stop(self) -> None:
-        """Stops listening and ends all sessions."""
+    async def stop(self):
+        """Stop listening and close all sessions."""
         assert self._server is not None
         self._server.close()
         for session in list(self.sessions):
             session.end()
-        await turns()
+        await run_pending()
 
-    def asked(self, asked: Asked) -> None:
-        self.log.append(asked)
+    def receive(self, request):
+        self.log.append(request)
         if self.answer is not None:
-            self.answer(asked)
+            self.answer(request)
         else:
-            self._inbox.put_nowait(asked)
+            self._inbox.put_nowait(request)
 
-    async def next(self, opcode: int | None = None) -> Asked:
-        """The next request; of that kind, or the test fails."""
+    async def next(self, opcode=None):
+        """Return the next request, and check its opcode."""
         async with asyncio.timeout(10):
-            asked = await self._inbox.get()
-        assert opcode in (None, asked.opcode), asked
-        return asked
+            request = await self._inbox.get()
+        assert opcode in (None, request.opcode), request
+        return request
 
     @property
-    def quiet(self) -> bool:
+    def quiet(self):
         return self._inbox.empty()
 
-    def tell(self, data: bytes) -> None:
-        """To all open sessions."""
+    def broadcast(self, data):
+        """Send to all open sessions."""
         for session in list(self.sessions):
             if session.open:
                 session.send(data)
 
-    def keep_alive(self) -> None:
-        self.tell(frames.KEEPALIVE)
+    def keep_alive(self):
+        self.broadcast(frames.KEEPALIVE)
 
     @property
-    def open_sessions(self) -> list[ServerSession]:
+    def open_sessions(self):
         return [session for session in self.sessions if session.open]

@@ -1,0 +1,270 @@
+"""`broker.lock()`: retries, long waits, cancellation, lost leases and the decorator."""
+
+import asyncio
+import inspect
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import ticketing
+from tests.client.support.fake_server import run_pending, until
+from tests.client.support.lock_table import FakeLockTable
+from ticketing import Indeterminate, InvalidInputError, LeaseLost, LockTimeout, ServerBusy, TicketBroker
+from ticketing.protocol import frames
+
+
+@pytest.fixture
+async def server(new_server):
+    return await new_server()
+
+
+@pytest.fixture
+def broker(server, new_broker):
+    return new_broker(server)
+
+
+@pytest.fixture
+def locks(server):
+    return FakeLockTable(server)
+
+
+def sent(server, opcode):
+    return [request for request in server.log if request.opcode == opcode]
+
+
+async def hold(lock, work):
+    async with lock as ticket:
+        await work(ticket)
+
+
+async def test_block_is_extended_and_released(server, broker, locks, clock):
+    async with broker.lock("key", lease=9) as ticket:
+        await clock.advance(20, server)
+        assert locks.holder(b"key") == ticket.token
+        with pytest.raises(LockTimeout):
+            await broker.lock("key", wait=0).acquire()
+    assert locks.holder(b"key") is None
+
+
+@pytest.mark.parametrize("outage_s", [0, 12])
+async def test_lost_request_is_replaced_only_after_its_cancel_is_confirmed(server, broker, clock, outage_s):
+    retried = []
+    call = asyncio.create_task(broker.lock("key", wait=60, on_retry=retried.append).acquire())
+    first = await server.next(frames.Q)
+    first.session.end()
+    assert (await server.next(frames.CANCEL)).ident == first.ident
+    await clock.advance(outage_s, server)
+    await run_pending()
+    assert sent(server, frames.Q) == [first]
+    FakeLockTable(server)
+    await clock.advance(2, server)
+    assert await (await call).release()
+    _, second = sent(server, frames.Q)
+    assert second.ident != first.ident
+    assert second.wait <= 58 - outage_s
+    assert [type(error) for error in retried] == [Indeterminate]
+
+
+@pytest.mark.parametrize(("wait", "extended"), [(8, True), (0, True), (60, False)])
+async def test_unconfirmed_cancel_stays_indeterminate(server, broker, clock, wait, extended):
+    server.extended = extended
+    call = asyncio.create_task(broker.lock("key", wait=wait).acquire())
+    first = await server.next()
+    first.session.end()
+    await clock.advance(9, server)
+    with pytest.raises(Indeterminate):
+        await call
+    assert sent(server, first.opcode) == [first]
+
+
+@pytest.mark.parametrize("wait", [300, None, float("inf")])
+async def test_long_wait_spans_several_requests(server, broker, clock, wait):
+    call = asyncio.create_task(broker.lock("key", wait=wait).acquire())
+    first = await server.next(frames.Q)
+    assert first.wait == 255
+    await clock.advance(200, server)
+    first.timeout()
+    second = await server.next(frames.Q)
+    if wait == 300:
+        assert 80 <= second.wait <= 100
+        second.timeout()
+    else:
+        assert second.wait == 255
+        second.busy()
+    with pytest.raises(LockTimeout if wait == 300 else ServerBusy):
+        await call
+
+
+@pytest.mark.parametrize("background", [False, True])
+async def test_cancellation_is_plain(broker, locks, background):
+    if background:
+        await asyncio.to_thread(broker.wait_ready_sync, 5)
+    async with broker.lock("key"):
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.05):
+                await broker.lock("key").acquire()
+        assert await broker.settled(5)
+        call = asyncio.create_task(broker.lock("key").acquire())
+        await until(lambda: locks.waiting(b"key"))
+        call.cancel("reason")
+        with pytest.raises(asyncio.CancelledError, match=r"^reason$") as caught:
+            await call
+        assert type(caught.value) is asyncio.CancelledError
+        assert await broker.settled(5)
+        assert locks.waiting(b"key") == 0
+
+
+@pytest.mark.parametrize("cause", ["expired", "revoked", "broker closed"])
+async def test_lost_lease_raises_on_exit(broker, locks, clock, cause):
+    async def lose(_):
+        if cause == "revoked":
+            locks.free(b"key")
+            return
+        if cause == "broker closed":
+            await broker.aclose()
+        await clock.jump(4)
+
+    with pytest.raises(LeaseLost):
+        await hold(broker.lock("key", lease=3), lose)
+
+
+async def test_lost_lease_does_not_hide_the_blocks_error(broker, locks):
+    async def fail(_):
+        locks.free(b"key")
+        raise KeyError
+
+    with pytest.raises(KeyError) as caught:
+        await hold(broker.lock("key"), fail)
+    assert len(caught.value.__notes__) == 1
+
+
+async def test_early_release_is_not_a_loss(broker, locks, clock):
+    async with broker.lock("key", lease=3, cancel_on_loss=True) as ticket:
+        assert await ticket.release()
+        await clock.jump(4)
+    assert not ticket.lost
+
+
+async def test_lost_release_response_is_not_a_loss(server, broker, locks):
+    respond = server.answer
+
+    def lose_response(request):
+        server.answer = respond
+        locks.free(b"key")
+        request.session.end()
+
+    async with broker.lock("key") as ticket:
+        server.answer = lose_response
+    assert await ticket.release() is False
+    assert not ticket.lost_while_held
+
+
+@pytest.mark.parametrize("also_cancelled", [False, True])
+async def test_cancel_on_loss_absorbs_only_its_own_cancellation(server, broker, locks, clock, also_cancelled):
+    async def work(_):
+        locks.free(b"key")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if also_cancelled:
+                task.cancel()
+                await asyncio.sleep(0)
+
+    assert await broker.wait_ready(5)
+    task = asyncio.create_task(hold(broker.lock("key", cancel_on_loss=True), work))
+    await clock.advance(14, server)
+    assert task.done()
+    with pytest.raises(asyncio.CancelledError if also_cancelled else LeaseLost):
+        await task
+    assert task.cancelling() == also_cancelled
+
+
+async def test_shared_lock_keeps_overlapping_blocks_apart(broker, locks):
+    lock, finish = broker.lock("key"), asyncio.Event()
+
+    async def stale(_):
+        locks.free(b"key")
+        await finish.wait()
+
+    first = asyncio.create_task(hold(lock, stale))
+    await asyncio.sleep(0)
+    async with lock:
+        pass
+    async with lock as ticket:
+        finish.set()
+        with pytest.raises(LeaseLost):
+            await first
+        assert locks.holder(b"key") == ticket.token
+
+
+@pytest.mark.parametrize("key", ["{hall}/{seat.real}", lambda seat, hall="main": f"{hall}/{seat}"])
+async def test_decorator_computes_the_key_from_the_arguments(broker, locks, key):
+    @broker.lock(key)
+    async def book(seat, hall="main"):
+        return locks.holder(f"{hall}/{seat}".encode())
+
+    @broker.lock(key)
+    def book_sync(seat, hall="main"):
+        return locks.holder(f"{hall}/{seat}".encode())
+
+    assert [await book(1), await book(seat=2, hall="b"), await asyncio.to_thread(book_sync, 1)] == [1, 2, 3]
+    assert list(inspect.signature(book).parameters) == ["seat", "hall"]
+
+
+@pytest.mark.parametrize(
+    ("field", "misuse"),
+    [
+        ("wait", lambda broker: broker.lock("key", wait=-1)),
+        ("lease", lambda broker: broker.lock("key", lease=251)),
+        ("min_work_budget", lambda broker: broker.lock("key", min_work_budget=31)),
+        ("on_retry", lambda broker: broker.lock("key", on_retry=1)),
+        ("key", lambda broker: broker.lock(str).__enter__()),
+        ("key", lambda broker: broker.lock("{typo}")(lambda seat: None)),
+        ("key", lambda broker: broker.lock("{")(lambda: None)),
+        ("key", lambda broker: broker.lock(7)(lambda: None)),
+        ("function", lambda broker: broker.lock("key")(lambda: (yield))),
+        ("function", lambda broker: broker.lock("key")(lambda: asyncio.sleep(0))()),
+        ("cancel_on_loss", lambda broker: broker.lock("key", cancel_on_loss=True).__enter__()),
+    ],
+)
+def test_misuse_is_refused(threaded, field, misuse):
+    with TicketBroker([threaded.address]) as broker, pytest.raises(InvalidInputError) as caught:
+        misuse(broker)
+    assert caught.value.field == field
+
+
+@pytest.mark.parametrize("key", ["seat 12", "a\nb", "x" * 129, "", "\ud800", 17, b"seat"])
+def test_refused_key_is_shown(broker, key):
+    with pytest.raises(InvalidInputError) as caught:
+        broker.lock(key).acquire_sync()
+    assert repr(key) in str(caught.value)
+
+
+def test_blocking_block_can_end_in_another_thread_and_reports_loss(threaded):
+    with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as pool:
+        lock = broker.lock("key")
+        pool.submit(lock.__enter__).result()
+        lock.__exit__(None, None, None)
+        assert threaded.locks.holder(b"key") is None
+        with pytest.raises(LeaseLost), lock as ticket:
+            broker.release_sync("key", ticket.token)
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("LockTimeout", "timeout"),
+        ("ServerBusy", "busy"),
+        ("Indeterminate", "indeterminate"),
+        ("InsufficientLease", "insufficient_lease"),
+        ("AuthError", "auth"),
+        ("NotConnected", "not_connected"),
+        ("BrokerClosed", "closed"),
+        ("LeaseLost", "lease_lost"),
+    ],
+)
+def test_error_classes_keep_their_kind_through_pickle(name, kind):
+    error = pickle.loads(pickle.dumps(getattr(ticketing, name)("text")))
+    assert isinstance(error, ticketing.TicketError)
+    assert (type(error).__name__, error.kind, str(error), error.args) == (name, kind, "text", (kind, "text"))

@@ -1,0 +1,170 @@
+"""The broker's background thread, and calls into it from other threads and loops.
+
+If a caller leaves early (cancellation, Ctrl-C, a closed loop), its call is cancelled. A result that arrives anyway
+goes to the call's `discard` function, so no ticket is lost between threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
+from ticketing.client.futures import post
+from ticketing.client.threads import green_library, native_lock, new_signal, start_thread
+
+T = TypeVar("T")
+
+_CANCEL_S = 1.0
+"""How long a cancelled acquire waits to learn whether its request was sent."""
+_JOIN_S = 2.0
+
+
+class _Call(Generic[T]):
+    """One coroutine on the background loop. Every method except `result` runs on that loop."""
+
+    _value: T
+
+    def __init__(self, notify: Callable[[], object], discard: Callable[[T], None] | None) -> None:
+        """`notify` wakes the caller, and returns False if the caller's loop is closed."""
+        self.error: BaseException | None = None
+        self._notify = notify
+        self._discard = discard
+        self._task: asyncio.Task[T] | None = None
+        self._abandoned = self._succeeded = False
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        self._task = asyncio.create_task(work())
+        self._task.add_done_callback(self._finish)
+
+    def refuse(self) -> None:
+        self.error = BrokerClosed("the broker is closed")
+        self._notify()
+
+    def abandon(self) -> None:
+        self._abandoned = True
+        if self._task is not None:
+            self._task.cancel()
+        elif self._succeeded and self._discard is not None:
+            self._discard(self._value)
+
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        self._task = None
+        try:
+            self._value = task.result()
+            self._succeeded = True
+        except asyncio.CancelledError as error:
+            # A caller that was not cancelled must not see CancelledError, which task groups ignore.
+            self.error = error if self._abandoned else BrokerClosed("the broker is closed")
+        except Exception as error:
+            self.error = error
+        if self._abandoned:
+            self.abandon()
+        if self._notify() is False:
+            self.abandon()
+
+    def result(self) -> T:
+        if self.error is not None:
+            raise self.error
+        return self._value
+
+
+class BackgroundLoop:
+    """An event loop on a daemon thread."""
+
+    loop: asyncio.AbstractEventLoop
+
+    def __init__(self) -> None:
+        self._stopped = False
+        self._error: Exception | None = None
+        self._ready = native_lock()
+        self._ready.acquire()
+        try:
+            self._thread = start_thread(self._run, "ticketing-loop")
+            self._ready.acquire()
+        except RuntimeError as error:
+            self._error = error
+        if self._error is not None:
+            text = (
+                f"cannot start the broker's thread: {self._error}; check the limits on threads and open files"
+            )
+            raise TicketError(TicketErrorKind.IO, text) from self._error
+
+    def _run(self) -> None:
+        try:
+            # Created here, because a monkey-patched selector belongs to the thread that creates it.
+            loop = self.loop = asyncio.SelectorEventLoop()
+        except Exception as error:
+            self._error = error
+            return
+        finally:
+            self._ready.release()
+        with contextlib.closing(loop):
+            try:
+                loop.run_forever()
+            finally:
+                self._stopped = True
+                loop.run_until_complete(_cancel_other_tasks())
+
+    def join(self) -> None:
+        """Wait briefly for the thread to exit after its loop was stopped."""
+        if self._thread is not None and not green_library():
+            self._thread.join(_JOIN_S)
+
+    def _start(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        # Check after posting: everything posted before `_stopped` is set still runs.
+        if not post(self.loop, self._start_on_loop, call, work) or self._stopped:
+            raise BrokerClosed("the broker is closed")
+
+    def _start_on_loop(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        if self._stopped:
+            call.refuse()
+        else:
+            call.start(work)
+
+    def call_sync(
+        self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None
+    ) -> T:
+        """Run `work` on the loop and block until it finishes."""
+        wait, notify = new_signal()
+        call = _Call(notify, discard)
+        try:
+            self._start(call, work)
+            wait()
+        except BaseException:
+            post(self.loop, call.abandon)
+            raise
+        return call.result()
+
+    async def call(
+        self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None
+    ) -> T:
+        """Run `work` on the loop and await it from another loop. Only acquires pass `discard`."""
+        finished = asyncio.Event()
+        call = _Call(partial(post, asyncio.get_running_loop(), finished.set), discard)
+        try:
+            self._start(call, work)
+            await finished.wait()
+        except BaseException as error:
+            post(self.loop, call.abandon)
+            if discard is None or not isinstance(error, asyncio.CancelledError):
+                raise
+            # anyio cancels every await in a cancelled scope. The outcome then stays unknown.
+            with contextlib.suppress(asyncio.CancelledError, TimeoutError):
+                async with asyncio.timeout(_CANCEL_S):
+                    await finished.wait()
+            if call.error is None or getattr(call.error, "kind", None) == TicketErrorKind.INDETERMINATE:
+                text = "the acquire was cancelled after it may have been sent; any grant is released in the background"
+                raise IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text) from error
+            raise
+        return call.result()
+
+
+async def _cancel_other_tasks() -> None:
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,140 @@
+"""Connections on the application's own event loop, which save its tasks two thread switches per request.
+
+The application may block, stop or close that loop at any time. The background thread therefore calls `supervise`
+regularly, and takes over every release, cancel and extension that the loop does not complete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
+
+from ticketing.client.auto_extend import AutoExtender
+from ticketing.client.futures import post
+from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
+from ticketing.client.net.requests import SENT, UNANSWERED, Extension, Retryable
+from ticketing.protocol.frames import RELEASED
+from ticketing.units import SECOND
+
+SUPERVISE_S = 0.2
+"""Short enough to rescue a lease of 1 s after half of it has passed."""
+_STALL_CHECKS = 4
+"""A loop is stalled if it runs no callback during this many checks."""
+_LOOP_EXIT_S = 0.25
+"""How long `asyncio.run` may be delayed by unanswered releases before the background thread takes them."""
+
+
+class FastPath:
+    """A dispatcher and an extender on the running loop, with the background thread's pair as their fallback."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        fallback: Dispatcher,
+        fallback_extender: AutoExtender,
+        on_closed: Callable[[], object],
+    ) -> None:
+        self.dispatcher = dispatcher
+        self.loop = dispatcher.loop
+        self.extender = AutoExtender(dispatcher)
+        self._fallback = fallback
+        self._fallback_extender = fallback_extender
+        self._on_closed = on_closed
+        self._closed = False
+        self._close_task: asyncio.Task[None] | None = None
+        self._missed_checks = 0
+        self._taken_over: set[Retryable] = set()
+        self._shutdown_hook: AsyncGenerator[None, None] | None = self._close_with_loop()
+        with contextlib.suppress(StopIteration):
+            self._shutdown_hook.__anext__().send(None)  # registers the generator with the loop
+        dispatcher.pool.start()
+
+    # --- On the application's loop
+
+    def start_closing(self) -> None:
+        """Refuse acquires now, and close the connections once the releases are answered."""
+        if self._close_task is None and not self._closed:
+            self.dispatcher.refuse_acquires()
+            self._close_task = self.loop.create_task(self._close(DRAIN_S), name="ticketing close")
+
+    def abort(self) -> None:
+        """Close at once, for a caller that blocks the loop or knows that it is not running."""
+        self.dispatcher.stop()
+        self._mark_closed()
+
+    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+        """`asyncio.run` finalizes async generators after all tasks, so their last releases are included."""
+        try:
+            yield
+        finally:
+            self._shutdown_hook = None
+            if not self._closed:
+                await self._close(_LOOP_EXIT_S)
+
+    async def _close(self, drain_s: float) -> None:
+        await self.dispatcher.close(drain_s)
+        self._mark_closed()
+
+    def _mark_closed(self) -> None:
+        self._closed = True
+        if self._shutdown_hook is not None:
+            with contextlib.suppress(StopIteration):
+                self._shutdown_hook.aclose().send(None)
+        self._on_closed()
+
+    def _answer_check(self) -> None:
+        self._missed_checks = 0
+
+    # --- On the background thread
+
+    def supervise(self, *, closing: bool) -> bool:
+        """Take over overdue work. Return True once all work has moved and this object can be dropped."""
+        if closing or self.dispatcher.retries.open:
+            self._missed_checks += 1
+            if self._missed_checks == 1:
+                post(self.loop, self._answer_check)
+        stalled = self._missed_checks > _STALL_CHECKS
+        # The close task may have been cancelled, in which case `_closed` is never set.
+        cancelled = self._close_task is not None and self._close_task.cancelled()
+        finished = self._closed or cancelled or self.loop.is_closed() or (closing and stalled)
+        now = self._fallback.clock()
+        for lease in list(self.extender.leases):
+            if finished or lease.end_ns - now < lease.lease_s * SECOND // 2:
+                self._fallback_extender.add(lease, now)
+        if finished or stalled:
+            self.take_over_requests(final=finished)
+        if finished:
+            self._retire()
+        return finished
+
+    def take_over_requests(self, *, final: bool) -> None:
+        """Repeat the open releases and cancels through the fallback. `final`: the loop will not finish them."""
+        requests = list(self.dispatcher.retries.open)
+        for request in requests:
+            if request in self._taken_over or isinstance(request, Extension):
+                continue
+            request.attempts += 1
+            copy = request.copy(request.deadline_ns, partial(self._report, request, final))
+            if self._fallback.clock() >= copy.deadline_ns or not self._fallback.retries.add(copy):
+                self._fallback.retries.finish(copy, UNANSWERED)
+        self._taken_over = set(requests)
+
+    def _report(self, request: Retryable, final: bool, _: Retryable, outcome: int) -> None:
+        if final or outcome == RELEASED:
+            request.resolve(outcome)
+        else:
+            # A blocked loop may have an unread "released" response, which is the better result.
+            delay_s = (request.deadline_ns - self._fallback.clock()) / SECOND
+            self._fallback.loop.call_later(delay_s, request.resolve, outcome)
+
+    def _retire(self) -> None:
+        pool, retries = self.dispatcher.pool, self._fallback.retries
+        retries.mark_unsettled(self.dispatcher.retries.unsettled_until_ns)
+        for session in list(pool.sessions):
+            for request in session.acquires():
+                if request.state == SENT:
+                    retries.add(self.dispatcher.cancel_for(request))
+        if self.loop.is_closed():
+            pool.drop_sockets()

@@ -1,0 +1,151 @@
+"""What the client knows about one grant. The ticket, auto-extension and `Lock` share this state.
+
+Any thread may use it, and so may a finalizer, which rules out a mutex. It needs none: flags are only ever set, and
+every value written to `end_ns` is a proven lower bound, so a lost update only makes the client more cautious.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from functools import partial
+
+from ticketing.client.domain import DomainTracker
+from ticketing.client.futures import post
+from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.net.retries import RETRY_NS, expired_by_ns
+from ticketing.client.settings import Settings
+from ticketing.client.telemetry import EventKind
+from ticketing.protocol.frames import EXTENDED, NOT_HELD, RELEASE, RELEASED
+from ticketing.units import SECOND
+
+_POLL_S = 1.0
+"""Loop timers may stop during suspend, so waiters read the elapsed clock at least this often."""
+_EVENT_DETAILS = {RELEASED: "released", NOT_HELD: "not_held", EXTENDED: "extended", UNANSWERED: "unanswered"}
+
+
+class LeaseState:
+    """One grant's expiry time, loss and release."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        domains: DomainTracker,
+        key: bytes,
+        token: int,
+        domain: str | None,
+        lease_s: int,
+        end_ns: int,
+        granted_ns: int,
+    ) -> None:
+        """A `granted_ns` of 0 suppresses the `ended` event."""
+        self.key = key
+        self.token = token
+        self.domain = domain
+        self.lease_s = lease_s
+        self.end_ns = end_ns
+        """The lease is valid at least until then."""
+        self.extend_until_ns = 0
+        """When auto-extension stops. 0 until the block is entered."""
+        self.next_extension_ns = 0
+        """Auto-extension pauses until then after a failure."""
+        self.release: Retryable | None = None
+        """The release in progress."""
+        self.release_started = False
+        self.released: bool | None = None
+        """The server's response to the release: whether the token still held the key."""
+        self.lost_while_held = False
+        """Set on release: the application may have worked without the lock."""
+        self._settings = settings
+        self._domains = domains
+        self._granted_ns = granted_ns
+        self._longest_s = lease_s
+        self._lost = self._release_failed = False
+        self._listeners: list[Callable[[], object]] = []
+
+    def is_lost(self, now: int = 0) -> bool:
+        """Return whether the lease is over or cannot be proved valid. Once true, this stays true."""
+        # Read the clock before `end_ns`, so that a concurrent extension cannot cause a false loss.
+        if (not self.released and (now or self._settings.clock()) >= self.end_ns) or (
+            self.domain != self._domains.current and self._domains.is_over(self.domain)
+        ):
+            self._lost = True
+        return self._lost
+
+    def remaining_s(self) -> float:
+        """Return the seconds for which the lease is certainly valid."""
+        now = self._settings.clock()
+        return 0.0 if self.released or self.is_lost(now) else max(0, self.end_ns - now) / SECOND
+
+    def expired_by_ns(self) -> int:
+        """Return when the server has expired the lease even if no release reaches it."""
+        return expired_by_ns(self._settings.clock(), self._longest_s)
+
+    async def wait_lost(self) -> bool:
+        """Return True when the lease is lost, or False when it is released. Works on any loop."""
+        changed = asyncio.Event()
+        listener = partial(post, asyncio.get_running_loop(), changed.set)
+        self._listeners.append(listener)
+        self._domains.listeners.add(listener)
+        try:
+            while left_s := self.remaining_s():
+                changed.clear()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(min(left_s, _POLL_S)):
+                        await changed.wait()
+        finally:
+            self._listeners.remove(listener)
+            self._domains.listeners.discard(listener)
+        return self.is_lost()
+
+    def new_release(self, now: int) -> Retryable:
+        """Build a release whose outcome updates this state."""
+        if not self.release_started:
+            self.release_started = True
+            self.lost_while_held = self.is_lost(now)
+        return Retryable(RELEASE, self.token, self.key, self.domain, now + RETRY_NS, 0, self._on_release)
+
+    def _on_release(self, request: Retryable, outcome: int) -> None:
+        if self.released is None and outcome != UNANSWERED:
+            if outcome == NOT_HELD:
+                self._lost = True
+                # After a retry, "not held" may only mean that an earlier attempt succeeded.
+                self.lost_while_held |= request.attempts <= 1 and not self._release_failed
+            self.released = outcome == RELEASED
+        self._release_failed = outcome == UNANSWERED
+        self.release = None
+        if self._settings.events is not None:
+            self.report_end(_EVENT_DETAILS[outcome])
+        if self._listeners:
+            self._notify()
+
+    def report_end(self, detail: str) -> None:
+        """Emit the `ended` event, once per ticket."""
+        granted_ns, self._granted_ns = self._granted_ns, 0
+        if granted_ns and self._settings.events is not None:
+            self._settings.events.emit(EventKind.ENDED, self.key, detail, self._settings.clock() - granted_ns)
+
+    def new_extension(self, lease_s: int, deadline_ns: int) -> Extension:
+        """Build an extension whose outcome updates this state, even if its caller is cancelled."""
+        self._longest_s = max(self._longest_s, lease_s)
+        return Extension(self.token, self.key, self.domain, deadline_ns, lease_s, self._on_extension)
+
+    def _on_extension(self, request: Retryable, outcome: int) -> None:
+        assert isinstance(request, Extension)
+        if outcome != EXTENDED and (self.release is not None or self.released is not None):
+            return  # the release withdrew this extension, or overtook it on another connection
+        # The application may already have seen the lease expire, so a late response must not revive it.
+        if outcome == NOT_HELD or self.is_lost():
+            self._lost = True
+            self._notify()
+        elif outcome == EXTENDED:
+            # The server keeps the longer of the old and the new lease.
+            self.lease_s = max(self.lease_s, request.lease)
+            self.end_ns = max(self.end_ns, request.start_ns + self.lease_s * SECOND * 998 // 1000)
+        if self._settings.events is not None:
+            self._settings.events.emit(EventKind.EXTENDED, self.key, _EVENT_DETAILS[outcome])
+
+    def _notify(self) -> None:
+        for listener in list(self._listeners):
+            listener()

@@ -1,0 +1,50 @@
+"""Find the leader behind a load balancer by reconnecting until a connection reaches it."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ticketing.client.net.connection import REDIAL, Connection, jitter
+
+FAST_PAUSE_S = 0.05
+FAST_REDIALS = 20
+"""Random balancing over five nodes reaches the leader within this many redials 99 % of the time."""
+SLOW_PAUSE_S = 1.0
+
+
+class Redialer:
+    """Replaces one idle session at a time, so that round-robin balancing cannot skip the leader."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, connections: list[Connection]) -> None:
+        self._loop = loop
+        self._connections = connections
+        self._leader: str | None = None
+        self._count = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def search(self, leader: str | None) -> None:
+        """Keep redialling until `stop`. `leader` is the address in the latest hint."""
+        if leader != self._leader:
+            self.stop()
+            self._leader = leader
+        if self._timer is None and any(connection.is_indirect for connection in self._connections):
+            # Without a hint there may be no leader to find, but the node may also be cut off from it.
+            fast = leader is not None and self._count < FAST_REDIALS
+            self._timer = self._loop.call_later(jitter(FAST_PAUSE_S if fast else SLOW_PAUSE_S), self._redial)
+
+    def stop(self) -> None:
+        """Stop redialling."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+        self._count = 0
+
+    def _redial(self) -> None:
+        self._timer = None
+        self._count += 1
+        self.search(self._leader)
+        if any(each.configured and each.node == self._leader for each in self._connections):
+            return  # that connection reconnects by itself
+        sessions = [each.session for each in self._connections if each.is_indirect]
+        if idle := [session for session in sessions if session is not None and session.is_idle]:
+            min(idle, key=lambda session: session.opened_ns).close(REDIAL, "the node is not the leader")

@@ -1,0 +1,279 @@
+"""A broker's threads and connections in one process.
+
+Invariants, each tested in tests/client/lifecycle or tests/frameworks:
+
+1. No caller depends on another caller's loop or thread. The background thread serves everyone. One application loop
+   at a time may also have a `FastPath`, which carries only that loop's requests.
+2. A ticket belongs to the process, not to a loop. Its `LeaseState` can be used from anywhere.
+3. Leaving a block stops extension and queues the release before anything is awaited, so cancellation cannot skip it.
+4. Queued releases and cancels, and the extension of an entered block, continue if any application loop blocks, stops
+   or closes.
+5. A forked child sends nothing on the parent's sockets or about the parent's tickets. It starts its own runtime.
+6. A lease lost inside a block is reported on exit: `Ticket` logs a warning, and `Lock` also raises `LeaseLost`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import concurrent.futures.thread  # noqa: F401 - registers its exit hook first; see the end of this module
+import contextlib
+import os
+import threading
+import weakref
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeVar
+
+from ticketing.client.auto_extend import AutoExtender
+from ticketing.client.background import BackgroundLoop
+from ticketing.client.domain import DomainTracker
+from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
+from ticketing.client.fast_path import SUPERVISE_S, FastPath
+from ticketing.client.futures import post, running_loop
+from ticketing.client.lease import LeaseState
+from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
+from ticketing.client.net.requests import UNANSWERED
+from ticketing.client.net.retries import all_answered
+from ticketing.client.settings import Settings
+from ticketing.client.threads import GlobalLock, after_fork, green_library
+
+T = TypeVar("T")
+Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
+
+FAST_PATH_CALLS = 100
+"""A later loop gets a vacant fast path after this many calls, so per-request loops open no connections."""
+
+_attaching = GlobalLock()
+_running: set[Runtime] = set()
+_inherited: list[Runtime] = []
+"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
+
+
+class Runtime:
+    """Chooses the dispatcher for each call, and shuts everything down. Any thread may use it."""
+
+    def __init__(
+        self, settings: Settings, domains: DomainTracker, loop: asyncio.AbstractEventLoop | None
+    ) -> None:
+        """`loop` is the loop of the broker's first call, or None if that call is blocking."""
+        self.settings = settings
+        self.domains = domains
+        self.closing = False
+        self.fast_path: FastPath | None = None
+        self._pid = os.getpid()
+        self._background = BackgroundLoop()
+        self.shared = Dispatcher(self._background.loop, settings, domains)
+        """The background thread's dispatcher. It connects when it first has a request."""
+        self.extender = AutoExtender(self.shared)
+        self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
+        self._supervision: asyncio.TimerHandle | None = None
+        self._fast_path_retired = asyncio.Event()
+        self._shutdown: asyncio.Task[None] | None = None
+        self._blocking_program = False
+        domains.listeners.add(self._domain_replaced)
+        _running.add(self)
+        self._first_loop = loop if loop is not None and self._attach(loop) else None
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a forked child's copy. Process IDs also reveal forks that skip Python's fork hooks."""
+        return self._pid != os.getpid()
+
+    def dispatchers(self) -> list[Dispatcher]:
+        """Return the fast path's dispatcher, if there is one, and the shared one."""
+        fast = self.fast_path
+        return [self.shared] if fast is None else [fast.dispatcher, self.shared]
+
+    def direct(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher | None:
+        """Return the dispatcher that code on `loop` can use without switching threads, if there is one."""
+        fast = self.fast_path
+        if fast is None or fast.loop is not loop or fast.dispatcher.retries.stopped:
+            return None
+        pool = fast.dispatcher.pool
+        if pool.leader_session is not None or pool.is_ready or not self.shared.pool.is_ready:
+            return fast.dispatcher
+        return None
+
+    async def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
+        """Run `work` on a dispatcher's loop. `discard` receives a result whose caller has left."""
+        loop = asyncio.get_running_loop()
+        if dispatcher := self.direct(loop):
+            return await work(dispatcher)
+        self.check_process()
+        if self.fast_path is None:
+            calls = self._calls[loop] = self._calls.get(loop, 0) + 1
+            if calls >= FAST_PATH_CALLS:
+                del self._calls[loop]
+                self._attach(loop)
+        return await self._background.call(partial(work, self.shared), discard)
+
+    def call_sync(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
+        """Like `call`, but block the calling thread or greenlet."""
+        self.check_may_block()
+        self._blocking_program |= self.fast_path is None
+        return self._background.call_sync(partial(work, self.shared), discard)
+
+    def check_process(self) -> None:
+        """Refuse to use a parent's ticket in a forked child."""
+        if self.inherited:
+            raise BrokerClosed(
+                "this ticket belongs to the parent process; acquire the key again after the fork"
+            )
+
+    def check_may_block(self) -> None:
+        """Refuse a blocking call on a loop whose tasks it could be waiting for."""
+        self.check_process()
+        loop = running_loop()
+        if loop is not None and loop in (self._first_loop, self.shared.loop):
+            text = "a blocking call would stall the event loop that uses this broker; use `await` or `async with`"
+            raise TicketError(TicketErrorKind.INVALID_INPUT, text)
+
+    def start_extending(self, lease: LeaseState, limit_ns: int) -> None:
+        """Extend a lease automatically for at most `limit_ns`."""
+        fast, now = self.fast_path, self.settings.clock()
+        lease.extend_until_ns = now + limit_ns
+        if fast is not None and self.direct(running_loop()):
+            fast.extender.add(lease, now)
+        elif not self.inherited:
+            self.extender.add(lease, now)
+
+    def stop_extending(self, lease: LeaseState) -> None:
+        """Stop extending a lease."""
+        if fast := self.fast_path:
+            fast.extender.discard(lease)
+        self.extender.discard(lease)
+
+    async def settled(self, timeout_s: float) -> bool:
+        """Implement `TicketBroker.settled` across both dispatchers."""
+        queues = [dispatcher.retries for dispatcher in self.dispatchers()]
+        requests = [request for queue in queues for request in list(queue.open)]
+        if any(self.settings.clock() < queue.unsettled_until_ns for queue in queues):
+            return False
+        return await all_answered(requests, timeout_s)
+
+    def _attach(self, loop: asyncio.AbstractEventLoop) -> bool:
+        # All greenlets of a thread see the same running loop, so it cannot identify a caller.
+        if green_library() or loop is self.shared.loop:
+            return False
+        supervise = partial(post, self.shared.loop, self._supervise)
+        with _attaching:
+            if self.fast_path is not None or self.closing:
+                return False
+            dispatcher = Dispatcher(loop, self.settings, self.domains)
+            self.fast_path = FastPath(dispatcher, self.shared, self.extender, supervise)
+        return supervise()
+
+    def _supervise(self) -> None:
+        if self._supervision is not None:
+            self._supervision.cancel()
+        if self.fast_path is None:
+            return
+        if self.fast_path.supervise(closing=self.closing):
+            self.fast_path = None
+            self._fast_path_retired.set()
+        else:
+            self._supervision = self.shared.loop.call_later(SUPERVISE_S, self._supervise)
+
+    def _domain_replaced(self) -> None:
+        for dispatcher in self.dispatchers():
+            post(dispatcher.loop, dispatcher.pool.close_outdated)
+
+    # --- Shutdown
+
+    def close_soon(self) -> None:
+        """Start shutting down without waiting. Safe in a finalizer."""
+        self.closing = True
+        post(self.shared.loop, self._start_shutdown)
+
+    async def aclose(self) -> None:
+        """Shut down and wait. If the caller is cancelled, the shutdown continues in the background."""
+        fast = self.fast_path
+        if fast is not None and fast.loop is running_loop():
+            fast.start_closing()
+        self.close_soon()
+        with contextlib.suppress(BrokerClosed):
+            await self._background.call(self._wait_closed)
+        self._background.join()
+
+    def close(self) -> None:
+        """Shut down and block until that is done."""
+        fast = self.fast_path
+        if fast and not fast.loop.is_closed() and (fast.loop is running_loop() or not fast.loop.is_running()):
+            fast.abort()
+        self.close_soon()
+        with contextlib.suppress(BrokerClosed):
+            self._background.call_sync(self._wait_closed)
+        self._background.join()
+
+    def _start_shutdown(self) -> asyncio.Task[None]:
+        if self._shutdown is None:
+            self._shutdown = self.shared.loop.create_task(self._shut_down())
+        return self._shutdown
+
+    async def _wait_closed(self) -> None:
+        await asyncio.shield(self._start_shutdown())
+
+    async def _shut_down(self) -> None:
+        shared = self.shared
+        deadline = shared.loop.time() + DRAIN_S
+        try:
+            shared.refuse_acquires()
+            with _attaching:
+                fast = self.fast_path
+            if fast is not None:
+                post(fast.loop, fast.start_closing)
+                self._fast_path_retired.clear()
+                self._supervise()
+                await self._fast_path_retired.wait()
+            await shared.close(deadline - shared.loop.time())
+            if unanswered := list(shared.retries.open):
+                self.settings.logger.warning("closed with %d releases or cancels unanswered", len(unanswered))
+            for request in unanswered:
+                shared.retries.finish(request, UNANSWERED)
+            for request in list(fast.dispatcher.retries.open) if fast else ():
+                request.resolve(UNANSWERED)
+        finally:
+            _running.discard(self)
+            shared.loop.stop()
+
+    def prepare_for_exit(self) -> None:
+        """Deliver queued releases when the main thread exits. Other threads can still extend and release."""
+        with contextlib.suppress(BrokerClosed):
+            self._background.call_sync(self._wait_closed if self.closing else self._drain)
+
+    async def _drain(self) -> None:
+        if self._blocking_program:
+            self.shared.refuse_acquires()  # a thread in `acquire_sync` must not keep the interpreter alive
+        if self.fast_path is not None and not self.fast_path.loop.is_running():
+            self.fast_path.take_over_requests(final=True)
+        await self.shared.drain(DRAIN_S)
+
+    def disown(self) -> None:
+        """In a forked child, drop the copies of the parent's sockets and disable this runtime."""
+        if self not in _running:
+            return
+        _running.discard(self)
+        _inherited.append(self)
+        self.domains.listeners.clear()
+        for dispatcher in self.dispatchers():
+            dispatcher.closing = dispatcher.retries.stopped = True
+            dispatcher.pool.drop_sockets()
+
+
+def _at_exit(action: Callable[[Runtime], None]) -> None:
+    for runtime in list(_running):
+        if not runtime.inherited:
+            action(runtime)
+
+
+def _disown_all() -> None:
+    for runtime in list(_running):
+        runtime.disown()
+
+
+after_fork(_disown_all)
+atexit.register(_at_exit, Runtime.close)
+# `atexit` runs after threads are joined, and not at all in a `multiprocessing` child. This hook runs before the join.
+# Hooks run in reverse order, so it also precedes the one that joins `concurrent.futures` workers.
+getattr(threading, "_register_atexit", atexit.register)(_at_exit, Runtime.prepare_for_exit)

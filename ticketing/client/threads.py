@@ -1,0 +1,136 @@
+"""Operating-system threads and locks that keep working after a fork and under gevent or eventlet.
+
+Those libraries turn threads into greenlets. The client's loop must not be one: asyncio would report it as running in
+every other greenlet, and a busy greenlet would stop lease extension. Green primitives in turn must not be used from a
+second thread, so a relay greenlet wakes callers and runs the application's callbacks.
+"""
+
+from __future__ import annotations
+
+import _socket
+import contextlib
+import importlib
+import os
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+_RELAYED_MAX = 100_000
+"""Log records and events beyond this backlog are dropped. Wake-ups never are."""
+
+
+def green_library() -> str | None:
+    """Return the name of the library that has monkey-patched this process, if any."""
+    monkey, patcher = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if monkey and any(map(monkey.is_module_patched, ("threading", "socket"))):
+        return "gevent"
+    if patcher and any(map(patcher.is_monkey_patched, ("thread", "socket"))):
+        return "eventlet"
+    return None
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return the standard library's own version of a function."""
+    library = green_library()
+    if library == "gevent":
+        return sys.modules["gevent.monkey"].get_original(module, name)
+    if library == "eventlet":
+        return getattr(sys.modules["eventlet.patcher"].original(module), name)
+    return getattr(sys.modules[module], name)
+
+
+native_lock: Callable[[], threading.Lock] = unpatched("_thread", "allocate_lock")
+_thread_id: Callable[[], int] = unpatched("_thread", "get_ident")
+
+
+def after_fork(callback: Callable[[], None]) -> None:
+    """Run the callback in the child of every fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=callback)
+
+
+def start_thread(target: Callable[[], None], name: str) -> threading.Thread | None:
+    """Start a daemon thread. In a monkey-patched process it has no `Thread` object."""
+    if green_library():
+        unpatched("_thread", "start_new_thread")(target, ())
+        return None
+    thread = threading.Thread(target=target, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+class GlobalLock:
+    """A module-level lock that a forked child inherits unlocked. Its holder must not yield to another greenlet."""
+
+    def __init__(self) -> None:
+        self._reset()
+        after_fork(self._reset)
+
+    def _reset(self) -> None:
+        self._lock = native_lock()
+
+    def __enter__(self) -> None:
+        self._lock.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self._lock.release()
+
+
+class _Relay:
+    """Runs callbacks from other threads in one greenlet of the main thread."""
+
+    def __init__(self) -> None:
+        self._reset()
+        after_fork(self._reset)
+
+    def _reset(self) -> None:
+        self.thread_id = _thread_id()
+        self.backlog: deque[Callable[[], object]] = deque()
+        self.writer: _socket.socket | None = None
+
+    def start(self, library: str) -> None:
+        if self.writer is None:
+            reader, self.writer = _socket.socketpair()
+            self.writer.setblocking(False)
+            sys.modules[library].spawn(self._run, library, reader, self.writer)
+
+    def call(self, callback: Callable[[], object]) -> None:
+        assert self.writer is not None
+        self.backlog.append(callback)
+        with contextlib.suppress(BlockingIOError):  # a full socket wakes the greenlet too
+            self.writer.send(b"x")
+
+    def _run(self, library: str, reader: _socket.socket, writer: _socket.socket) -> None:
+        green = importlib.import_module("gevent.select" if library == "gevent" else "eventlet.green.select")
+        # Greenlets survive a fork. The child's copy must not consume the parent's wake-ups.
+        while green.select([reader.fileno()], [], []) and self.writer is writer:
+            reader.recv(4096)
+            while self.backlog:
+                # One greenlet each, so that a slow or failing log handler delays no wake-up.
+                sys.modules[library].spawn(self.backlog.popleft())
+
+
+_relay = _Relay()
+
+
+def new_signal() -> tuple[Callable[[], object], Callable[[], object]]:
+    """Return `(wait, notify)` for one use. `wait` blocks only the calling thread or greenlet."""
+    library = green_library()
+    if library and _thread_id() == _relay.thread_id:
+        _relay.start(library)
+        queue = importlib.import_module(f"{library}.queue").Queue()
+        return queue.get, partial(_relay.call, partial(queue.put, None))
+    lock = native_lock()
+    lock.acquire()
+    return lock.acquire, lock.release
+
+
+def call_application(callback: Callable[[], object]) -> None:
+    """Run a log handler or event callback, which may use green locks and sockets."""
+    if _relay.writer is None or _thread_id() == _relay.thread_id:
+        callback()
+    elif len(_relay.backlog) < _RELAYED_MAX:
+        _relay.call(callback)
