@@ -13,7 +13,7 @@ from random import Random
 
 import msgspec
 
-from ticketing.node.node import Node
+from tests.node.inspected import InspectedNode
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import Limits, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
@@ -108,11 +108,11 @@ class Machine:
         self._waking = False
         self._flush = False
         self._timer = 0
-        self.node: Node | None = None
+        self.node: InspectedNode | None = None
 
     # --- its process
 
-    def start(self) -> Node:
+    def start(self) -> InspectedNode:
         """A new process life, with what the disk says."""
         assert self.node is None
         record = msgspec.json.decode(self.disk["record.json"]) if "record.json" in self.disk else None
@@ -131,13 +131,13 @@ class Machine:
         self.stopped = None
         self.paused = False
         self._flush = False
-        self.node = node = Node(self.settings, self)
+        self.node = node = InspectedNode(self.settings, self)
         self.world.machines[self.place.peer] = self
         self.call(node.start)
         return node
 
     @property
-    def up(self) -> Node:
+    def up(self) -> InspectedNode:
         assert self.node is not None
         return self.node
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
-from ticketing.node.bootstrap.messages import FormingMessage, decode_forming, encode_forming
-from ticketing.node.bootstrap.participant import Forming
-from ticketing.node.bootstrap.state import FormingOutput
+from ticketing.node.bootstrap.messages import BootstrapMessage, decode_bootstrap, encode_bootstrap
+from ticketing.node.bootstrap.participant import Bootstrap
+from ticketing.node.bootstrap.state import BootstrapOutput
 from ticketing.node.peers.handshake import LinkFacts, LinkPeer
 from ticketing.node.peers.rollback_detection import Shows
 from ticketing.node.settings import NodeSettings, NodeSpec
@@ -40,7 +40,7 @@ class Machine:
 
 
 class Process:
-    """One process life: what a node does around `Forming`."""
+    """One process life: what a node does around `Bootstrap`."""
 
     def __init__(self, cluster: Cluster, machine: Machine, incarnation: int) -> None:
         self.cluster = cluster
@@ -50,7 +50,7 @@ class Process:
         self.to_store: deque[InitialState] = deque()
         self.notes: list[str] = []
         record = machine.record
-        self.forming = Forming(
+        self.forming = Bootstrap(
             NodeSettings(
                 place=machine.name,
                 places=cluster.places,
@@ -111,15 +111,12 @@ class Process:
 
     def act(self) -> None:
         """Carries out what the forming wants."""
-        output: FormingOutput = self.forming.take_output()
+        output: BootstrapOutput = self.forming.take_output()
         self.notes += output.notes
         before = self.joined
-        if output.drop:
-            assert output.store is not None
-            self.joined = ""
         if output.store is not None:
             assert not self.to_store, "one record at a time"
-            assert output.drop or not before, "a record ends the former membership"
+            self.joined = ""
             self.to_store.append(output.store)
         for incarnation, message in output.messages:
             self.cluster.send(self, incarnation, message)
@@ -228,19 +225,19 @@ class Cluster:
 
     # --- messages, disk, time
 
-    def send(self, sender: Process, incarnation: int, message: FormingMessage) -> None:
+    def send(self, sender: Process, incarnation: int, message: BootstrapMessage) -> None:
         for name, machine in self.machines.items():
             if machine.process is not None and machine.process.incarnation == incarnation:
                 link = self.links.get((sender.machine.name, name))
                 if link is not None:
-                    link.append((sender.incarnation, encode_forming(message)))
+                    link.append((sender.incarnation, encode_bootstrap(message)))
 
     def deliver(self, sender: str, receiver: str) -> None:
         _, payload = self.links[sender, receiver].popleft()
         source, target = self.machines[sender].process, self.machines[receiver].process
         assert source is not None
         assert target is not None
-        target.forming.receive(source.peer(), decode_forming(payload), self.now_ns, target.wall_ms)
+        target.forming.receive(source.peer(), decode_bootstrap(payload), self.now_ns, target.wall_ms)
         target.act()
 
     def busy_links(self) -> list[tuple[str, str]]:
@@ -308,7 +305,7 @@ class Cluster:
     def take_in(self, name: str) -> bool:
         """A domain's leader gives an asking process its place."""
         process = self.machines[name].process
-        if process is None or not process.forming.asks_for_place:
+        if process is None or not process.forming.should_join:
             return False
         for other in self.processes():
             linked = (name, other.machine.name) in self.links

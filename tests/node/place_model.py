@@ -8,10 +8,17 @@ a joint one is followed by its final one, and a learner's log grows as long as i
 from __future__ import annotations
 
 from tests.node.clocks import S
-from ticketing.node.membership.liveness import ClusterFacts, MemberFacts
-from ticketing.node.membership.messages import JoinAnswer, JoinAsk, JoinTaken
+from ticketing.node.membership.liveness import ClusterView, MemberView
+from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse
 from ticketing.node.membership.rejoin import AppliedReport
-from ticketing.node.membership.replacement import Action, Done, ProposeChange, Replacement, Tell, Transfer
+from ticketing.node.membership.replacement import (
+    Action,
+    Done,
+    ProposeChange,
+    Replacement,
+    SendAccepted,
+    Transfer,
+)
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.membership import leaving_joint, problem
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
@@ -28,9 +35,9 @@ def record(place: int, node_id: int, command_id: str = "") -> MemberRecord:
     )
 
 
-def ask_for(place: int, incarnation: int, command_id: str = "", host: str = "") -> JoinAsk:
+def ask_for(place: int, incarnation: int, command_id: str = "", host: str = "") -> JoinRequest:
     name = host or f"node-{place}"
-    return JoinAsk(
+    return JoinRequest(
         f"node-{place}",
         incarnation,
         f"{name}:5225",
@@ -76,10 +83,10 @@ class Places:
         for process in self.processes.values():
             process.match = 100
             process.heard_ns = self.now
-        self.asking: list[JoinAsk] = []
+        self.asking: list[JoinRequest] = []
         self.log: list[ProposeChange] = []
         self.actions: list[Action] = []
-        self.answers: list[JoinAnswer | JoinTaken] = []
+        self.answers: list[JoinResponse | JoinAccepted] = []
         self.taken: dict[int, int] = {}
         self.ended: list[MemberRecord] = []
         self.leaving: tuple[Member, ...] = ()
@@ -118,14 +125,14 @@ class Places:
         alive = [sum(self.processes[m].alive for m in half) > len(half) // 2 for half in halves if half]
         return all(alive)
 
-    def facts(self) -> ClusterFacts:
+    def facts(self) -> ClusterView:
         peers = {}
         for member in self.configuration.members():
             if member == self.leader:
                 continue
             p = self.processes[member]
-            peers[member] = MemberFacts(p.alive and p.linked, p.heard_ns, p.answered_ns, p.match, p.given_up)
-        return ClusterFacts(
+            peers[member] = MemberView(p.alive and p.linked, p.heard_ns, p.answered_ns, p.match, p.given_up)
+        return ClusterView(
             self.leader,
             self.configuration,
             self.configuration_index,
@@ -206,14 +213,14 @@ class Places:
             if report is not None:
                 self.replacement.applied(report.node_id, report.applied_index)
 
-    def ask(self, ask: JoinAsk) -> JoinAnswer | JoinTaken:
-        answer = self.replacement.ask(ask, self.facts(), self.now)
+    def ask(self, ask: JoinRequest) -> JoinResponse | JoinAccepted:
+        answer = self.replacement.join_requested(ask, self.facts(), self.now)
         self.answers.append(answer)
-        if isinstance(answer, JoinTaken):
+        if isinstance(answer, JoinAccepted):
             self._tell(answer)
         return answer
 
-    def _tell(self, taken: JoinTaken) -> None:
+    def _tell(self, taken: JoinAccepted) -> None:
         if taken.incarnation not in [ask.incarnation for ask in self.asking]:
             return
         member = Member(taken.node_id, taken.incarnation)
@@ -236,7 +243,7 @@ class Places:
                         process.heard_ns = self.now
                         process.alive = member.incarnation in [ask.incarnation for ask in self.asking]
                 self._append(action.change.configuration)
-            case Tell():
+            case SendAccepted():
                 self._tell(action.message)
             case Transfer():
                 self.begin_lead(action.target)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
-from ticketing.node.admin.preconditions import CannotError
-from ticketing.node.state.checksums import ASKED_MAX, REACH_NS, StateChecksum
+from ticketing.node.errors import CannotError
+from ticketing.node.state.checksums import REACH_NS, REQUESTS_MAX, StateChecksum
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -99,11 +99,11 @@ def test_a_few_at_a_time_and_without_a_state_none() -> None:
     cluster = formed()
     operations = cluster.leader.up.operations
     told: list[StateChecksum | None] = []
-    for _ in range(ASKED_MAX):
+    for _ in range(REQUESTS_MAX):
         operations.checksum(1 << 60, told.append)
-    with pytest.raises(CannotError, match="ask again in a moment"):
+    with pytest.raises(CannotError, check=lambda error: error.code == "busy"):
         operations.checksum(0, told.append)
-    cluster.leader.up.leave_domain()
-    assert told == [None] * ASKED_MAX
-    with pytest.raises(CannotError, match="no member of a domain"):
+    cluster.leader.up._leave_for(cluster.leader.up.bootstrap.protocol.recorded)
+    assert told == [None] * REQUESTS_MAX
+    with pytest.raises(CannotError, check=lambda error: error.code == "no_leader"):
         operations.checksum(0, told.append)

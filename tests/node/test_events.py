@@ -80,7 +80,7 @@ def test_a_new_leader_is_an_event_on_every_node() -> None:
         last = events_of(machine, "leader", mark)[-1]
         assert last["leader"]["place"] == new.place.name
         assert last["serving"] is (machine is new)
-        assert machine.up.watch.leader_changes == 2
+        assert machine.up.event_source.leader_changes == 2
 
 
 def test_a_closed_gate_says_which_node_is_off_and_an_opened_one_that_it_is() -> None:

@@ -8,7 +8,7 @@ from ticketing.node.state.initial import (
     first_token,
     new_domain_id,
     permit_is_fresh,
-    standalone_first_state,
+    standalone_initial_state,
 )
 
 WALL_MS = 1_800_000_000_999
@@ -57,7 +57,7 @@ def standalone(wall_ms: int, *, earlier: int = 0, floor: int = 0) -> InitialStat
         earlier_first_token=earlier,
         first_token_floor=floor,
     )
-    return standalone_first_state(settings, 77, lambda count: b"\xab" * count, wall_ms)
+    return standalone_initial_state(settings, 77, lambda count: b"\xab" * count, wall_ms)
 
 
 def test_standalone_forms_alone_and_serves_at_once() -> None:

@@ -13,10 +13,10 @@ from ticketing.node.bootstrap.messages import (
     Propose,
     Record,
     Recorded,
-    decode_forming,
-    encode_forming,
+    decode_bootstrap,
+    encode_bootstrap,
 )
-from ticketing.node.bootstrap.proposer import ASK_NS
+from ticketing.node.bootstrap.proposer import REQUEST_NS
 from ticketing.node.bootstrap.state import LEADERLESS_NS, RELEASE_MS
 from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, InitialState
 from ticketing.units import MS, SECOND
@@ -85,7 +85,7 @@ def test_without_permit_nothing_forms() -> None:
     assert not cluster.formed
     for process in cluster.processes():
         assert "operator" in process.forming.state_text
-        assert process.forming.asks_for_place
+        assert process.forming.should_join
     assert "node-2: has no valid permit" in cluster.process(1).forming.waiting_for
 
 
@@ -224,7 +224,7 @@ def test_two_processes_of_one_place_form_nothing() -> None:
 
 def step(cluster: Cluster, sender: str, receiver: str) -> object:
     """Delivers one message and returns it."""
-    message = decode_forming(cluster.links[sender, receiver][0][1])
+    message = decode_bootstrap(cluster.links[sender, receiver][0][1])
     cluster.deliver(sender, receiver)
     return message
 
@@ -277,7 +277,7 @@ def test_a_promise_lapses_with_its_link() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
-    record = decode_forming(cluster.links["node-1", "node-2"][0][1])
+    record = decode_bootstrap(cluster.links["node-1", "node-2"][0][1])
     cluster.cut("node-1", "node-2")
     cluster.connect("node-1", "node-2")
     cluster.links["node-1", "node-2"].clear()
@@ -292,14 +292,14 @@ def test_a_promise_holds_for_one_life_of_the_proposer() -> None:
     cluster = started()
     cluster.tick()
     step(cluster, "node-1", "node-2")
-    promise = decode_forming(cluster.links["node-2", "node-1"][0][1])
+    promise = decode_bootstrap(cluster.links["node-2", "node-1"][0][1])
     assert isinstance(promise, Promise)
     assert promise.proposer == cluster.process(1).incarnation
     cluster.kill("node-1")
     cluster.start("node-1")
     cluster.connect_all()
     cluster.tick()
-    cluster.links["node-2", "node-1"].append((0, encode_forming(promise)))
+    cluster.links["node-2", "node-1"].append((0, encode_bootstrap(promise)))
     step(cluster, "node-2", "node-1")
     cluster.settle()
     cluster.run(2)
@@ -321,10 +321,10 @@ def test_an_unfit_first_state_is_not_recorded(change: dict[str, object]) -> None
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
-    record = decode_forming(cluster.links["node-1", "node-2"].pop()[1])
+    record = decode_bootstrap(cluster.links["node-1", "node-2"].pop()[1])
     assert isinstance(record, Record)
     unfit = Record(msgspec.structs.replace(record.state, **change))
-    cluster.links["node-1", "node-2"].append((0, encode_forming(unfit)))
+    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(unfit)))
     step(cluster, "node-1", "node-2")
     assert isinstance(step(cluster, "node-2", "node-1"), Decline)
     assert not cluster.process(2).to_store
@@ -336,12 +336,12 @@ def test_a_first_state_of_earlier_lives_is_not_recorded(number: int) -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
-    record = decode_forming(cluster.links["node-1", "node-2"].pop()[1])
+    record = decode_bootstrap(cluster.links["node-1", "node-2"].pop()[1])
     assert isinstance(record, Record)
     members = list(record.state.members)
     members[number] = members[number]._replace(incarnation=77)
     unfit = Record(msgspec.structs.replace(record.state, members=tuple(members)))
-    cluster.links["node-1", "node-2"].append((0, encode_forming(unfit)))
+    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(unfit)))
     step(cluster, "node-1", "node-2")
     answer = step(cluster, "node-2", "node-1")
     assert isinstance(answer, Decline)
@@ -352,10 +352,10 @@ def test_a_promise_is_for_one_proposal() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
-    record = decode_forming(cluster.links["node-1", "node-2"].pop()[1])
+    record = decode_bootstrap(cluster.links["node-1", "node-2"].pop()[1])
     assert isinstance(record, Record)
     other = Record(msgspec.structs.replace(record.state, domain_id="f" * 16))
-    cluster.links["node-1", "node-2"].append((0, encode_forming(other)))
+    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(other)))
     step(cluster, "node-1", "node-2")
     assert isinstance(step(cluster, "node-2", "node-1"), Decline)
     assert cluster.process(2).forming.recorded is None
@@ -369,7 +369,7 @@ def test_a_record_of_another_life_of_a_place_does_not_count() -> None:
     cluster.kill("node-2")
     cluster.start("node-2")
     cluster.connect("node-1", "node-2")
-    cluster.links["node-2", "node-1"].append((0, encode_forming(Recorded(state.domain_id))))
+    cluster.links["node-2", "node-1"].append((0, encode_bootstrap(Recorded(state.domain_id))))
     step(cluster, "node-2", "node-1")
     proposer.finish_store()
     cluster.settle()
@@ -428,7 +428,7 @@ def test_a_place_that_dies_after_its_answer_does_not_prevent() -> None:
     cluster.run(2)
     state = only(cluster)
     assert cluster.process(1).joined == cluster.process(3).joined == state.domain_id
-    assert cluster.process(2).forming.asks_for_place
+    assert cluster.process(2).forming.should_join
 
 
 def test_a_place_that_starts_anew_before_it_recorded_ends_the_proposal() -> None:
@@ -523,7 +523,7 @@ def test_processes_that_all_start_anew_wait_for_the_operator() -> None:
     cluster.connect_all()
     cluster.run(60)
     assert len(cluster.formed) == 1
-    assert all(process.forming.asks_for_place for process in cluster.processes())
+    assert all(process.forming.should_join for process in cluster.processes())
 
 
 def test_forms_first_token_rises_above_every_recorded_one() -> None:
@@ -695,7 +695,7 @@ def test_an_ask_that_cannot_be_followed_lapses() -> None:
     cluster.run(1)
     assert form(cluster) is None
     assert "operator" in cluster.process(1).forming.state_text
-    cluster.run(ASK_NS // SECOND + 2)
+    cluster.run(REQUEST_NS // SECOND + 2)
     assert "lapsed" in "; ".join(cluster.process(1).notes)
     assert "node-3: is not connected" in "; ".join(cluster.process(1).notes)
     cluster.connect_all()
@@ -712,7 +712,7 @@ def test_an_operators_half_formed_domain_is_not_completed_when_the_word_is_too_o
         step(cluster, name, "node-1")
     cluster.process(1).finish_store()
     cluster.cut("node-1", "node-3")
-    cluster.run(ASK_NS // SECOND + 2)
+    cluster.run(REQUEST_NS // SECOND + 2)
     cluster.connect_all()
     cluster.run(5)
     assert not cluster.formed
@@ -727,11 +727,11 @@ def test_a_folder_that_lost_its_record_asks_the_domain_that_used_its_permit() ->
     cluster.kill("node-3")
     cluster.machines["node-3"].record = None
     cluster.start("node-3")
-    assert not cluster.process(3).forming.asks_for_place
+    assert not cluster.process(3).forming.should_join
     cluster.connect_all()
-    assert cluster.process(3).forming.asks_for_place
+    assert cluster.process(3).forming.should_join
     assert cluster.take_in("node-3")
-    assert not cluster.process(3).forming.asks_for_place
+    assert not cluster.process(3).forming.should_join
 
 
 def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None:
@@ -743,7 +743,7 @@ def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None
         step(cluster, "node-1", name)
         step(cluster, name, "node-1")
     cluster.process(1).finish_store()
-    assert not cluster.process(1).forming.asks_for_place
+    assert not cluster.process(1).forming.should_join
     cluster.process(2).joined = cluster.process(3).joined = "a" * 16
     cluster.relink(cluster.process(2))
     cluster.relink(cluster.process(3))
@@ -752,7 +752,7 @@ def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None
     for _ in range(62):
         cluster.now_ns += SECOND // 2
         cluster.process(1).forming.tick(cluster.now_ns, cluster.process(1).wall_ms)
-    assert cluster.process(1).forming.asks_for_place
+    assert cluster.process(1).forming.should_join
     cluster.process(1).forming.rejoined(1, cluster.now_ns)
     assert cluster.process(1).forming.recorded is None
     assert cluster.process(1).forming.permit == ""
@@ -771,7 +771,7 @@ def test_messages_travel() -> None:
         Recorded("a" * 16),
         Formed("a" * 16),
     ):
-        assert decode_forming(encode_forming(message)) == message
+        assert decode_bootstrap(encode_bootstrap(message)) == message
 
 
 def test_a_first_state_is_kept_as_json_exactly() -> None:
@@ -782,4 +782,4 @@ def test_a_first_state_is_kept_as_json_exactly() -> None:
 @pytest.mark.parametrize("payload", [b"", b"\xc0", b"\x92\x01\xa1x", b"\x92\x63\xa1x"])
 def test_what_is_no_message_is_refused(payload: bytes) -> None:
     with pytest.raises(msgspec.DecodeError):
-        decode_forming(payload)
+        decode_bootstrap(payload)

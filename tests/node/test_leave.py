@@ -7,15 +7,15 @@ import pytest
 from tests.node.clocks import S
 from tests.node.place_model import TICK, Places, ask_for
 from ticketing.node.membership.liveness import redundancy
-from ticketing.node.membership.messages import LeaveAnswer, LeaveAsk
-from ticketing.node.membership.replacement import Done, ProposeChange, Tell
+from ticketing.node.membership.messages import StopRequest, StopResponse
+from ticketing.node.membership.replacement import Done, ProposeChange, SendAccepted
 from ticketing.node.membership.stop_approval import (
     STAYED_NS,
-    AskLeave,
-    GiveLeadAway,
-    Leaves,
-    Leaving,
+    RequestApproval,
+    StopApprovals,
+    StopAttempt,
     StopNow,
+    TransferLeadership,
 )
 from ticketing.raft.types import Configuration, Member
 from ticketing.units import MS
@@ -32,17 +32,17 @@ class Cluster:
 
     def __init__(self, count: int) -> None:
         self.places = Places(count)
-        self.leaves = Leaves()
+        self.leaves = StopApprovals()
         self.places.run(1)
 
     def ask(self, number: int, term: int = TERM) -> str:
         places = self.places
-        places.leaving = self.leaves.given(places.configuration.voters)
+        places.leaving = self.leaves.approved(places.configuration.voters)
         facts = places.facts()
         busy = places.replacement.busy(facts, places.now)
-        answer = self.leaves.ask(LeaveAsk(number, number * 1000, term), facts, busy, TERM, places.now)
+        answer = self.leaves.decide(StopRequest(number, number * 1000, term), facts, busy, TERM, places.now)
         assert (answer.node_id, answer.incarnation, answer.term) == (number, number * 1000, TERM)
-        places.leaving = self.leaves.given(places.configuration.voters)
+        places.leaving = self.leaves.approved(places.configuration.voters)
         return answer.refusal
 
     def stop(self, number: int) -> None:
@@ -67,9 +67,9 @@ class TestLeaves:
         cluster = Cluster(3)
         assert cluster.ask(2) == ""
         given_ns = cluster.places.now
-        cluster.leaves.lives(member(2), given_ns + STAYED_NS)
+        cluster.leaves.responded(member(2), given_ns + STAYED_NS)
         assert "2 are needed" in cluster.ask(3)
-        cluster.leaves.lives(member(2), given_ns + STAYED_NS + 1)
+        cluster.leaves.responded(member(2), given_ns + STAYED_NS + 1)
         assert cluster.ask(3) == ""
 
     def test_a_voter_is_counted_as_lost_from_its_leave_although_it_is_still_heard(self) -> None:
@@ -104,7 +104,7 @@ class TestLeaves:
         cluster.places.asking.append(ask_for(2, 77))
         cluster.places.until(ProposeChange, "add")
         assert "one change at a time" in cluster.ask(3)
-        cluster.places.until(Tell)
+        cluster.places.until(SendAccepted)
         assert "node-2 is being filled" in cluster.ask(3)
         cluster.places.until(ProposeChange, "swap")
         assert "being swapped" in cluster.ask(3)
@@ -130,7 +130,7 @@ class TestLeaves:
     def test_a_new_leader_gives_none_in_its_first_second(self, ms: int, given: bool) -> None:
         cluster = Cluster(3)
         cluster.places.begin_lead(member(3))
-        cluster.leaves = Leaves()
+        cluster.leaves = StopApprovals()
         cluster.places.run(ms / 1000)
         assert (cluster.ask(2) == "") is given
 
@@ -168,7 +168,7 @@ class TestLeaves:
         assert "9:" in refusal
 
 
-def step(leaving: Leaving, now: int, **changes: object) -> object:
+def step(leaving: StopAttempt, now: int, **changes: object) -> object:
     facts: dict[str, object] = {
         "me": member(2),
         "voter": True,
@@ -180,9 +180,9 @@ def step(leaving: Leaving, now: int, **changes: object) -> object:
     return leaving.step(now, **facts)  # type: ignore[arg-type]
 
 
-def answer(leaving: Leaving, refusal: str = "", /, **changes: object) -> None:
-    leaving.answered(
-        LeaveAnswer(2, changes.pop("incarnation", 2000), changes.pop("answer_term", TERM), refusal),  # type: ignore[arg-type]
+def answer(leaving: StopAttempt, refusal: str = "", /, **changes: object) -> None:
+    leaving.receive(
+        StopResponse(2, changes.pop("incarnation", 2000), changes.pop("answer_term", TERM), refusal),  # type: ignore[arg-type]
         changes.pop("sender", member(1)),  # type: ignore[arg-type]
         me=member(2),
         leader=changes.pop("leader", member(1)),  # type: ignore[arg-type]
@@ -192,22 +192,22 @@ def answer(leaving: Leaving, refusal: str = "", /, **changes: object) -> None:
 
 class TestLeaving:
     def test_it_asks_and_stops_when_it_may(self) -> None:
-        leaving = Leaving(0, 25 * S)
-        assert step(leaving, 0) == AskLeave(member(1), LeaveAsk(2, 2000, TERM))
+        leaving = StopAttempt(0, 25 * S)
+        assert step(leaving, 0) == RequestApproval(member(1), StopRequest(2, 2000, TERM))
         answer(leaving)
         stop = step(leaving, TICK)
         assert isinstance(stop, StopNow)
         assert not stop.warning
 
     def test_it_asks_again_every_half_second_and_a_new_leader_at_once(self) -> None:
-        leaving = Leaving(0, 25 * S)
+        leaving = StopAttempt(0, 25 * S)
         step(leaving, 0)
         assert step(leaving, 499 * MS) is None
-        assert isinstance(step(leaving, 500 * MS), AskLeave)
-        assert isinstance(step(leaving, 550 * MS, leader=member(3)), AskLeave)
+        assert isinstance(step(leaving, 500 * MS), RequestApproval)
+        assert isinstance(step(leaving, 550 * MS, leader=member(3)), RequestApproval)
 
     def test_refused_until_stop_wait_is_over_it_stops_and_says_what_that_may_mean(self) -> None:
-        leaving = Leaving(0, 25 * S)
+        leaving = StopAttempt(0, 25 * S)
         step(leaving, 0)
         answer(leaving, "1 of 3 voters would be left living")
         assert leaving.waiting_for == "1 of 3 voters would be left living"
@@ -218,21 +218,21 @@ class TestLeaving:
         assert "may have ended the domain: 1 of 3 voters" in stop.reason
 
     def test_without_a_leader_it_waits_as_long(self) -> None:
-        leaving = Leaving(0, 25 * S)
+        leaving = StopAttempt(0, 25 * S)
         assert step(leaving, 0, leader=None) is None
         stop = step(leaving, 25 * S, leader=None)
         assert isinstance(stop, StopNow)
         assert "no leader" in stop.reason
 
     def test_a_leader_gives_the_lead_away_first_and_tries_once_a_second(self) -> None:
-        leaving = Leaving(0, 25 * S)
-        assert step(leaving, 0, leading=True, leader=member(2)) == GiveLeadAway()
+        leaving = StopAttempt(0, 25 * S)
+        assert step(leaving, 0, leading=True, leader=member(2)) == TransferLeadership()
         assert step(leaving, 999 * MS, leading=True, leader=member(2)) is None
-        assert step(leaving, 1000 * MS, leading=True, leader=member(2)) == GiveLeadAway()
-        assert isinstance(step(leaving, 1050 * MS, leader=member(3)), AskLeave)
+        assert step(leaving, 1000 * MS, leading=True, leader=member(2)) == TransferLeadership()
+        assert isinstance(step(leaving, 1050 * MS, leader=member(3)), RequestApproval)
 
     def test_who_is_no_voter_stops_at_once(self) -> None:
-        stop = step(Leaving(0, 25 * S), 0, voter=False)
+        stop = step(StopAttempt(0, 25 * S), 0, voter=False)
         assert isinstance(stop, StopNow)
         assert not stop.warning
 
@@ -250,7 +250,7 @@ class TestLeaving:
     def test_a_leave_counts_only_from_the_leader_it_follows_and_in_its_term(
         self, changes: dict[str, object]
     ) -> None:
-        leaving = Leaving(0, 25 * S)
+        leaving = StopAttempt(0, 25 * S)
         step(leaving, 0)
         answer(leaving, **changes)
         assert not isinstance(step(leaving, TICK), StopNow)
@@ -267,7 +267,7 @@ class TestRedundancy:
             (5, 4, 1),
             (5, 3, 0),
             (5, 2, -1),
-            (5, 0, -1),
+            (5, 0, -3),
             (1, 1, 0),
         ],
     )

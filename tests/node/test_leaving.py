@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
-from ticketing.node.membership.messages import JoinTaken, encode
-from ticketing.node.membership.shutdown import REFILL_NS
+from ticketing.node.membership.coordinator import REJOIN_NS
+from ticketing.node.membership.messages import JoinAccepted, encode
 from ticketing.node.membership.stop_approval import STAYED_NS
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import NodeSpec, OperatorCommand
@@ -62,7 +62,7 @@ def test_an_answer_that_lay_unread_while_the_leader_stood_still_is_no_sign_of_li
     leader.resume()
     cluster.world.run(5 * SECOND)
     assert not ended(leaving)
-    assert not leader.logged("leave to stop given")
+    assert not leader.logged(f"leave to stop given to {leaving.place.name}")
 
 
 def test_a_leader_that_stops_gives_its_lead_away_asks_for_leave_and_ends_with_status_0() -> None:
@@ -247,7 +247,7 @@ def test_a_process_that_is_told_not_to_rejoin_takes_part_in_nothing() -> None:
     node = follower.start()
     cluster.world.run(0)
     assert status(follower) == 2
-    assert node.membership.forming is None
+    assert not node.peers.missing()
 
 
 def test_a_process_that_was_replaced_while_it_stood_still_stops_with_status_12() -> None:
@@ -277,11 +277,11 @@ def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> Non
     cluster.world.run(2 * SECOND)
     follower.stores_after_ns = 400 * MS
     follower.start()
-    cluster.world.until(lambda: bool(follower.up.membership._joining), 10 * SECOND)
+    cluster.world.until(lambda: bool(follower.up.local.joining_domain), 10 * SECOND)
     leader = cluster.leader
     assert leader.up.state is not None
     domain = leader.up.state.domain
-    taken = JoinTaken(
+    taken = JoinAccepted(
         follower.up.incarnation, follower.place.name, 4, domain.domain_id, domain.first_token, 0
     )
     link = next(
@@ -545,7 +545,7 @@ def test_a_replacement_of_a_leader_that_nobody_can_follow_lets_a_lost_place_be_f
         new.start()
     cluster.world.run(2 * SECOND)
     stopping(cluster, old)
-    cluster.world.run(old.up.settings.stop_wait_ns - REFILL_NS + 500 * MS)
+    cluster.world.run(old.up.settings.stop_wait_ns - REJOIN_NS + 500 * MS)
     lost.start()
     cluster.world.until(lambda: ended(old) or ended(other), 10 * SECOND)
     assert all("without leave" not in why(machine) for machine in (old, other) if ended(machine))

@@ -8,7 +8,7 @@ import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
 from tests.node.test_leaving import voter
-from ticketing.node.bootstrap.messages import Formed, decode_forming
+from ticketing.node.bootstrap.messages import Formed, decode_bootstrap
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
 from ticketing.raft import messages
@@ -96,7 +96,7 @@ def test_a_half_formed_process_takes_only_its_own_domain_for_formed() -> None:
     def no_word(_place: str, kind: int, payload: bytes) -> bool:
         """All but that the domain exists."""
         return kind == PeerKind.RAFT or (
-            kind == PeerKind.FORMING and isinstance(decode_forming(payload), Formed)
+            kind == PeerKind.FORMING and isinstance(decode_bootstrap(payload), Formed)
         )
 
     second.drops = no_word
@@ -106,12 +106,12 @@ def test_a_half_formed_process_takes_only_its_own_domain_for_formed() -> None:
     assert second.up.raft is None
     peer = next(peer for peer in second.up.peers.reachable() if peer.place == first.place.name)
     word = messages.encode(messages.StaleTerm(3))
-    second.call(lambda: second.up.traffic._raft_message(peer, b"another." + word, cluster.world.now_ns))
+    second.call(lambda: second.up.router._raft_message(peer, b"another." + word, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.raft is None
     assert first.up.state is not None
     domain = bytes.fromhex(first.up.state.domain.domain_id)
-    second.call(lambda: second.up.traffic._raft_message(peer, domain + word, cluster.world.now_ns))
+    second.call(lambda: second.up.router._raft_message(peer, domain + word, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.state is not None
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id
@@ -179,9 +179,7 @@ def test_who_left_a_domain_that_lives_on_comes_back_as_a_new_process(*, redialle
     cluster.world.run(35 * SECOND)
     first.stores_after_ns = SECOND // 2
     first.call(lambda: first.up.form(first=False, first_token=0))
-    cluster.world.until(
-        lambda: first.up.membership.forming is not None and first.up.membership.forming.storing
-    )
+    cluster.world.until(lambda: first.up.bootstrap.protocol.storing)
     former = first.up.member
     for machine in cluster.machines:
         machine.drops = lambda *_: False

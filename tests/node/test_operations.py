@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine
-from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.errors import CannotError
 from ticketing.node.settings import OperatorCommand
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
@@ -194,7 +194,7 @@ class TestReplace:
         with pytest.raises(CannotError) as refused:
             replace(cluster, "z")
         assert refused.value.code == "not_found"
-        with pytest.raises(CannotError, match=f"those of {second.place.name}"):
+        with pytest.raises(CannotError, match=f"^{second.place.name} uses"):
             replace(cluster, first.place.name, addresses=(second.place.client,))
 
     def test_only_the_leader_takes_it(self) -> None:
@@ -267,7 +267,7 @@ class TestStopping:
         assert "voters would be left living" in why
         cluster.world.run(30 * SECOND)
         assert stays.stopped is None
-        assert not stays.up.membership.departure.stopping
+        assert not stays.up.shutdown.stopping
         assert not stays.up.clients.stopping
         client = cluster.connect(stays)
         assert client.ready

@@ -11,7 +11,7 @@ from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from tests.node.test_certified_links import moved
 from tests.node.test_leaving import voter
 from tests.node.test_snapshots import SMALL_LOG, hold
-from ticketing.node.membership.address_book import ASKER_NS, DIAL_ME_NS
+from ticketing.node.membership.address_book import CLAIM_NS, DIAL_ME_NS
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.units import MS, SECOND
@@ -127,7 +127,7 @@ def test_an_address_is_dialled_as_a_place_that_has_come_there_though_another_ask
     restart_at(cluster, wrong, address, **{gone.place.name: "nowhere:6225"})
     del cluster.world.machines[address]
     cluster.world.run(3 * SECOND)
-    assert leader.up.membership.whereabouts.targets() == {address: wrong.place.name}
+    assert leader.up.addresses.learned_targets() == {address: wrong.place.name}
     gone.start()
     cluster.world.until(lambda: voter(gone))
     assert leader.up.peers.is_up(gone.up.incarnation)
@@ -140,28 +140,28 @@ def test_who_asked_to_be_dialled_is_for_as_long_as_nothing_else_tells_where_it_i
     """The snapshot that would tell takes longer than an asker is dialled in vain, and a majority waits for it. Its host
     may once have been another place's, as an old file still has it.
     """
-    monkeypatch.setattr(Replacement, "_another_is_missing", lambda *_: None)
+    monkeypatch.setattr(Replacement, "_other_voter_missing", lambda *_: None)
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
     cluster = formed(raft=SMALL_LOG)
     teller, (moving, asleep) = cluster.leader, cluster.followers
     if reused:
         known = asleep.settings.places
         former = [p._replace(peer="new:6225") if p.name == teller.place.name else p for p in known]
-        asleep.up.settings = msgspec.structs.replace(asleep.settings, places=tuple(former))
-        asleep.call(asleep.up.traffic.set_targets)
+        asleep.up.local.settings = msgspec.structs.replace(asleep.settings, places=tuple(former))
+        asleep.call(asleep.up.addresses.set_targets)
     asleep.cut = True
     hold(cluster, range(300), lease=250)
     new = moved(cluster, moving.place.name, "new")
     new.start()
     cluster.world.until(lambda: moving.stopped is not None)
-    new.up.settings = msgspec.structs.replace(new.settings, snapshot_bytes_per_s=1_000)
+    new.up.local.settings = msgspec.structs.replace(new.settings, snapshot_bytes_per_s=1_000)
     teller.kill()
     asleep.cut = False
     cluster.world.until(lambda: new.logged("sending a snapshot"))
     began_ns = cluster.world.now_ns
     cluster.world.until(lambda: asleep.logged("snapshot installed"))
-    assert cluster.world.now_ns - began_ns > ASKER_NS + DIAL_ME_NS
+    assert cluster.world.now_ns - began_ns > CLAIM_NS + DIAL_ME_NS
     assert new.logged("sending a snapshot") == 1
     cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving, SECOND)
-    cluster.world.run(ASKER_NS + SECOND)
-    assert asleep.up.membership.whereabouts.targets() == {}
+    cluster.world.run(CLAIM_NS + SECOND)
+    assert asleep.up.addresses.learned_targets() == {}

@@ -9,29 +9,27 @@ from tests.node.clocks import S
 from tests.node.place_model import Places, ask_for
 from ticketing.node.membership import messages
 from ticketing.node.membership.messages import (
-    JoinAnswer,
+    JoinAccepted,
     JoinApplied,
-    JoinAsk,
-    JoinTaken,
-    LeaveAnswer,
-    LeaveAsk,
+    JoinRequest,
+    JoinResponse,
     Removed,
+    StopRequest,
+    StopResponse,
     Verdict,
 )
 from ticketing.node.membership.rejoin import (
     DENIED_AGAIN_NS,
-    NEXT_PLACE_NS,
+    NEXT_NODE_NS,
     AppliedReport,
-    Ask,
     LeaderAt,
     Rejoin,
+    SendRequest,
     Stop,
-    Taken,
-    asks,
-    refusal,
     removed,
+    start_refusal,
 )
-from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.raft.types import Member
 from ticketing.units import MS
 
@@ -66,31 +64,35 @@ def asked(rejoin: Rejoin, now: int) -> str | None:
     return None if action is None else action.place
 
 
-def taken(**changes: object) -> JoinTaken:
-    return msgspec.structs.replace(JoinTaken(ME, "node-2", 4, "ab" * 8, 2000, 500 * MS), **changes)
+def taken(**changes: object) -> JoinAccepted:
+    return msgspec.structs.replace(JoinAccepted(ME, "node-2", 4, "ab" * 8, 2000, 500 * MS), **changes)
 
 
 class TestAsking:
     def test_it_says_who_it_is_and_where(self) -> None:
         action = asking("node-1").step(0)
-        assert isinstance(action, Ask)
-        assert action.message == JoinAsk("node-2", ME, "h2:5225", "h2:6225", "h2:7225", why="started again")
+        assert isinstance(action, SendRequest)
+        assert action.message == JoinRequest(
+            "node-2", ME, "h2:5225", "h2:6225", "h2:7225", why="started again"
+        )
         assert not action.message.operator
 
     def test_an_operators_command_goes_with_it(self) -> None:
-        rejoin = Rejoin(node_settings(), ME, 0, command_id="cmd-1", who="kim", why="disk")
+        rejoin = Rejoin(
+            node_settings(operator_command=OperatorCommand(command_id="cmd-1", who="kim", why="disk")), ME, 0
+        )
         rejoin.linked("node-1", LIVES["node-1"], 0)
         action = rejoin.step(0)
-        assert isinstance(action, Ask)
+        assert isinstance(action, SendRequest)
         assert action.message.operator
         assert (action.message.command_id, action.message.who, action.message.why) == ("cmd-1", "kim", "disk")
 
     def test_places_are_asked_in_turn_until_one_leads(self) -> None:
         rejoin = asking("node-1", "node-3")
         assert asked(rejoin, 0) == "node-1"
-        rejoin.receive("node-1", JoinAnswer(ME, Verdict.NOT_LEADING, "no leader is known here"), 0)
-        assert asked(rejoin, NEXT_PLACE_NS - 1) is None
-        assert asked(rejoin, NEXT_PLACE_NS) == "node-3"
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "no leader is known here"), 0)
+        assert asked(rejoin, NEXT_NODE_NS - 1) is None
+        assert asked(rejoin, NEXT_NODE_NS) == "node-3"
 
     def test_one_that_says_nothing_is_passed_over_after_a_second(self) -> None:
         rejoin = asking("node-1", "node-3")
@@ -107,93 +109,95 @@ class TestAsking:
     def test_the_leader_that_is_named_is_asked_next_and_then_every_second(self) -> None:
         rejoin = asking("node-1", "node-3")
         asked(rejoin, 0)
-        rejoin.receive("node-1", JoinAnswer(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"), 0)
-        now = NEXT_PLACE_NS
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"), 0)
+        now = NEXT_NODE_NS
         for _ in range(4):
             assert asked(rejoin, now) == "node-3"
-            rejoin.receive("node-3", JoinAnswer(ME, Verdict.WAITING, "its present voter is not gone"), now)
+            rejoin.receive("node-3", JoinResponse(ME, Verdict.WAITING, "its present voter is not gone"), now)
             assert asked(rejoin, now + 1 * S - 1) is None
             now += 1 * S
 
     def test_a_leader_that_falls_silent_is_not_asked_for_ever(self) -> None:
         rejoin = asking("node-1", "node-3")
         asked(rejoin, 0)
-        rejoin.receive("node-1", JoinAnswer(ME, Verdict.WAITING, "it is next"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "it is next"), 0)
         assert asked(rejoin, 1 * S) == "node-1"
         assert asked(rejoin, 2 * S) == "node-3"
 
     def test_a_leader_whose_link_ends_is_left_at_once(self) -> None:
         rejoin = asking("node-1", "node-3")
         asked(rejoin, 0)
-        rejoin.receive("node-1", JoinAnswer(ME, Verdict.WAITING, "it is next"), 0)
-        rejoin.parted("node-1", LIVES["node-1"], 10 * MS)
-        assert asked(rejoin, 10 * MS + NEXT_PLACE_NS) == "node-3"
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "it is next"), 0)
+        rejoin.unlinked("node-1", LIVES["node-1"], 10 * MS)
+        assert asked(rejoin, 10 * MS + NEXT_NODE_NS) == "node-3"
 
     def test_after_a_denial_it_asks_seldom(self) -> None:
         rejoin = asking("node-1", "node-3")
         asked(rejoin, 0)
-        assert rejoin.receive("node-1", JoinAnswer(ME, Verdict.DENIED, "no place of this cluster"), 0) is None
+        assert (
+            rejoin.receive("node-1", JoinResponse(ME, Verdict.DENIED, "no place of this cluster"), 0) is None
+        )
         assert asked(rejoin, DENIED_AGAIN_NS - 1) is None
         assert asked(rejoin, DENIED_AGAIN_NS) == "node-1"
 
     def test_what_was_said_is_shown_with_the_address(self) -> None:
         rejoin = asking("node-1")
-        rejoin.turned_away("node-3", "refuses: removed", 0)
+        rejoin.link_refused("node-3", "refuses: removed", 0)
         asked(rejoin, 0)
-        rejoin.receive("node-1", JoinAnswer(ME, Verdict.WAITING, "its present voter is not gone"), 1 * S)
-        first, second = rejoin.views(3 * S)
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "its present voter is not gone"), 1 * S)
+        first, second = rejoin.views()
         assert (first.place, first.address, first.linked) == ("node-1", "h1:6225", True)
-        assert (first.said, first.said_ago_ns) == ("waiting: its present voter is not gone", 2 * S)
+        assert first.said == "waiting: its present voter is not gone"
         assert (second.place, second.linked, second.said) == ("node-3", False, "refuses: removed")
 
 
 class TestALeaderWhosePlaceHasMoved:
     """Where it is, whoever does not lead says; a link to it is needed before it can be asked."""
 
-    MOVED = JoinAnswer(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3", "new:6225")
+    MOVED = JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3", "new:6225")
 
     def test_it_is_dialled_where_it_is_said_to_be_and_asked_as_soon_as_it_is_linked(self) -> None:
         rejoin = asking("node-1")
         asked(rejoin, 0)
         assert rejoin.receive("node-1", self.MOVED, 0) == LeaderAt("node-3", "new:6225")
-        assert asked(rejoin, NEXT_PLACE_NS) == "node-1", "meanwhile whoever can be asked is"
-        assert rejoin.receive("node-1", self.MOVED, NEXT_PLACE_NS) is None, "it is dialled already"
+        assert asked(rejoin, NEXT_NODE_NS) == "node-1", "meanwhile whoever can be asked is"
+        assert rejoin.receive("node-1", self.MOVED, NEXT_NODE_NS) is None, "it is dialled already"
         rejoin.linked("node-3", 34, 250 * MS)
         assert asked(rejoin, 250 * MS) == "node-3"
-        assert rejoin.views(250 * MS)[1].address == "new:6225"
+        assert rejoin.views()[1].address == "new:6225"
 
     def test_also_while_its_former_process_still_answers_at_the_former_address(self) -> None:
         rejoin = asking("node-1", "node-3")
         asked(rejoin, 0)
         assert rejoin.receive("node-1", self.MOVED, 0) == LeaderAt("node-3", "new:6225")
         rejoin.linked("node-3", 34, 10 * MS)
-        rejoin.parted("node-3", LIVES["node-3"], 20 * MS)
-        rejoin.turned_away("node-3", "refuses: removed", 30 * MS)
+        rejoin.unlinked("node-3", LIVES["node-3"], 20 * MS)
+        rejoin.link_refused("node-3", "refuses: removed", 30 * MS)
         assert asked(rejoin, 30 * MS) == "node-3", "it was linked: that the former one is gone means nothing"
 
     @pytest.mark.parametrize(
         "answer",
         [
-            JoinAnswer(
+            JoinResponse(
                 ME, Verdict.NOT_LEADING, "node-3 leads", "node-3", "h3:6225"
             ),  # where it is dialled anyway
-            JoinAnswer(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"),  # of a node that speaks format 1
-            JoinAnswer(ME, Verdict.NOT_LEADING, "node-2 leads", "node-2", "new:6225"),  # our own place
-            JoinAnswer(ME, Verdict.NOT_LEADING, "node-9 leads", "node-9", "new:6225"),  # no place of ours
-            JoinAnswer(ME, Verdict.WAITING, "it is next", "node-3", "new:6225"),
+            JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"),  # of a node that speaks format 1
+            JoinResponse(ME, Verdict.NOT_LEADING, "node-2 leads", "node-2", "new:6225"),  # our own place
+            JoinResponse(ME, Verdict.NOT_LEADING, "node-9 leads", "node-9", "new:6225"),  # no place of ours
+            JoinResponse(ME, Verdict.WAITING, "it is next", "node-3", "new:6225"),
         ],
     )
-    def test_nobody_else_is_dialled(self, answer: JoinAnswer) -> None:
+    def test_nobody_else_is_dialled(self, answer: JoinResponse) -> None:
         rejoin = asking("node-1")
         asked(rejoin, 0)
         assert rejoin.receive("node-1", answer, 0) is None
-        assert [view.address for view in rejoin.views(0)] == ["h1:6225", "h3:6225"]
+        assert [view.address for view in rejoin.views()] == ["h1:6225", "h3:6225"]
 
 
 class TestTaken:
     def test_taken_in(self) -> None:
         message = taken()
-        assert asking("node-1").receive("node-1", message, 0) == Taken(message)
+        assert asking("node-1").receive("node-1", message, 0) == message
 
     @pytest.mark.parametrize("changes", [{"incarnation": 78}, {"place": "node-3"}])
     def test_what_is_meant_for_another_process_is_not_taken(self, changes: dict[str, object]) -> None:
@@ -204,44 +208,30 @@ class TestTaken:
         rejoin = asking("node-1")
         result = rejoin.receive("node-1", taken(first_token=first_token), 0)
         assert (result is not None) is is_taken
-        assert ("older" in rejoin.views(0)[0].said) is not is_taken
+        assert ("older" in rejoin.views()[0].said) is not is_taken
 
     def test_an_answer_to_an_earlier_process_life_is_dropped(self) -> None:
         rejoin = asking("node-1")
-        rejoin.receive("node-1", JoinAnswer(78, Verdict.UNDONE, "undone"), 0)
-        assert rejoin.views(0)[0].said == ""
+        rejoin.receive("node-1", JoinResponse(78, Verdict.UNDONE, "undone"), 0)
+        assert rejoin.views()[0].said == ""
 
     def test_a_process_whose_command_was_undone_stops_for_good(self) -> None:
         result = asking("node-1").receive(
-            "node-1", JoinAnswer(ME, Verdict.UNDONE, "undone by an operator"), 0
+            "node-1", JoinResponse(ME, Verdict.UNDONE, "undone by an operator"), 0
         )
         assert result == Stop(12, "undone by an operator")
 
 
-class TestWhoAsks:
-    @pytest.mark.parametrize(
-        ("changes", "domain_lives", "expected"),
-        [
-            ({"earlier_domain": "ab" * 8, "permit": "p"}, False, True),  # a record of an earlier life
-            ({"earlier_domain": "", "permit": ""}, False, True),  # neither record nor permit
-            ({"earlier_domain": "", "permit": "p"}, False, False),  # it forms
-            ({"earlier_domain": "", "permit": "p"}, True, True),  # the permit was used without it
-            ({"earlier_domain": "ab" * 8, "rejoin": False}, True, False),
-            ({"earlier_domain": "ab" * 8, "standalone": True}, False, False),
-        ],
-    )
-    def test_who_asks(self, changes: dict[str, object], domain_lives: bool, expected: bool) -> None:
-        assert asks(node_settings(**changes), domain_lives=domain_lives) is expected
-
+class TestStartRefusal:
     def test_told_not_to_rejoin_it_names_the_commands(self) -> None:
-        text = refusal(node_settings(rejoin=False))
+        text = start_refusal(node_settings(rejoin=False))
         assert text is not None
         assert "ticketing node start" in text
         assert "ticketing node replace --node node-2" in text
 
     def test_told_not_to_rejoin_a_process_without_record_may_still_form(self) -> None:
-        assert refusal(node_settings(rejoin=False, earlier_domain="")) is None
-        assert refusal(node_settings()) is None
+        assert start_refusal(node_settings(rejoin=False, earlier_domain="")) is None
+        assert start_refusal(node_settings()) is None
 
 
 class TestRemoved:
@@ -280,8 +270,8 @@ class TestMessages:
         "message",
         [
             ask_for(2, 77, "cmd-1"),
-            JoinAnswer(77, Verdict.WAITING, "why", "node-1", "h1:6225"),
-            JoinTaken(77, "node-2", 4, "ab" * 8, 1 << 61, 500 * MS),
+            JoinResponse(77, Verdict.WAITING, "why", "node-1", "h1:6225"),
+            JoinAccepted(77, "node-2", 4, "ab" * 8, 1 << 61, 500 * MS),
             JoinApplied(4, 100),
             Removed(2, 2000, "replaced by 4"),
         ],
@@ -289,9 +279,9 @@ class TestMessages:
     def test_membership_round_trip(self, message: messages.MembershipMessage) -> None:
         assert messages.decode_membership(messages.encode(message)) == message
 
-    @pytest.mark.parametrize("message", [LeaveAsk(2, 2000, 7), LeaveAnswer(2, 2000, 7, "not now")])
-    def test_leave_round_trip(self, message: messages.LeaveMessage) -> None:
-        assert messages.decode_leave(messages.encode(message)) == message
+    @pytest.mark.parametrize("message", [StopRequest(2, 2000, 7), StopResponse(2, 2000, 7, "not now")])
+    def test_leave_round_trip(self, message: messages.StopMessage) -> None:
+        assert messages.decode_stop(messages.encode(message)) == message
 
     @pytest.mark.parametrize(
         "payload",

@@ -7,15 +7,15 @@ import pytest
 from tests.node.clocks import S
 from tests.node.place_model import TICK, Places, ask_for
 from ticketing.node.membership.commit_history import CommitHistory
-from ticketing.node.membership.messages import JoinAnswer, JoinTaken, Verdict
-from ticketing.node.membership.replacement import Done, ProposeChange, Tell, Transfer, not_leading
+from ticketing.node.membership.messages import JoinAccepted, JoinResponse, Verdict
+from ticketing.node.membership.replacement import Done, ProposeChange, SendAccepted, Transfer, not_leading
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.types import Member
 from ticketing.units import MS
 
 
-def waiting(answer: JoinAnswer | JoinTaken) -> str:
-    assert isinstance(answer, JoinAnswer)
+def waiting(answer: JoinResponse | JoinAccepted) -> str:
+    assert isinstance(answer, JoinResponse)
     assert answer.verdict is Verdict.WAITING
     return answer.text
 
@@ -85,7 +85,7 @@ class TestTaken:
         places = Places()
         process = places.processes[places.kill(2)]
         process.heard_ns = places.now - ago_ms * MS
-        answer = places.replacement.ask(ask_for(2, 77), places.facts(), places.now)
+        answer = places.replacement.join_requested(ask_for(2, 77), places.facts(), places.now)
         assert ("it is next" in waiting(answer)) is taken
         assert (places.replacement.step(places.facts(), places.now) is not None) is taken
 
@@ -119,16 +119,16 @@ class TestTaken:
         places.asking.append(ask_for(2, 77))
         places.until(ProposeChange, "add")
         assert "being added as 4" in waiting(places.ask(ask_for(2, 77)))
-        assert isinstance(places.tick(), Tell)
+        assert isinstance(places.tick(), SendAccepted)
 
     def test_whoever_asks_again_is_told_again(self) -> None:
         places = Places()
         places.kill(2)
         ask = ask_for(2, 77)
         places.asking.append(ask)
-        places.until(Tell)
-        again = places.replacement.ask(ask, places.facts(), places.now)
-        assert isinstance(again, JoinTaken)
+        places.until(SendAccepted)
+        again = places.replacement.join_requested(ask, places.facts(), places.now)
+        assert isinstance(again, JoinAccepted)
         assert (again.node_id, again.incarnation, again.domain_id) == (4, 77, "0123456789abcdef")
 
     def test_an_ask_that_is_not_repeated_is_over(self) -> None:
@@ -145,12 +145,12 @@ class TestTaken:
 class TestAnswers:
     def test_an_unknown_place(self) -> None:
         answer = Places().ask(ask_for(9, 77))
-        assert isinstance(answer, JoinAnswer)
+        assert isinstance(answer, JoinResponse)
         assert answer.verdict is Verdict.DENIED
 
     def test_the_addresses_of_another_place(self) -> None:
         answer = Places().ask(ask_for(2, 77, host="node-3"))
-        assert isinstance(answer, JoinAnswer)
+        assert isinstance(answer, JoinResponse)
         assert answer.verdict is Verdict.DENIED
         assert "node-3" in answer.text
 
@@ -196,7 +196,7 @@ class TestOneAtATime:
         places.kill(4)
         places.kill(2)
         places.asking += [ask_for(4, 77), ask_for(2, 78)]
-        places.until(Tell)
+        places.until(SendAccepted)
         places.processes[Member(6, 77)].applies = False
         places.until(ProposeChange, "swap")
         places.run(5)
@@ -213,7 +213,7 @@ class TestOneAtATime:
         places = Places()
         places.kill(2)
         places.asking.append(ask_for(2, 77))
-        places.until(Tell)
+        places.until(SendAccepted)
         places.processes[Member(4, 77)].applies = False
         places.until(ProposeChange, "swap")
         places.run(0.5)
@@ -247,7 +247,7 @@ class TestPromotion:
     def learner(self, places: Places) -> Member:
         places.kill(2)
         places.asking.append(ask_for(2, 77))
-        places.until(Tell)
+        places.until(SendAccepted)
         return places.configuration.learners[0]
 
     def test_only_when_it_has_what_was_committed_one_election_timeout_ago(self) -> None:
@@ -403,7 +403,7 @@ class TestByAnOperator:
         places = Places()
         places.asking.append(ask_for(1, 77, "cmd-1"))
         places.until(Transfer)
-        places.until(Tell)
+        places.until(SendAccepted)
         places.begin_lead(Member(1, 1000))
         places.until(Transfer)
         assert "swap" not in places.proposed
@@ -449,7 +449,7 @@ class TestByAnOperator:
         """The gap in its own loop is taken out of all silences; who died meanwhile looks as if just heard."""
         places = Places(5)
         places.asking.append(ask_for(3, 77, "cmd-1"))
-        places.until(Tell)
+        places.until(SendAccepted)
         learner = Member(6, 77)
         places.run(0.2)
         gone = [places.processes[member] for member in hanging]
@@ -468,7 +468,7 @@ class TestByAnOperator:
         places = Places()
         places.catch_up = 2 * S
         places.asking.append(ask_for(2, 77, "cmd-1"))
-        places.until(Tell)
+        places.until(SendAccepted)
         places.processes[Member(3, 3000)].hangs = True
         places.run(10)
         places.processes[Member(4, 77)].hangs = True  # the learner dies as well, and nobody knows yet
@@ -481,7 +481,7 @@ class TestByAnOperator:
         places = Places()
         places.catch_up = 1 * S
         places.asking.append(ask_for(2, 77, "cmd-1"))
-        places.until(Tell)
+        places.until(SendAccepted)
         places.kill(3)
         assert places.run(6) == []
         assert "only that place" in places.replacement.views(places.facts(), places.now)[0].text
@@ -532,13 +532,13 @@ class TestByAnOperator:
         assert proposal.change.configuration == places.configuration
         places.members.apply(proposal.change)
         answer = places.ask(ask)
-        assert isinstance(answer, JoinAnswer)
+        assert isinstance(answer, JoinResponse)
         assert answer.verdict is Verdict.UNDONE
 
     def test_undone_as_a_learner(self) -> None:
         places = Places()
         places.asking.append(ask_for(2, 77, "cmd-1"))
-        places.until(Tell)
+        places.until(SendAccepted)
         proposal = places.replacement.undo("node-2", "kim", "wrong host", places.facts())
         assert isinstance(proposal, ProposeChange)
         places._carry_out(proposal)
@@ -546,7 +546,7 @@ class TestByAnOperator:
         assert places.configuration.learners == ()
         assert places.members.removed(4)
         answer = places.ask(ask_for(2, 78, "cmd-1"))
-        assert isinstance(answer, JoinAnswer)
+        assert isinstance(answer, JoinResponse)
         assert answer.verdict is Verdict.UNDONE
         assert "kim" in proposal.audit
 
@@ -631,7 +631,7 @@ class TestTheLeaderDies:
         places = Places()
         places.kill(2)
         places.asking.append(ask_for(2, 77))
-        places.until(Tell)
+        places.until(SendAccepted)
         places.begin_lead(places.configuration.learners[0])
         places.processes[Member(2, 2000)].match = 10**9  # as far as any, but dead
         action = places.until(Transfer)
@@ -677,20 +677,20 @@ class TestCommitHistory:
         history = CommitHistory(800 * MS)
         for step in range(40):
             history.note(step * 50 * MS, step)
-        assert history.stood(39 * 50 * MS) == (23 * 50 * MS, 23)
+        assert history.lagged(39 * 50 * MS) == (23 * 50 * MS, 23)
 
     def test_none_before_it_is_known(self) -> None:
         history = CommitHistory(800 * MS)
-        assert history.stood(0) is None
+        assert history.lagged(0) is None
         history.note(0, 5)
-        assert history.stood(799 * MS) is None
-        assert history.stood(800 * MS) == (0, 5)
+        assert history.lagged(799 * MS) is None
+        assert history.lagged(800 * MS) == (0, 5)
 
     def test_none_where_nothing_was_noted_for_long(self) -> None:
         history = CommitHistory(800 * MS)
         history.note(0, 5)
-        assert history.stood(1000 * MS) == (0, 5)
-        assert history.stood(1001 * MS) is None
+        assert history.lagged(1000 * MS) == (0, 5)
+        assert history.lagged(1001 * MS) is None
 
     def test_its_size_is_bounded_however_often_it_is_told(self) -> None:
         history = CommitHistory(800 * MS)

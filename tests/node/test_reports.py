@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.node.fake_shell import OWNER, START_WALL_NS, Cluster, Machine
-from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.errors import CannotError
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -87,7 +87,7 @@ def test_a_page_under_way_goes_on_in_the_table_that_a_snapshot_has_put_in_place(
     assert listing.step()
     assert keys_of(listing.answer) == ["k"]
     listing.close()
-    assert old.held.walks == node.state.table.held.walks == []
+    assert old.held.cursors == node.state.table.held.cursors == []
 
 
 def test_the_first_page_comes_by_age_by_lease_left_and_by_queue() -> None:
@@ -168,7 +168,7 @@ def test_without_a_leader_or_without_membership_that_is_said() -> None:
     lone = Cluster()
     lone.machines[0].start()
     lone.world.run(SECOND)
-    with pytest.raises(CannotError, match="no member"):
+    with pytest.raises(CannotError, check=lambda error: error.code == "no_leader"):
         listed(lone.machines[0])
 
 

@@ -12,7 +12,7 @@ from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.peers.links import LinkState
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state.members import Members
-from ticketing.node.state.replicated import DomainFacts
+from ticketing.node.state.replicated import DomainInfo
 from ticketing.protocol import frames
 from ticketing.raft.types import Base, Configuration, Member, RaftSettings
 from ticketing.units import MS, SECOND
@@ -244,7 +244,7 @@ def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_major
     cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
     leader = cluster.leader
     hold(cluster, range(300, 303))
-    assert f"{lagging.place.name} needs a snapshot" in leaving.up.membership.departure.waiting_for
+    assert f"{lagging.place.name} needs a snapshot" in leaving.up.shutdown.waiting_for
     cluster.world.until(lambda: leaving.stopped is not None, 20 * SECOND)
     assert lagging.logged("snapshot installed")
     assert leader.logged(f"leave to stop given to {leaving.place.name}")
@@ -293,7 +293,7 @@ def test_word_of_an_earlier_snapshot_does_not_end_the_present_one() -> None:
 
 def begin(domain_id: str, members: bytes) -> snapshots.Begin:
     table = LockTable(1 << 40)
-    domain = DomainFacts(domain_id, 1 << 40, 0, 0, 0)
+    domain = DomainInfo(domain_id, 1 << 40, 0, 0, 0)
     return snapshots.Begin(
         snapshots.FORMAT,
         domain,
@@ -315,20 +315,20 @@ def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> Non
     """A whole snapshot without keys, on a link of its own from `sender`."""
     link = sender.dial(to.place.peer, "snapshot")
     node = sender.up
-    node.turn()
+    node.iteration.begin()
     link.logic = LinkState(None, sender.world.now_ns)
     node.peers._snapshots[link] = None
-    host = node.traffic.snapshot_link_up
+    host = node.router.snapshot_link_up
 
     def up(peer: object, at: object) -> None:
         del peer, at
         for part in (message, snapshots.End()):
             sender.send(link, encode_frame(PeerKind.SNAPSHOT, snapshots.encode(part)))
 
-    node.traffic.snapshot_link_up = up  # type: ignore[assignment,method-assign]
+    node.router.snapshot_link_up = up  # type: ignore[assignment,method-assign]
     sender.end_turn()
     sender.world.run(100 * MS)
-    node.traffic.snapshot_link_up = host  # type: ignore[method-assign]
+    node.router.snapshot_link_up = host  # type: ignore[method-assign]
 
 
 def test_a_snapshot_with_members_that_cannot_be_read_closes_its_link_and_nothing_more() -> None:

@@ -54,7 +54,7 @@ def test_a_lead_that_ends_within_a_turn_decides_nothing_more_in_it() -> None:
     assert session is not None
     assert node.raft is not None
     link = next(link for link in leader.links if link.inbound and link.logic.peer is not None)
-    later = node.domain_tag + messages.encode(messages.StaleTerm(node.raft.term + 1))
+    later = node.local.member.domain_tag + messages.encode(messages.StaleTerm(node.raft.term + 1))
     node.link_data(link, encode_frame(PeerKind.RAFT, later))
     node.session_data(session, frames.encode_q(0, 9, OWNER + 1, b"k"))
     assert node.lead is None  # though the turn goes on
@@ -75,7 +75,7 @@ def test_a_stop_between_the_reading_and_the_end_of_a_turn_is_a_gap_as_well() -> 
     cluster.world.now_ns += 450 * MS
     written = client.written
     leader.end_turn()
-    assert node.iteration.gaps == 1
+    assert node.iteration.stalls == 1
     assert client.written == written
 
 
@@ -86,12 +86,14 @@ def test_a_stop_in_a_turn_without_work_is_found_at_its_end() -> None:
     assert raft is not None
     drop_acks(cluster)
     link = next(link for link in leader.links if link.inbound and link.logic.peer is not None)
-    known = node.domain_tag + messages.encode(messages.AppendReply(raft.term, 0, 0, raft.last_index))
+    known = node.local.member.domain_tag + messages.encode(
+        messages.AppendReply(raft.term, 0, 0, raft.last_index)
+    )
     node.link_data(link, encode_frame(PeerKind.RAFT, known))
     assert not node.iteration.busy
     cluster.world.now_ns += 450 * MS
     leader.end_turn()
-    assert node.iteration.gaps == 1
+    assert node.iteration.stalls == 1
     assert not raft.confirmed
 
 
@@ -188,7 +190,7 @@ def test_requests_held_by_a_new_leader_are_taken_up_in_slices_and_in_order() -> 
 def test_work_left_over_by_a_tick_goes_on_at_once() -> None:
     cluster = formed()
     node = cluster.leader.up
-    node.turn()
+    node.iteration.begin()
     node.iteration.work_left = True
     node.flush()
     assert node.next_deadline_ns() - cluster.world.now_ns <= 2 * MS
@@ -204,10 +206,10 @@ def test_a_transfer_that_is_refused_late_in_a_turn_leaves_the_gate_as_the_clocks
     lead = node.lead
     assert lead is not None
     leader.wall_offset_ns = -252 * MS
-    now_ns = node.turn()
+    now_ns = node.iteration.begin()
     assert not lead.lock_manager.gate_open
     cluster.world.now_ns += late_ms * MS
-    assert node.leading.transfer_to(Member(99, 99), now_ns) == "not_voter"
+    assert node.leadership.transfer_to(Member(99, 99), now_ns) == "not_voter"
     assert not lead.lock_manager.gate_open
 
 
@@ -257,7 +259,7 @@ def test_an_entry_larger_than_the_room_that_is_left_does_not_end_the_node(less: 
     client = cluster.connect(leader)
     session, node = client.session, leader.up
     assert session is not None
-    node.turn()
+    node.iteration.begin()
     assert node.raft is not None
     requests = b"".join(frames.encode_q(60, 60, OWNER + n, b"k%d" % n) for n in range(1, 200))
     node.session_data(session, requests)

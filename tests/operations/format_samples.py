@@ -25,7 +25,7 @@ from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state.initial import InitialMember, InitialState
 from ticketing.node.state.members import MemberRecord, Members, MembersChange
-from ticketing.node.state.replicated import DomainFacts, ReplicatedState
+from ticketing.node.state.replicated import DomainInfo, ReplicatedState
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, ConfigurationChange, Entry, EntryKind, Member
 from ticketing.server.state_dir import command_content
@@ -101,19 +101,19 @@ MESSAGES: dict[str, dict[str, Any]] = {
         ),
     },
     "membership": {
-        "join ask": membership_messages.JoinAsk(
+        "join ask": membership_messages.JoinRequest(
             "node-2", 44, "new:5225", "new:6225", "new:7225", "command-1", "somebody", "a reason"
         ),
-        "join answer": membership_messages.JoinAnswer(
+        "join answer": membership_messages.JoinResponse(
             44, membership_messages.Verdict.NOT_LEADING, "node-1 leads", "node-1"
         ),
-        "join taken": membership_messages.JoinTaken(44, "node-2", 4, DOMAIN, FIRST_TOKEN, 500_000_000),
+        "join taken": membership_messages.JoinAccepted(44, "node-2", 4, DOMAIN, FIRST_TOKEN, 500_000_000),
         "join applied": membership_messages.JoinApplied(4, 120),
         "removed": membership_messages.Removed(2, 22, "node-2 has another voter"),
     },
     "leave": {
-        "ask": membership_messages.LeaveAsk(2, 22, 8),
-        "answer": membership_messages.LeaveAnswer(2, 22, 8, "not now"),
+        "ask": membership_messages.StopRequest(2, 22, 8),
+        "answer": membership_messages.StopResponse(2, 22, 8, "not now"),
     },
     "entry": {"commands": COMMANDS, "change": CHANGE},
 }
@@ -121,7 +121,7 @@ MESSAGES: dict[str, dict[str, Any]] = {
 
 _ENCODERS: dict[str, Any] = {
     "raft": raft_messages.encode,
-    "forming": forming_messages.encode_forming,
+    "forming": forming_messages.encode_bootstrap,
     "clock": clock_messages.encode,
     "membership": membership_messages.encode,
     "leave": membership_messages.encode,
@@ -138,7 +138,7 @@ def encoded(kind: str, message: Any) -> bytes:
 
 def sample_state() -> ReplicatedState:
     """A domain's state after both sample entries."""
-    domain = DomainFacts(DOMAIN, FIRST_TOKEN, 500_000_000, 250, 1_800_000_000_000)
+    domain = DomainInfo(DOMAIN, FIRST_TOKEN, 500_000_000, 250, 1_800_000_000_000)
     members = Members(RECORDS)
     state = ReplicatedState(
         domain, LockTable(FIRST_TOKEN), members, Base(1, 1, Configuration(MEMBERS)), 1_000

@@ -32,7 +32,7 @@ from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.snapshots.stream import FORMAT as STREAM_FORMAT
 from ticketing.node.snapshots.stream import Begin, SnapshotReceiver
 from ticketing.node.state.members import Members
-from ticketing.node.state.replicated import DomainFacts
+from ticketing.node.state.replicated import DomainInfo
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, EntryKind, Member
 from ticketing.server.state_dir import command_content, read_facts
@@ -129,7 +129,7 @@ def test_the_log_has_the_kinds_of_entries_of_format_1() -> None:
 def begin(stream: int = STREAM_FORMAT, table: int = SNAPSHOT_FORMAT) -> Begin:
     return Begin(
         stream,
-        DomainFacts("ab" * 8, 1, 500 * MS, 0, 0),
+        DomainInfo("ab" * 8, 1, 500 * MS, 0, 0),
         Base(7, 2, Configuration((Member(1, 11),))),
         Members().encode(),
         0,
@@ -152,10 +152,10 @@ def test_a_snapshot_of_another_format_is_refused_before_anything_of_it_is_kept(o
 
 DECODERS: dict[str, Any] = {
     "raft": raft_messages.decode,
-    "forming": forming_messages.decode_forming,
+    "forming": forming_messages.decode_bootstrap,
     "clock": clock_messages.decode,
     "membership": membership_messages.decode_membership,
-    "leave": membership_messages.decode_leave,
+    "leave": membership_messages.decode_stop,
 }
 
 
@@ -197,7 +197,7 @@ def test_a_process_of_the_previous_format_is_sent_what_it_would_have_sent(kind: 
 
 
 def test_an_answer_that_has_more_in_this_format_is_cut_to_the_former() -> None:
-    answer = membership_messages.JoinAnswer(
+    answer = membership_messages.JoinResponse(
         44, membership_messages.Verdict.NOT_LEADING, "node-1 leads", "node-1", "h1:6225"
     )
     assert membership_messages.encode(answer, 1).hex() == written(1)["messages"]["membership"]["join answer"]

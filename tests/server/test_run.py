@@ -29,9 +29,9 @@ from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.queries import Reports
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSpec
+from ticketing.protocol.fields import split_address
 from ticketing.server.faults import Faults, from_our_code
 from ticketing.server.log import Log
-from ticketing.server.net.listener import split_address
 from ticketing.server.run import StartError, check_exposure, raise_descriptor_limit, run_node
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import TlsFiles

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.raft.invariants import Witness
+from tests.raft.invariants import Witness, entry_at
 from tests.sim.answers import Answers
 from tests.sim.history import Request
 from tests.sim.invariants_applied import STAMP_SLACK_NS, Applied, check_configuration
@@ -21,7 +21,7 @@ from tests.sim.seen import Domain, Watched
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, LockCommand, Revoke
-from ticketing.node.leader.state import Lead
+from ticketing.node.leader.state import ServingLeader
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
@@ -91,7 +91,7 @@ class Invariants:
         domain = self._domain_of(process, state)
         self._applied.handed_out(process, domain, entries)
         check_kept(process.name, raft)
-        base = raft.log_base_index
+        base = raft._replica.log.base_index
         former: Entry | None = None
         for entry in entries:
             if entry.index > base:
@@ -171,7 +171,7 @@ class Invariants:
         watched.witness = Witness(raft)
         watched.facts = ()
         watched.last = None
-        watched.last_index = watched.base = raft.log_base_index
+        watched.last_index = watched.base = raft._replica.log.base_index
         watched.applied = raft.applied_index
         watched.token = 0
         watched.term = 0
@@ -190,7 +190,7 @@ class Invariants:
                 check_compacted(process.name, raft, domain)
             self._check_base(process, raft, domain)
             if log.last_index > log.base_index:
-                self._check_behind(process, domain, log.entry_at(log.base_index + 1), log.base_term)
+                self._check_behind(process, domain, entry_at(log, log.base_index + 1), log.base_term)
         self._check_role(process, raft, domain, watched)
         if raft.commit_index > watched.commit and raft.term == watched.term and not self._led(raft, watched):
             self._answers.check_commit(process.name, raft)
@@ -214,7 +214,7 @@ class Invariants:
         watched.skipped += 1
         last = watched.last
         only_grown = last is None or (
-            log.base_index < last.index <= log.last_index and log.entry_at(last.index) is last
+            log.base_index < last.index <= log.last_index and entry_at(log, last.index) is last
         )
         self.conflicts += not only_grown
         whole = standing != watched.standing or not only_grown or watched.skipped > MEMBER_EVERY
@@ -238,7 +238,7 @@ class Invariants:
         for earlier in self.domains.values():
             if earlier is not domain and earlier.highest_token >= first_token:
                 raise Violation(
-                    "tokens rise", f"{process.name} forms {state.domain.shown}: {earlier.highest_token}"
+                    "tokens rise", f"{process.name} forms {state.domain.label}: {earlier.highest_token}"
                 )
         return domain
 
@@ -247,19 +247,19 @@ class Invariants:
     def _check_log(self, process: Process, raft: Raft, domain: Domain, watched: Watched) -> None:
         """Log matching, and who may append."""
         log = raft._replica.log
-        last = log.entry_at(log.last_index) if log.last_index > log.base_index else None
+        last = entry_at(log, log.last_index) if log.last_index > log.base_index else None
         if last is watched.last:
             return
         index = log.last_index
         fresh: list[Entry] = []
         while index > log.base_index:
-            entry = log.entry_at(index)
+            entry = entry_at(log, index)
             if entry is watched.last:
                 break
             fresh.append(entry)
             index -= 1
         watched.last = last
-        former = log.entry_at(index) if fresh and index > log.base_index else None
+        former = entry_at(log, index) if fresh and index > log.base_index else None
         for entry in reversed(fresh):
             if former is not None and not (
                 entry.index == former.index + 1
@@ -364,14 +364,14 @@ class Invariants:
                 if held is not None and held.token == command.expect:  # else it frees nothing
                     self._check_hand_over(process, lead, command, held.owner)
 
-    def _check_hand_over(self, process: Process, lead: Lead, turn: ChangeOwner, owner: int) -> None:
+    def _check_hand_over(self, process: Process, lead: ServingLeader, turn: ChangeOwner, owner: int) -> None:
         """No key becomes free while somebody waits who could have had it. `owner`: whose it was until then.
 
         Where resending is allowed the owner itself may have asked again: that waits for its barrier, not in the queue,
         when the end is decided, and can be back in the queue by the end of the same turn.
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
-        state = lead.lock_manager._states.get(turn.key)
+        state = lead.lock_manager.keys.states.get(turn.key)
         if state is None:
             return
         waiter = state.first
@@ -381,8 +381,8 @@ class Invariants:
                 and waiter.due_ns > process.clock.elapsed_ns()
                 and not waiter.session.ended
                 and waiter.owner != asked_again
-                and waiter.owner not in lead.lock_manager.cancelling
-                and not lead.lock_manager._table.ring.contains(waiter.owner)
+                and waiter.owner not in lead.lock_manager.proposals.cancelling
+                and waiter.owner not in lead.lock_manager._table.cancelled
             ):
                 raise Violation(
                     "no key free in a hand-over",
@@ -417,7 +417,7 @@ class Invariants:
         if domain.highest > log.last_index:
             raise Violation("leader completeness", f"{process.name} leads without index {domain.highest}")
         if domain.highest > log.base_index and domain.highest in domain.decided:
-            entry = log.entry_at(domain.highest)
+            entry = entry_at(log, domain.highest)
             if (entry.term, (entry.kind, entry.data)) != (term, fact):
                 raise Violation("leader completeness", f"{process.name} leads with another {entry}")
 
@@ -428,7 +428,7 @@ class Invariants:
         if upto == watched.applied and state is watched.state:
             return
         if state is not watched.state:
-            if watched.state is not None or raft.log_base_index > 1:
+            if watched.state is not None or raft._replica.log.base_index > 1:
                 self.snapshots += 1
             watched.state = state
             watched.token = 0

@@ -27,10 +27,10 @@ class Leave:
 
     def after_turn(self, leader: Process, raft: Raft) -> None:
         """To be called after every turn of a leader."""
-        governing = leader.node.membership.governing
+        governing = leader.node.leadership.coordinator
         if governing is None:
             return
-        given = governing.leaves._given
+        given = governing.approvals._approved
         for member, given_ns in given.items():
             if self._judged.get((leader, member)) != given_ns:
                 self._judged[leader, member] = given_ns

@@ -38,9 +38,11 @@ class Idle:
         lead = node.lead
         if (
             not idle
-            or node.slices_left
+            or node.snapshots.busy
+            or node._discarded
+            or node.leadership.closing
             or node.iteration.work_left
-            or (lead is not None and lead.lock_manager._ends_short)
+            or (lead is not None and lead.lock_manager.proposals.ends_blocked)
         ):
             return
         second = process.world.now // S

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
+from tests.node.inspected import InspectedNode
 from tests.sim.shell import SimShell
-from ticketing.node.iteration import Iteration
-from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings
 from ticketing.raft.core import Output
 from ticketing.raft.types import Entry
@@ -35,35 +34,33 @@ class Observer(Protocol):
         ...
 
 
-class ObservedTurn(Iteration):
-    """What Raft tells the node to do, shown before and after."""
-
-    def __init__(self, node: Node, now_ns: int, process: Process, observer: Observer) -> None:
-        super().__init__(node, now_ns)
-        self._process = process
-        self._observer = observer
-
-    def carry_out(self, output: Output, now_ns: int) -> None:
-        self._observer.carrying_out(self._process, output)
-        super().carry_out(output, now_ns)
-        self._observer.carried_out(self._process)
-
-    def _work(self, now_ns: int) -> None:
-        self._process.node.worked = True
-        super()._work(now_ns)
-
-    def _apply(self, entries: list[Entry], now_ns: int) -> None:
-        for entry in entries:
-            super()._apply([entry], now_ns)
-            self._observer.applied(self._process, entry)
-
-
-class ObservedNode(Node):
+class ObservedNode(InspectedNode):
     """See the module. It changes nothing."""
 
     def __init__(self, settings: NodeSettings, shell: SimShell, process: Process, observer: Observer) -> None:
         super().__init__(settings, shell)
-        self.iteration = ObservedTurn(self, self.iteration.seen_ns, process, observer)
+        iteration = self.iteration
+        execute, work, apply = iteration.execute, iteration._work, iteration._applier.apply
+
+        def observed_execute(member, output, now_ns):
+            observer.carrying_out(process, output)
+            again = execute(member, output, now_ns)
+            observer.carried_out(process)
+            return again
+
+        def observed_work(now_ns):
+            self.worked = True
+            work(now_ns)
+
+        def observed_apply(member, leader, entries, now_ns):
+            again = False
+            for entry in entries:
+                again |= apply(member, leader, [entry], now_ns)
+                observer.applied(process, entry)
+            return again
+
+        iteration.execute, iteration._work = observed_execute, observed_work
+        iteration._applier.apply = observed_apply
         self.worked = False
         """Something was to be decided, sent or answered in this turn. Whoever watches takes it back."""
         self.woken_by_time = False

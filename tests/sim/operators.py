@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from tests.sim.world import MS, S, Violation
-from ticketing.node.admin.preconditions import CannotError
+from ticketing.node.errors import CannotError
 from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.node.state_files import RECORD, REPLACE
 

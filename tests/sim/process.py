@@ -118,7 +118,7 @@ class Process:
         self._finishing: dict[End, None] = {}
         self.shell = SimShell(world, network, clock, disk, self, places)
         self.node = ObservedNode(settings, self.shell, self, observer)
-        place = self.node.place
+        place = self.node.local.spec
         network.listen(place.client, self.machine, self)
         if place.peer:
             network.listen(place.peer, self.machine, self)
@@ -135,7 +135,7 @@ class Process:
         lead = node.lead
         held = bool(node.clients._held)
         self._look_for_doubt()
-        carried_over = lead is not None and (lead.lock_manager.has_pending or bool(lead._entries))
+        carried_over = lead is not None and (lead.lock_manager.proposals.has_pending or bool(lead._entries))
         if not carried_over:
             self.decided_from_ns = self.turn_began_ns
         # The desk still shows the gate of the turn before.

@@ -6,7 +6,7 @@ from tests.raft.invariants import Witness
 from tests.sim.invariants_desk import Owed
 from tests.sim.invariants_turns import Idle
 from tests.sim.world import MS, S, Violation
-from ticketing.node.leader.state import Lead
+from ticketing.node.leader.state import ServingLeader
 from ticketing.node.snapshots.stream import SnapshotSender
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Raft
@@ -61,7 +61,7 @@ class Watched:
         self.role = Role.FOLLOWER
         self.state: ReplicatedState | None = None
         self.token = 0
-        self.serving: Lead | None = None
+        self.serving: ServingLeader | None = None
         self.commit_led = 0
         """The commit index of its present lead."""
         self.standing: tuple[int, Role, int] | None = None

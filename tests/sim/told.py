@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from tests.raft.showing import show_message
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
-from ticketing.node.bootstrap.messages import decode_forming
+from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
-from ticketing.node.membership.messages import decode_leave, decode_membership
+from ticketing.node.membership.messages import decode_membership, decode_stop
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.router import DOMAIN_TAG_BYTES
 from ticketing.node.snapshots import stream as snapshots
@@ -21,12 +21,12 @@ SHOWN = 400
 """Characters of one message; snapshots are long."""
 
 DECODERS = {
-    PeerKind.FORMING: decode_forming,
+    PeerKind.FORMING: decode_bootstrap,
     PeerKind.CLOCK: clock_messages.decode,
     PeerKind.MEMBERSHIP: decode_membership,
     PeerKind.SNAPSHOT: snapshots.decode,
     PeerKind.RECOVERY: decode_report,
-    PeerKind.LEAVE: decode_leave,
+    PeerKind.LEAVE: decode_stop,
 }
 
 

@@ -1,309 +1,356 @@
-"""One node: Raft, the lock state, client sessions and peer links joined, without any I/O of its own.
-
-What this process is and has stands here. What happens between two flushes is `ticketing.node.iteration`, who leads is
-followed by `ticketing.node.leader.transitions`, what peers say comes by `ticketing.node.router`.
-"""
+"""One node, without I/O. This module builds the parts, and handles joining and leaving a domain."""
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from typing import Any
 
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.commands import Operations
-from ticketing.node.admin.event_source import Watch
-from ticketing.node.admin.peer_log import PeerLog
+from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.queries import Reports
-from ticketing.node.admin.status import status
+from ticketing.node.admin.status import StatusReporter
+from ticketing.node.apply import Applier
+from ticketing.node.bootstrap.driver import BootstrapDriver
+from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.bootstrap.recovery import LeaseJournal, Quarantine
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.events import EventLog
 from ticketing.node.iteration import Iteration
-from ticketing.node.leader.state import Lead
-from ticketing.node.leader.stats import LockFigures
-from ticketing.node.leader.transitions import Leading
-from ticketing.node.membership.manager import Membership
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.address_book import AddressBook
+from ticketing.node.membership.messages import JoinAccepted
+from ticketing.node.membership.rejoin import start_refusal
+from ticketing.node.membership.rejoin_driver import RejoinDriver
+from ticketing.node.membership.shutdown import Shutdown
+from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.links import Peers
-from ticketing.node.peers.rollback_detection import ShownRecord
-from ticketing.node.router import PeerTraffic
+from ticketing.node.router import PeerRouter
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Link, Shell
-from ticketing.node.snapshots.manager import SnapshotTraffic
+from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.checksums import Checksums
-from ticketing.node.state.initial import InitialState
-from ticketing.node.state.local import MemberState
-from ticketing.node.state.replicated import ReplicatedState, formed_state
+from ticketing.node.state.initial import InitialState, standalone_initial_state
+from ticketing.node.state.local import LocalProcess, MemberState
+from ticketing.node.state.members import Members
+from ticketing.node.state.replicated import DomainInfo, ReplicatedState, formed_state
 from ticketing.raft.core import Raft
 from ticketing.raft.types import BLANK, Base, Member
 from ticketing.units import MS
 
-TICK_NS = 50 * MS
+HOUSEKEEPING_NS = 50 * MS
+NEXT_SLICE_NS = 2 * MS
 DISMANTLE_SLICE = 2_000
 
 
 class Node:
-    """The public face of the node, called by a shell; see `ticketing.server.node_api`."""
+    """The entry point for a shell. `ticketing.server.node_api` documents the calls."""
 
     def __init__(self, settings: NodeSettings, shell: Shell) -> None:
-        self.settings = settings
         self.shell = shell
-        self.rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - timeouts, nothing secret
-        self.incarnation = int.from_bytes(shell.random_bytes(8)) >> 1 | 1
-        self.place: NodeSpec = next(place for place in settings.places if place.name == settings.place)
-        self.clients = Clients(settings, shell, self.place.client)
-        self.traffic = PeerTraffic(self)
-        self.peers = Peers(self.traffic, shell, settings.peer_secrets, self.rng)
-        self.clock = ClockHealth(settings.delta_ns)
-        self.shown = ShownRecord()
-        self.raft: Raft | None = None
-        self.state: ReplicatedState | None = None
-        self.lead: Lead | None = None
-        self.journal = LeaseJournal(shell, settings.lease_bound)
-        self.quarantine = Quarantine(settings, self.peers, self.journal)
-        self.membership = Membership(self)
-        self.figures = LockFigures()
-        self.events = EventLog(shell.wall_ns)
-        self.reports = Reports(self)
-        self.operations = Operations(self)
-        began_ns = shell.elapsed_ns()
-        self.iteration = Iteration(self, began_ns)
-        self.leading = Leading(self, began_ns)
-        self.peer_log = PeerLog((node.name for node in settings.places), shell)
-        self.watch = Watch(began_ns)
-        self._housekeeping_ns = began_ns
-        self.domain_tag = b""
-        """What every Raft message begins with. A process life can belong to several domains one after another, with
-        the same NodeId and over the same links, and a late message of one must not count in the next (spec 9,
-        Identity).
-        """
-        self.snapshots = SnapshotTraffic(self)
+        self._rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - for timeouts only
+        self.local = local = LocalProcess(settings, int.from_bytes(shell.random_bytes(8)) >> 1 | 1)
+        self._housekeeping_ns = shell.elapsed_ns()
+        self._discarded: list[LockTable] = []
+        """Lock tables that are being freed in slices."""
+        self.events = events = EventLog(shell.wall_ns)
+        self.clients = clients = Clients(settings, shell, local.spec.client)
+        self.peers = peers = Peers(None, shell, settings.peer_secrets, self._rng)
+        self.clock = clock = ClockHealth(settings.delta_ns)
         self.checksums = Checksums()
-        self._replaced: list[LockTable] = []
+        self.snapshots = snapshots = SnapshotManager(
+            local, shell, peers, self._install, self._discarded.append
+        )
+        self.journal = journal = LeaseJournal(shell, settings.lease_bound)
+        self.quarantine = Quarantine(settings, peers, journal)
+        self.addresses = AddressBook(local, shell, peers)
+        self.rejoin = RejoinDriver(local, shell, peers, self.addresses)
+        stops = PendingStops()
+        self.leadership = leadership = Leadership(local, shell, clients, peers, clock, snapshots, stops)
+        self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, leadership.transfer)
+        applier = Applier(shell, events, journal, self.checksums, self._configuration_applied)
+        self.iteration = iteration = Iteration(local, shell, clients, peers, leadership, snapshots, applier)
+        self._records = DomainRecords(local, shell, iteration.begin)
+        self.bootstrap = BootstrapDriver(
+            local, shell, peers, clock, self._records, on_recording=self._leave_for, on_formed=self._formed
+        )
+        self.router = PeerRouter(
+            local,
+            shell,
+            peers,
+            clock,
+            iteration,
+            leadership,
+            snapshots,
+            self.addresses,
+            self.bootstrap,
+            self.quarantine,
+            self.rejoin,
+            self.shutdown,
+            self._accepted,
+        )
+        peers.attach(self.router)
+        self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership)
+        self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
+        self.reports = Reports(local, shell, clients, leadership, snapshots, status, self.event_source)
+        self.operations = Operations(local, shell, leadership, self.shutdown, self.checksums, iteration.begin)
 
-    @property
-    def member(self) -> Member:
-        """This process life; NodeId 0 without membership."""
-        return self.raft.me if self.raft is not None else Member(0, self.incarnation)
-
-    @property
-    def joined(self) -> MemberState | None:
-        """Raft and the replicated state, while this process is a member."""
-        return None if self.raft is None or self.state is None else MemberState(self.raft, self.state)
-
-    @property
-    def slices_left(self) -> bool:
-        """Whether a tick has a slice of something to go on with."""
-        return bool(self.snapshots.busy or self.checksums.busy or self._replaced or self.leading.closing)
-
-    def members_changed(self) -> None:
-        """What the state says of its members is not what it said."""
-        self.traffic.members_changed()
-        self.leading.members_changed()
-        assert self.joined is not None
-        self.journal.members_changed(self.joined)
-
-    def answers_overtaken(self) -> None:
-        """What waits to be written may be older than the state is by now (spec 4)."""
-        assert self.state is not None
-        self.clients.overtaken_by = self.state.table.held
-
-    # --- turns and time
+    # --- iterations and time
 
     def start(self) -> None:
-        """Begins: a standalone node forms its domain, others dial their peers."""
-        self.iteration.seen_ns = self.shell.elapsed_ns()
-        self.turn()
-        self.membership.start(self.iteration.seen_ns)
-        self.traffic.set_targets()
-
-    def turn(self) -> int:
-        """Begins a turn, where none has begun. A fresh reading of the elapsed clock."""
-        return self.iteration.begin()
+        """Form a standalone domain, or start dialing the peers."""
+        local, shell = self.local, self.shell
+        self.iteration.seen_ns = shell.elapsed_ns()
+        self.iteration.begin()
+        if local.settings.standalone:
+            initial = standalone_initial_state(
+                local.settings, local.incarnation, shell.random_bytes, shell.wall_ns() // MS
+            )
+            self._records.store_initial(initial, partial(self._formed, initial))
+        elif (reason := start_refusal(local.settings)) is not None:
+            shell.stop(2, reason)
+        else:
+            self.addresses.set_targets()
 
     def flush(self) -> None:
-        """Ends a turn."""
+        """End the iteration."""
         self.iteration.flush()
 
     def next_deadline_ns(self) -> int:
-        """When `tick` is due at the latest."""
-        return self.iteration.next_deadline_ns(self._housekeeping_ns)
+        """Return the latest time for the next `tick`."""
+        iteration, member, leader = self.iteration, self.local.member, self.leadership.leader
+        if iteration.committed_left:
+            return iteration.seen_ns
+        deadline_ns = self._housekeeping_ns
+        if member is not None and (raft_ns := member.raft.next_deadline_ns) < deadline_ns:
+            deadline_ns = raft_ns
+        if leader is not None and leader.due_ns < deadline_ns:
+            # Do not spin on overdue work that is waiting for proposal budget.
+            deadline_ns = min(deadline_ns, max(leader.due_ns, iteration.seen_ns + MS))
+        sliced = self.snapshots.busy or self.checksums.busy or self._discarded or self.leadership.closing
+        return (
+            min(deadline_ns, iteration.seen_ns + NEXT_SLICE_NS)
+            if sliced or iteration.work_left
+            else deadline_ns
+        )
 
     def tick(self) -> None:
-        """Time has passed."""
-        now_ns = self.turn()
-        raft = self.raft
-        if raft is not None:
-            raft.tick(now_ns)
-            self.leading.drop_ended(raft, now_ns)
-        self.snapshots.step(now_ns)
-        if self.checksums.asked and self.state is not None:
-            self.checksums.step(self.state, now_ns, self.shell.elapsed_ns)
-        if self._replaced and self._replaced[-1].dismantle(DISMANTLE_SLICE):
-            self._replaced.pop()
+        """Run timers and one slice of each background task."""
+        now_ns, member = self.iteration.begin(), self.local.member
+        if member is not None:
+            member.raft.tick(now_ns)
+            self.leadership.step_down_if_deposed(member, now_ns)
+            self.snapshots.step(member, now_ns)
+            if self.checksums.pending:
+                self.checksums.step(member.state, now_ns, self.shell.elapsed_ns)
+        if self._discarded and self._discarded[-1].dismantle(DISMANTLE_SLICE):
+            self._discarded.pop()
         if now_ns >= self._housekeeping_ns:
-            self._housekeeping_ns = now_ns + TICK_NS
+            self._housekeeping_ns = now_ns + HOUSEKEEPING_NS
             self._housekeeping(now_ns)
-            if self.lead is not None:
-                self.lead.due_ns = 0
 
     def _housekeeping(self, now_ns: int) -> None:
-        if not self.settings.standalone:
-            self.peers.tick(now_ns)
-            self.traffic.probe_clocks(now_ns)
+        local = self.local
+        self.peers.tick(now_ns)
+        self.router.probe_clocks(now_ns)
         self.clients.tick(now_ns)
-        self.membership.tick(now_ns)
-        if self.joined is not None:
-            self.quarantine.update(self.joined, now_ns)
-        if self.raft is not None:
-            self.leading.follow(now_ns)
-            self.leading.move_from_odd_clock(self.raft, now_ns)
-        self.watch.look(self, now_ns)
+        if not local.settings.standalone:
+            self._maintain_membership(now_ns)
+        elif local.member is not None:
+            self._records.raise_floor(local.member.state.table.next_token)
+        if local.member is not None:
+            self.quarantine.update(local.member, now_ns)
+            self.leadership.sync(local.member, now_ns)
+            self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
+        self.event_source.poll(self.clients, self.iteration.stalls, now_ns)
+        if self.leadership.leader is not None:
+            self.leadership.leader.due_ns = 0
 
-    # --- becoming a member, and ceasing to be one
+    def _maintain_membership(self, now_ns: int) -> None:
+        local = self.local
+        self.bootstrap.tick(now_ns)
+        may_join = not local.domain_id and local.settings.rejoin and not self.shutdown.stopping
+        if may_join and self.bootstrap.protocol.should_join:
+            self.rejoin.request(now_ns)
+        self.leadership.coordinate(now_ns)
+        self.addresses.expire_claims(now_ns)
+        if local.member is not None:
+            self.rejoin.confirm_promotion(local.member, now_ns)
+        self.addresses.advertise(now_ns)
+        self.shutdown.step(now_ns)
 
-    def become_founder(self, first: InitialState, now_ns: int) -> None:
-        """This process is a voter of a domain that has just formed."""
-        record = next(record for record in first.members if record.incarnation == self.incarnation)
-        state, base = formed_state(first, now_ns)
-        self._begin(Member(record.node_id, self.incarnation), state, base, now_ns)
-        assert self.raft is not None
-        if record == first.members[0]:
-            # Nobody leads yet: one of them need not wait for its timeout.
-            self.raft.campaign(now_ns)
+    # --- joining and leaving a domain
 
-    def become_learner(self, node_id: int, state: ReplicatedState, now_ns: int) -> None:
-        """This process was taken into a domain; `state` is empty and is replaced by the leader's snapshot."""
-        self._begin(Member(node_id, self.incarnation), state, BLANK, now_ns)
-        # What links said of this process is out of date.
-        self.peers.redial(now_ns)
+    def _formed(self, initial: InitialState, now_ns: int) -> None:
+        own = initial.member(self.local.spec.name)
+        member = self._become_member(own.node_id, *formed_state(initial, now_ns), now_ns)
+        if own == initial.members[0]:
+            member.raft.campaign(now_ns)  # A new domain has no leader, so one node can skip its timeout.
 
-    def _begin(self, me: Member, state: ReplicatedState, base: Base, now_ns: int) -> None:
-        self.raft = Raft(me, base, self.settings.raft, self.rng, now_ns)
-        self.state = state
-        self.domain_tag = bytes.fromhex(state.domain.domain_id)
-        # What was shown in another domain says nothing: terms begin anew with each.
-        self.shown = ShownRecord()
+    def _accepted(self, accepted: JoinAccepted, now_ns: int) -> None:
+        domain = DomainInfo(accepted.domain_id, accepted.first_token, accepted.delta_ns, 0, 0)
+        # From here on this process acts in no other domain, and it writes one record at a time.
+        self.local.joining_domain = domain.domain_id
+        self.bootstrap.protocol.rejoined(domain.first_token, now_ns)
+        self.bootstrap.execute()
+        self._records.store_joined(
+            domain, accepted.node_id, partial(self._become_learner, domain, accepted.node_id)
+        )
+
+    def _become_learner(self, domain: DomainInfo, node_id: int, now_ns: int) -> None:
+        self.local.joining_domain = ""
+        self.rejoin.protocol = None
+        empty = ReplicatedState(domain, LockTable(domain.first_token), Members(), BLANK, now_ns)
+        self._become_member(node_id, empty, BLANK, now_ns)
+        self.peers.redial(now_ns)  # The earlier handshakes described this process as a non-member.
+        message = "Joined the cluster as a learner."
+        self.shell.log(
+            "audit", "taken in as a learner", message=message, node_id=node_id, domain=domain.label
+        )
+
+    def _become_member(self, node_id: int, state: ReplicatedState, base: Base, now_ns: int) -> MemberState:
+        local = self.local
+        assert local.member is None, "member of two domains"
+        raft = Raft(Member(node_id, local.incarnation), base, local.settings.raft, self._rng, now_ns)
+        local.member = member = MemberState(raft, state)
+        self.router.reset()
         self.clock.delta_ns = state.domain.delta_ns
-        self.quarantine.update(MemberState(self.raft, state), now_ns)
-        self.journal.joined(MemberState(self.raft, state))
-        self._take_up(state)
-        self.traffic.set_targets()
-        for peer in self.peers.reachable():
-            self.raft.link_up(self.traffic.member_of(peer) or peer.member, now_ns)
+        self.quarantine.update(member, now_ns)
+        self.journal.joined(member)
+        self.clients.domain_is(state.domain.label)
+        self._members_changed(member)
+        return member
 
-    def _take_up(self, state: ReplicatedState) -> None:
-        self.members_changed()
-        self.clients.domain_is(state.domain.shown)
+    def _leave_for(self, initial: InitialState) -> None:
+        """Leave the current domain for good, and offer its lease bound to the proposed one."""
+        member = self.local.member
+        self.rejoin.reset()
+        if member is not None:
+            self.leadership.step_down(member, self.iteration.seen_ns)
+            self.journal.left(member)
+            self._discard_state(member)
+            self.local.member = self.clients.moved_to = None
+            self.clients.announce(None)
+            self.clients.domain_is(None)
+            self.snapshots.stop_receiving()
+        if initial.quarantine_s:
+            self.quarantine.report(initial.domain_id, self.shell.elapsed_ns())
 
-    def leave_domain(self) -> None:
-        """Drops membership and all state (the operator forms a new domain, spec 9)."""
-        if self.lead is not None:
-            self.leading.stand_down(self.lead, self.iteration.seen_ns)
+    def _install(self, member: MemberState, snapshot: ReplicatedState) -> None:
+        self._discard_state(member)
+        member.state = snapshot
+        self._members_changed(member)
+
+    def _discard_state(self, member: MemberState) -> None:
         self.checksums.drop()
-        if self.state is not None:
-            self._replaced.append(self.state.table)
-        if self.joined is not None:
-            self.journal.left(self.joined)
-        self.raft = None
-        self.state = None
-        self.clients.moved_to = None
-        self.clients.announce(None)
-        self.clients.domain_is(None)
-        self.snapshots.stop_receiving()
+        self._discarded.append(member.state.table)
 
-    # --- the state is replaced
+    def _configuration_applied(self, member: MemberState, now_ns: int) -> None:
+        for record in member.state.take_removed():
+            self.shell.log("audit", "member removed", of=record.place, node_id=record.node_id)
+            self.router.member_removed(record, now_ns)
+        self._members_changed(member)
 
-    def retire(self, table: LockTable) -> None:
-        """Takes a table apart, in slices, that stands for nothing any more."""
-        self._replaced.append(table)
+    def _members_changed(self, member: MemberState) -> None:
+        self.router.known_members.clear()
+        self.leadership.members_changed()
+        self.journal.members_changed(member)
+        self.addresses.set_targets()
 
-    def take_state(self, state: ReplicatedState) -> None:
-        """A snapshot's state takes the place of our own; Raft knows of it already."""
-        assert self.state is not None
-        self.checksums.drop()
-        self.retire(self.state.table)
-        self.state = state
-        self._take_up(state)
-        self.traffic.set_targets()
-
-    # --- what the shell calls
+    # --- client sessions
 
     def session_opened(self, source: str, remote: str) -> ClientSession:
-        """A client connection stands, TLS included."""
-        self.turn()
+        """Start a session on an established connection."""
+        self.iteration.begin()
         return self.clients.opened(source, remote)
 
     def session_data(self, session: ClientSession, data: bytes) -> None:
-        """Bytes of a client."""
-        turn = self.iteration
-        self.clients.data(session, data, self.shell.elapsed_ns() if turn.busy else turn.begin())
+        """Handle bytes from a client."""
+        iteration = self.iteration
+        self.clients.data(session, data, self.shell.elapsed_ns() if iteration.busy else iteration.begin())
 
     def session_rest(self, session: ClientSession, data: bytes) -> None:
-        """Bytes of a client that were read before its connection was over."""
-        turn = self.iteration
-        self.clients.rest(session, data, self.shell.elapsed_ns() if turn.busy else turn.begin())
+        """Handle bytes that were read before the connection closed."""
+        self.clients.rest(session, data, self.iteration.begin())
 
     def session_overdue(self, session: ClientSession) -> None:
-        """The deadline for authenticating is over."""
-        self.turn()
+        """Close a session that did not authenticate in time."""
+        self.iteration.begin()
         self.clients.overdue(session)
 
     def session_slow(self, session: ClientSession) -> None:
-        """The session's write buffer was full for too long."""
-        self.turn()
+        """Close a session whose write buffer stayed full."""
+        self.iteration.begin()
         self.clients.slow(session)
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
-        """The connection is over."""
+        """Handle a closed connection."""
         if not self.iteration.busy:
-            self.turn()
+            self.iteration.begin()
         self.clients.ended(session, by_timeout=by_timeout)
 
+    # --- peer links
+
     def link_up(self, link: Link) -> None:
-        """A link stands, TLS included."""
-        self.peers.link_up(link, self.turn())
+        """Start the handshake on an established link."""
+        self.peers.link_up(link, self.iteration.begin())
 
     def link_data(self, link: Link, data: bytes) -> None:
-        """Bytes of a peer."""
-        now_ns = self.iteration.look_up()
-        state = link.logic
+        """Handle bytes from a peer."""
+        now_ns, state = self.iteration.begin_idle(), link.logic
         if not self.iteration.busy and (state is None or state.peer is None):
             self.iteration.begin_work(now_ns)
         self.peers.link_data(link, data, now_ns)
 
     def link_down(self, link: Link, *, refused: bool) -> None:
-        """A link is over, or never came about."""
-        self.peers.link_down(link, refused=refused, now_ns=self.turn())
+        """Handle a closed link or a failed dial."""
+        self.peers.link_down(link, refused=refused, now_ns=self.iteration.begin())
 
     def link_writable(self, link: Link) -> None:
-        """A full write buffer has drained."""
-        self.snapshots.writable(link, self.turn())
+        """Resume a snapshot whose write buffer has drained."""
+        self.snapshots.writable(link, self.iteration.begin())
+
+    # --- operators
 
     def begin_stop(self, *, force: bool = False) -> None:
-        """Leaves in good order, or at once."""
-        self.membership.departure.begin_stop(self.turn(), force=force)
+        """Stop gracefully, or at once with `force`."""
+        self.shutdown.begin_stop(self.iteration.begin(), force=force)
 
     def form(self, *, first: bool, first_token: int) -> str | None:
-        """Forms a domain at the operator's word; otherwise why not."""
-        return self.membership.operator_form(self.turn(), first=first, first_token=first_token)
-
-    def transfer(self, place: str | None) -> str | None:
-        """Gives the lead to a place, or to whoever is fit; otherwise why not."""
-        return self.membership.transfer(place, self.turn())
+        """Request a new domain, or end a running quarantine with `first`. Return the reason for a refusal."""
+        now_ns, member = self.iteration.begin(), self.local.member
+        if first and member is not None and member.raft.leader and member.state.quarantine_left_ns(now_ns):
+            if first_token > member.state.domain.first_token:
+                return "the domain is already formed, so its first fencing token is fixed; omit --first-token"
+            self.quarantine.shorten(member, 0, now_ns)
+            return None
+        if self.local.settings.standalone:
+            return "a standalone node forms its domain when it starts"
+        refusal = self.bootstrap.protocol.operator_form(first=first, first_token=first_token, now_ns=now_ns)
+        self.bootstrap.execute()
+        return refusal
 
     def clock_source(self, *, synchronised: bool, detail: str) -> None:
-        """What a further source says of this machine's wall clock (spec 8)."""
-        self.turn()
+        """Take an external time source's verdict on the wall clock."""
+        self.iteration.begin()
         self.clock.source_says(synchronised, detail)
 
     def status(self) -> dict[str, Any]:
-        """What this node says of itself; see `ticketing.node.admin.status`."""
-        return status(self)
+        """Return the node's part of `GET /v1/status`."""
+        membership = self._status.membership(
+            self.bootstrap.protocol, self.rejoin.protocol, self.journal, self.router.exited
+        )
+        return self._status.overview() | {
+            "stopping": self.shutdown.stopping,
+            "membership": membership | {"state": self.shutdown.waiting_for or membership["state"]},
+            "loop": {"gaps": self.iteration.stalls, "foreign_messages": self.router.foreign_messages},
+        }
 
     def reload(self, settings: NodeSettings) -> None:
-        """New tokens and secrets; running sessions and links go on."""
-        self.settings = settings
-        self.clients.tokens = settings.client_tokens
+        """Use new client tokens and peer secrets. Existing sessions and links stay open."""
+        self.local.settings = settings
+        self.clients.reload(settings)
         self.peers.secrets = settings.peer_secrets

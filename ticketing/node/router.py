@@ -1,26 +1,54 @@
-"""What peers say to a node, and which of them it has to do with (spec 9, Peer link and Identity)."""
+"""Identify peers, and route their messages and link events to the parts of the node."""
 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 import msgspec
 
 from ticketing.locks.table.restore import BadSnapshot
+from ticketing.node.bootstrap.driver import BootstrapDriver
+from ticketing.node.bootstrap.messages import decode_bootstrap
+from ticketing.node.bootstrap.recovery import Quarantine
 from ticketing.node.clock import messages as clock_messages
-from ticketing.node.clock.gate import read_together
+from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.iteration import Iteration
+from ticketing.node.leader.state import gate_open
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.address_book import AddressBook
+from ticketing.node.membership.join_requests import JoinRequests
+from ticketing.node.membership.messages import (
+    DialMe,
+    JoinAccepted,
+    JoinApplied,
+    JoinRequest,
+    JoinResponse,
+    MembershipMessage,
+    Removed,
+    StopMessage,
+    StopRequest,
+    decode_membership,
+    decode_stop,
+)
+from ticketing.node.membership.rejoin import Stop
+from ticketing.node.membership.rejoin_driver import RejoinDriver
+from ticketing.node.membership.removal import RemovalNotices
+from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkFacts, LinkFailure, LinkPeer, Refusal
-from ticketing.node.peers.rollback_detection import Mark, Shows
-from ticketing.node.shell import Link
+from ticketing.node.peers.links import Peers
+from ticketing.node.peers.rollback_detection import Mark, ShownRecord, Shows
+from ticketing.node.shell import Link, Shell
+from ticketing.node.snapshots.manager import SnapshotManager
+from ticketing.node.state.local import LocalProcess, MemberState
+from ticketing.node.state.members import MemberRecord
 from ticketing.raft import messages as raft_messages
+from ticketing.raft.core import Raft
 from ticketing.raft.replica import UnsupportedEntryError
-from ticketing.raft.types import Member
-from ticketing.raft.validation import InvalidMessageError
-
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
+from ticketing.raft.types import InvalidMessageError, Member
+from ticketing.units import MS
 
 _RAFT = PeerKind.RAFT
 
@@ -28,285 +56,285 @@ DOMAIN_TAG_BYTES = 8
 EXITED_MAX = 64
 
 
-class PeerTraffic:
-    """The node's side of its links: a `ticketing.node.peers.links.PeerHost`."""
+@dataclass(eq=False)
+class PeerRouter:
+    """The `PeerHost` of a node. Its fields are the destinations; none of them refers back to the router."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._exited: deque[int] = deque(maxlen=EXITED_MAX)
+    _local: LocalProcess
+    _shell: Shell
+    _peers: Peers
+    _clock: ClockHealth
+    _iteration: Iteration
+    _leadership: Leadership
+    _snapshots: SnapshotManager
+    _addresses: AddressBook
+    _bootstrap: BootstrapDriver
+    _quarantine: Quarantine
+    _rejoin: RejoinDriver
+    _shutdown: Shutdown
+    _on_accepted: Callable[[JoinAccepted, int], None]
+
+    def __post_init__(self) -> None:
         self.foreign_messages = 0
-        """Raft messages of other domains, dropped."""
-        self._known_members: dict[int, Member] = {}
-        """By incarnation: whose Raft messages count, as the state tells; forgotten when its members change."""
+        """The number of Raft messages dropped because they belong to another domain."""
+        self.exited: deque[int] = deque(maxlen=EXITED_MAX)
+        """Incarnations of processes that were seen to exit."""
+        self.known_members: dict[int, Member] = {}
+        """A cache of accepted Raft senders by incarnation. Clear it when the members change."""
+        self._join_requests = JoinRequests(self._local, self._shell, self._peers, self._addresses)
+        self.reset()
 
-    def members_changed(self) -> None:
-        """What the state says of its members is not what it said."""
-        self._known_members.clear()
+    def reset(self) -> None:
+        """Forget the previous domain. Terms and node ids start over in each domain."""
+        self._observed = ShownRecord()
+        self._removals = RemovalNotices(self._peers)
 
-    # --- who may be there
+    def member_removed(self, record: MemberRecord, now_ns: int) -> None:
+        """Tell a member, possibly this process, that its removal was applied."""
+        self._observed.forget(record.member)
+        if record.incarnation == self._local.incarnation:
+            self._shutdown.removed(f"another process has replaced {record.place}")
+        else:
+            self._removals.removed(record, now_ns)
+
+    # --- identity
 
     def facts(self) -> LinkFacts:
-        """What this process says about itself to a peer."""
-        node = self._node
-        settings = node.settings
-        return LinkFacts(
-            settings.place,
-            node.member.node_id,
-            node.incarnation,
-            node.state.domain.domain_id if node.state is not None else "",
-            settings.cluster,
-            node.membership.permit,
-            settings.version,
-        )
+        """Describe this process for a handshake."""
+        local, settings, permit = self._local, self._local.settings, self._bootstrap.protocol.permit
+        domain_id = "" if local.member is None else local.domain_id
+        return LinkFacts(settings.place, *local.me, domain_id, settings.cluster, permit, settings.version)
 
     def shows(self) -> Shows:
-        """The Raft state of this process."""
-        node = self._node
-        return Shows(*node.raft.shows()) if node.raft is not None else Shows()
+        """Return this process's term, vote and last index for a handshake."""
+        return Shows() if self._local.member is None else Shows(*self._local.member.raft.shows())
 
     def mark(self) -> Mark:
-        """An own nonce is about to be sent."""
-        return self._node.shown.mark()
+        """Capture the peers' observed Raft state just before a nonce is sent."""
+        return self._observed.mark()
 
     def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
-        """Why this proved process gets no link (spec 9, Identity)."""
-        node = self._node
-        state = node.state
-        if state is None or not peer.domain:
+        """Return why an authenticated process must not get a link, or None."""
+        if self._local.member is None or not peer.domain:
             return None
-        if peer.domain != state.domain.domain_id:
+        if peer.domain != self._local.domain_id:
             return Refusal.OTHER_DOMAIN
-        member = peer.member
-        record = state.members.by_node_id(member.node_id)
-        if record is not None and record.incarnation != member.incarnation:
+        members = self._local.member.state.members
+        record = members.by_node_id(peer.member.node_id)
+        if record is not None and record.member != peer.member:
             return Refusal.OTHER_INCARNATION
-        if state.members.removed(member.node_id):
+        if members.removed(peer.member.node_id):
             return Refusal.REMOVED
-        if node.shown.rolled_back(member, peer.shows, mark):
+        if self._observed.rolled_back(peer.member, peer.shows, mark):
             return Refusal.ROLLED_BACK
-        node.shown.seen(member, peer.shows.term, peer.shows.vote)
+        self._observed.seen(peer.member, peer.shows.term, peer.shows.vote)
         return None
 
-    def incarnation_of(self, node_id: int) -> int | None:
-        """The process life behind a NodeId, as our state knows it."""
-        node = self._node
-        record = node.state.members.by_node_id(node_id) if node.state is not None else None
-        return record.incarnation if record is not None else None
+    def addresses_of(self, name: str) -> list[str]:
+        """Return the addresses against which a node's certificate is checked."""
+        return self._addresses.addresses_of(name)
 
-    def member_of(self, peer: LinkPeer) -> Member | None:
-        """The peer as a member of our domain: as our state knows its process life, else as it names itself."""
-        node = self._node
-        state = node.state
-        if state is None:
-            return None
-        record = state.members.by_incarnation(peer.facts.incarnation)
-        if record is not None:
-            return Member(record.node_id, record.incarnation)
-        return peer.member if peer.domain == state.domain.domain_id and peer.facts.node_id else None
-
-    # --- what happens on them
+    # --- link events
 
     def peer_up(self, peer: LinkPeer) -> None:
-        """An own link to this process is up."""
-        node = self._node
-        now_ns = node.shell.elapsed_ns()
-        node.clock.watch(peer.facts.incarnation, now_ns)
+        """Handle a new outbound link."""
+        now_ns, member = self._shell.elapsed_ns(), self._local.member
+        self._clock.watch(peer.facts.incarnation, now_ns)
         self.probe_clocks(now_ns)
-        member = self.member_of(peer)
-        if node.raft is not None and member is not None:
-            node.raft.link_up(member, now_ns)
-        node.membership.peer_up(peer, now_ns)
+        if member is not None and (identity := _identify(peer, member)) is not None:
+            member.raft.link_up(identity, now_ns)
+        if self._rejoin.protocol is not None:
+            self._rejoin.protocol.linked(peer.place, peer.facts.incarnation, now_ns)
 
     def peer_down(self, peer: LinkPeer) -> None:
-        """The own link to this process is over."""
-        node = self._node
-        now_ns = node.shell.elapsed_ns()
-        member = self.member_of(peer)
-        if node.raft is not None and member is not None:
-            node.raft.link_down(member, now_ns)
-        node.membership.peer_down(peer, now_ns)
+        """Handle a closed outbound link."""
+        now_ns, member = self._shell.elapsed_ns(), self._local.member
+        if member is not None and (identity := _identify(peer, member)) is not None:
+            member.raft.link_down(identity, now_ns)
+        if self._rejoin.protocol is not None:
+            self._rejoin.protocol.unlinked(peer.place, peer.facts.incarnation, now_ns)
 
     def peer_joined(self, peer: LinkPeer) -> None:
-        """Links with this process are up both ways."""
-        node = self._node
-        now_ns = node.shell.elapsed_ns()
-        # A probe that left before had nothing to be answered on: another goes now, not a second later.
-        node.clock.watch(peer.facts.incarnation, now_ns)
+        """Handle a peer that is now linked in both directions."""
+        now_ns = self._shell.elapsed_ns()
+        # The peer had no link on which to respond to an earlier probe, so probe again now.
+        self._clock.watch(peer.facts.incarnation, now_ns)
         self.probe_clocks(now_ns)
-        node.membership.peer_joined(peer, now_ns)
+        self._bootstrap.protocol.peer_up(peer, now_ns)
+        self._bootstrap.execute()
 
     def peer_parted(self, peer: LinkPeer) -> None:
-        """Links with this process are not up both ways any more."""
-        node = self._node
-        node.membership.peer_parted(peer, node.shell.elapsed_ns())
+        """Handle a peer that is no longer linked in both directions."""
+        self._bootstrap.protocol.peer_down(peer, self._shell.elapsed_ns())
+        self._bootstrap.execute()
 
     def peer_gone(self, incarnation: int) -> None:
-        """This process life has ended. A follower need not wait for a timeout of that leader (spec 9)."""
-        node = self._node
-        raft = node.raft
-        now_ns = node.shell.elapsed_ns()
-        node.clock.forget(incarnation)
-        self._exited.append(incarnation)
+        """Handle an exited process. If it was the leader, skip the election timeout."""
+        self._clock.forget(incarnation)
+        self.exited.append(incarnation)
+        raft = None if self._local.member is None else self._local.member.raft
         if raft is not None and raft.leader is not None and raft.leader.incarnation == incarnation:
-            node.shell.log("info", "the leader's process is gone", member=str(raft.leader))
-            raft.leader_gone(now_ns)
+            self._shell.log("info", "the leader's process is gone", member=str(raft.leader))
+            raft.leader_gone(self._shell.elapsed_ns())
 
-    def lost_voters(self) -> list[str]:
-        """Return the names of the voters whose process is known to have exited."""
-        member = self._node.joined
-        if member is None:
-            return []
-        return [
-            record.place
-            for record in member.state.members.records
-            if record.member in member.raft.configuration.voters
-            and record.incarnation in self._exited
-            and not self._node.peers.linked(record.incarnation)
-        ]
-
-    def turned_away(self, place: str, failure: LinkFailure) -> None:
-        """A link was refused in its handshake."""
-        self._node.membership.turned_away(place, failure)
+    def turned_away(self, name: str, failure: LinkFailure) -> None:
+        """Handle a failed handshake."""
+        if self._rejoin.protocol is not None:
+            self._rejoin.protocol.link_refused(name, failure.text, self._shell.elapsed_ns())
+        if failure.by_peer and self._local.member is not None and failure.reason == Refusal.REMOVED:
+            self._shutdown.removed(f"{name or 'a member'} reports that this process was replaced")
 
     def snapshot_link_up(self, peer: LinkPeer, link: Link) -> None:
-        """A link dialled for a snapshot is up."""
-        self._node.snapshots.link_up(peer, link)
+        """Handle a new outbound snapshot link."""
+        self._snapshots.link_up(peer, link)
 
     def snapshot_link_down(self, link: Link) -> None:
-        """The link of a snapshot, out or in, is over."""
-        self._node.snapshots.link_down(link)
+        """Handle a closed snapshot link in either direction."""
+        self._snapshots.link_down(link)
 
-    # --- what they say
+    # --- messages
 
     def peer_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
-        """A frame of a proved peer. `now_ns` was read after its bytes."""
-        node = self._node
-        if kind != _RAFT and not node.iteration.busy:
-            node.iteration.begin_work(now_ns)
+        """Handle a frame from an authenticated peer. `now_ns` must have been read after its bytes."""
         try:
             if kind == _RAFT:
                 self._raft_message(peer, payload, now_ns)
-            elif kind == PeerKind.CLOCK:
-                self._clock_message(peer, payload)
-            elif kind == PeerKind.SNAPSHOT:
-                node.snapshots.message(peer, link, payload)
             else:
-                node.membership.receive(peer, link, kind, payload, node.shell.elapsed_ns())
+                self._other_message(peer, link, kind, payload, self._iteration.begin())
         except (msgspec.DecodeError, RecursionError, BadSnapshot) as error:
-            node.shell.log(
+            self._shell.log(
                 "warning", "a peer's message cannot be read", place=peer.place, kind=kind, reason=str(error)
             )
-            node.peers.close(link, node.shell.elapsed_ns())
+            self._peers.close(link, self._shell.elapsed_ns())
         except InvalidMessageError as error:
-            node.shell.log(
-                "error", "a peer says what cannot be true", place=peer.place, kind=kind, reason=str(error)
-            )
-            node.peers.close(link, node.shell.elapsed_ns())
+            event, message = "a peer says what cannot be true", "Closed a link after an invalid Raft message."
+            self._shell.log("error", event, message=message, place=peer.place, kind=kind, reason=str(error))
+            self._peers.close(link, self._shell.elapsed_ns())
         except UnsupportedEntryError as error:
-            node.shell.stop(1, f"the leader writes what this program cannot read: {error}")
+            self._shell.stop(1, f"this version cannot read the leader's log: {error}; upgrade this node")
 
     def _raft_message(self, peer: LinkPeer, payload: bytes, now_ns: int) -> None:
-        node = self._node
         tag = payload[:DOMAIN_TAG_BYTES]
-        if node.raft is None:
-            node.membership.raft_heard(peer, tag.hex(), now_ns)
-            if node.raft is None:
-                return
-        if tag != node.domain_tag:
+        if self._local.member is None:
+            self._bootstrap.raft_message_seen(peer, tag.hex(), now_ns)
+        member = self._local.member
+        if member is None:
+            return
+        if tag != member.domain_tag:
             self.foreign_messages += 1
             return
-        member = self._known_members.get(peer.facts.incarnation)
-        if member is None:
-            member = self.member_of(peer)
-            if member is None or (node.state is not None and node.state.members.removed(member.node_id)):
-                node.membership.stranger(peer, now_ns)
+        sender = self.known_members.get(peer.facts.incarnation)
+        if sender is None:
+            sender = _identify(peer, member)
+            if sender is None or member.state.members.removed(sender.node_id):
+                self._removals.non_member_heard(peer, member.state, now_ns)
                 return
-            self._known_members[peer.facts.incarnation] = member
+            self.known_members[peer.facts.incarnation] = sender
         message = raft_messages.decode(memoryview(payload)[DOMAIN_TAG_BYTES:])
         try:
-            # The reading made after the bytes were read is the stamp of every entry in it (spec 7).
-            node.raft.step(member, message, now_ns)
-            # Not before: a term that cannot be would be held against the member for ever.
-            self._note_shown(member, message)
+            # `now_ns` becomes the receive timestamp of the message's entries.
+            member.raft.step(sender, message, now_ns)
+            # Record the term only after validation, or an impossible term would block the sender for ever.
+            self._observed.seen(sender, message.term, _implied_vote(message, sender, member.raft))
         finally:
-            # Also where the message could be read in part only: it may have ended the lead before.
-            node.leading.drop_ended(node.raft, now_ns)
-            if not node.iteration.busy and node.raft.has_output:
-                node.iteration.begin_work(now_ns)
+            # Even a partly invalid message may have deposed this leader.
+            self._leadership.step_down_if_deposed(member, now_ns)
+            if not self._iteration.busy and member.raft.has_output:
+                self._iteration.begin_work(now_ns)
 
-    def _note_shown(self, member: Member, message: raft_messages.Message) -> None:
-        node = self._node
-        vote: Member | None = None
-        kind = type(message)
-        if kind is raft_messages.AppendEntries or kind is raft_messages.VoteRequest:
-            vote = member
-        elif type(message) is raft_messages.VoteAnswer and message.granted:
-            vote = node.member
-        node.shown.seen(member, message.term, vote)
+    def _other_message(self, peer: LinkPeer, link: Link, kind: int, payload: bytes, now_ns: int) -> None:
+        """Dispatch by kind. Ignore unknown kinds, which may come from a newer version."""
+        match kind:
+            case PeerKind.CLOCK:
+                self._clock_message(peer.facts.incarnation, payload)
+            case PeerKind.SNAPSHOT:
+                self._snapshots.receive(peer, link, payload, now_ns)
+            case PeerKind.FORMING:
+                self._bootstrap.protocol.receive(
+                    peer, decode_bootstrap(payload), now_ns, self._shell.wall_ns() // MS
+                )
+                self._bootstrap.execute()
+            case PeerKind.RECOVERY:
+                self._quarantine.receive(self._local.member, peer, payload, now_ns)
+            case PeerKind.MEMBERSHIP:
+                self._membership_message(peer, link, decode_membership(payload), now_ns)
+            case PeerKind.LEAVE:
+                self._stop_message(peer, decode_stop(payload), now_ns)
 
-    def _clock_message(self, peer: LinkPeer, payload: bytes) -> None:
-        node = self._node
-        now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
+    def _membership_message(
+        self, peer: LinkPeer, link: Link, message: MembershipMessage, now_ns: int
+    ) -> None:
+        local, coordinator = self._local, self._leadership.coordinator
+        sender = None if local.member is None else _identify(peer, local.member)
+        match message:
+            case JoinResponse() | JoinAccepted() if not self._bootstrap.protocol.storing:
+                action = self._rejoin.receive(peer.place, message, now_ns)
+                if isinstance(action, Stop):
+                    self._shutdown.exit(*action)
+                elif action is not None:
+                    self._on_accepted(action, now_ns)
+            case Removed():
+                # Check the domain too: an initial voter has the same node id in every domain that it forms.
+                if (
+                    peer.domain in ("", local.domain_id)
+                    and (message.node_id, message.incarnation) == local.me
+                ):
+                    self._shutdown.removed(message.why)
+            case JoinApplied() if coordinator is not None:
+                if (
+                    coordinator.view().members.find(Member(message.node_id, peer.facts.incarnation))
+                    is not None
+                ):
+                    coordinator.replacement.applied(message.node_id, message.applied_index)
+            case JoinRequest() | DialMe() if (message.incarnation, message.place) == (
+                peer.facts.incarnation,
+                peer.place,
+            ):
+                self._join_requests.receive(link, message, coordinator, now_ns)
+            case JoinRequest() if coordinator is not None and message.place == local.spec.name:
+                # A voter forwards the request of this leader's own replacement.
+                if sender is not None and coordinator.view().configuration.is_voter(sender):
+                    coordinator.join_requested(message, now_ns)
+
+    def _stop_message(self, peer: LinkPeer, message: StopMessage, now_ns: int) -> None:
+        member, coordinator = self._local.member, self._leadership.coordinator
+        if member is None or (sender := _identify(peer, member)) is None:
+            return
+        self._shutdown.receive(member.raft, sender, message, now_ns)
+        about_sender = (message.node_id, message.incarnation) == sender
+        if coordinator is not None and isinstance(message, StopRequest) and about_sender:
+            coordinator.stop_requested(message, now_ns)
+
+    def _clock_message(self, incarnation: int, payload: bytes) -> None:
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         message = clock_messages.decode(payload)
-        incarnation = peer.facts.incarnation
         if isinstance(message, clock_messages.ClockProbe):
-            reply = node.clock.answer(incarnation, message, now_ns, wall_ns, now_ns, wall_ns)
-            node.peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(reply))
+            reply = self._clock.answer(incarnation, message, now_ns, wall_ns, now_ns, wall_ns)
+            self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(reply))
         else:
-            node.clock.reply(incarnation, message, now_ns, wall_ns)
+            self._clock.reply(incarnation, message, now_ns, wall_ns)
 
     def probe_clocks(self, now_ns: int) -> None:
-        """Asks for the clocks of everybody whose turn it is (spec 8)."""
-        node = self._node
-        for incarnation in node.clock.due(now_ns):
-            if not node.peers.is_up(incarnation):
-                continue
-            now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
-            probe = node.clock.probe(incarnation, now_ns, wall_ns, self.inside(now_ns, wall_ns))
-            node.peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
+        """Send the clock probes that are due."""
+        for incarnation in self._clock.due(now_ns):
+            if self._peers.is_up(incarnation):
+                now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+                member = self._local.member
+                inside = None if member is None else gate_open(self._clock, member.raft, now_ns, wall_ns)
+                probe = self._clock.probe(incarnation, now_ns, wall_ns, inside)
+                self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
 
-    def inside(self, now_ns: int, wall_ns: int) -> bool | None:
-        """Whether this node finds its wall clock within Δ/2 of a majority; None without membership."""
-        node = self._node
-        raft = node.raft
-        if raft is None:
-            return None
-        configuration = raft.configuration
-        return node.clock.gate(now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing)
 
-    # --- who is dialled
+def _identify(peer: LinkPeer, member: MemberState) -> Member | None:
+    """Return a peer's identity in our domain, from the member records or else from its handshake."""
+    record = member.state.members.by_incarnation(peer.facts.incarnation)
+    if record is not None:
+        return record.member
+    return peer.member if peer.domain == member.state.domain.domain_id and peer.facts.node_id else None
 
-    def set_targets(self) -> None:
-        """Dials every address where a peer may be: the configured ones, and those of all members."""
-        node = self._node
-        if node.settings.standalone:
-            return
-        targets = self._known_targets()
-        targets.update(node.membership.whereabouts.targets())
-        targets.pop(node.place.peer, None)
-        node.peers.set_targets(targets.items(), node.shell.elapsed_ns())
 
-    def _known_targets(self) -> dict[str, str]:
-        """Place by peer address, as configured and as the members' records say."""
-        node = self._node
-        targets = {
-            place.peer: place.name for place in node.settings.places if place.name != node.settings.place
-        }
-        if node.state is not None:
-            for record in node.state.members.records:
-                if record.incarnation != node.incarnation:
-                    targets[record.peer] = record.place
-        return targets
-
-    def knows(self, address: str, place: str) -> bool:
-        """Whether an address is dialled as that place's without anybody's asking."""
-        return self._known_targets().get(address) == place
-
-    def addresses_of(self, place: str) -> list[str]:
-        """Where a place is, as configured here, as its members' records say, and as a member told who asks."""
-        node = self._node
-        found = [known.peer for known in node.settings.places if known.name == place]
-        if node.state is not None:
-            found += [record.peer for record in node.state.members.records if record.place == place]
-        found += node.membership.whereabouts.addresses_of(place)
-        return list(dict.fromkeys(found))
+def _implied_vote(message: raft_messages.Message, sender: Member, raft: Raft) -> Member | None:
+    """Return whom the sender must have voted for in the message's term, if the message shows it."""
+    if type(message) is raft_messages.AppendEntries or type(message) is raft_messages.VoteRequest:
+        return sender
+    return raft.me if type(message) is raft_messages.VoteAnswer and message.granted else None

@@ -82,3 +82,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits = Limits()
     snapshot_bytes_per_s: int = 64 * MIB
     version: str = ""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The configured node names, in order."""
+        return tuple(spec.name for spec in self.places)

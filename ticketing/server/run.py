@@ -22,10 +22,12 @@ import msgspec
 
 from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.admin.models import NodeStatus, parse
+from ticketing.inputs.addresses import is_loopback
 from ticketing.native import is_compiled
+from ticketing.protocol.fields import split_address
 from ticketing.server.faults import Faults
 from ticketing.server.log import Log
-from ticketing.server.net.listener import ListenError, is_loopback, split_address
+from ticketing.server.net.listener import ListenError
 from ticketing.server.net.tls import TlsFilesError
 from ticketing.server.service import Listeners, LoadSettings, MakeNode, Service
 from ticketing.server.settings import ServerSettings
@@ -138,7 +140,7 @@ async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> in
 async def _log_diagnosis(service: Service) -> None:
     """Log the cluster's state whenever it changes. Skip brief problems, such as a normal election."""
     nodes = service.settings.node.places
-    local = all(is_loopback(split_address(node.client)[0]) for node in nodes)
+    local = all(is_loopback(split_address(node.client, allow_zero_port=True)[0]) for node in nodes)
     recent: deque[tuple[str, str]] = deque(maxlen=DIAGNOSIS_STABLE_POLLS)
     logged = None
     while True:
@@ -203,7 +205,7 @@ def check_exposure(settings: ServerSettings, log: Log) -> None:
         if not address:
             continue
         try:
-            host = split_address(address)[0]
+            host = split_address(address, allow_zero_port=True)[0]
         except ValueError as error:
             raise StartError(f"{what} address {error}", CONFIGURATION) from None
         if is_loopback(host):

@@ -1,194 +1,153 @@
-"""Notices what has changed on this node and says so as events: who leads, the clock gate, members, overload.
+"""Turn changes of leader, clock gate, members and load into events.
 
-It looks a few times a second at what stands there anyway, so nothing on the way of a request tells it anything.
+The source polls existing state a few times a second, so it adds nothing to the request path.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections import Counter
 
-from ticketing.node.admin.status import clock, clock_gate, leader_facts, redundancy, role
-from ticketing.node.clock.gate import read_together
+from ticketing.node.admin.peer_log import PeerLog
+from ticketing.node.admin.status import StatusReporter, describe_replacement
+from ticketing.node.clients import Clients
+from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.events import EventLog
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.replacement import ReplacementView
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
+from ticketing.raft.core import Raft
 from ticketing.units import MS, SECOND
 
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
+POLL_NS = 200 * MS
+TOTALS_NS = 1 * SECOND
 
-LOOK_NS = 200 * MS
-SUM_NS = 1 * SECOND
-"""How often what comes in numbers (requests, sessions, refusals) is summed up."""
+_COUNTERS = {
+    "lock": ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free"),
+    "overload": (
+        "busy_session",
+        "busy_key",
+        "busy_waiters",
+        "busy_keys",
+        "too_many_sessions",
+        "held_back_full",
+    ),
+}
 
-_DONE = ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free")
-_OVERLOADS = ("busy_session", "busy_key", "busy_waiters", "busy_keys")
-_CLIENT_OVERLOADS = ("too_many_sessions", "held_back_full")
 
+class EventSource:
+    """Compares the node's state with what it saw in the previous poll."""
 
-class Watch:
-    """What was seen when it looked last."""
-
-    __slots__ = (
-        "_counts",
-        "_gaps",
-        "_gate",
-        "_leader",
-        "_led",
-        "_look_ns",
-        "_members",
-        "_redundancy",
-        "_sessions",
-        "_stages",
-        "_sum_ns",
-        "gate_closings",
-        "leader_changes",
-    )
-
-    def __init__(self, now_ns: int) -> None:
-        self._look_ns = now_ns
-        self._sum_ns = now_ns
-        self._leader: tuple[object, ...] | None = None
-        self._led: tuple[object, int] | None = None
-        self._gate = ""
+    def __init__(
+        self,
+        local: LocalProcess,
+        shell: Shell,
+        events: EventLog,
+        peers: Peers,
+        clock: ClockHealth,
+        leadership: Leadership,
+        status: StatusReporter,
+    ) -> None:
+        self._local, self._shell = local, shell
+        self._events = events
+        self._peers = peers
+        self._clock = clock
+        self._leadership = leadership
+        self._status = status
+        self._peer_log = PeerLog(local.settings.names, shell)
+        self._poll_ns = self._totals_ns = 0
+        self._seen: dict[str, object] = {"stalls": 0, "sessions": (0, 0)}
         self._members: dict[tuple[str, str], str] = {}
-        self._redundancy: int | None = None
         self._stages: dict[tuple[str, int], tuple[str, int]] = {}
-        self._counts: dict[str, int] = {}
-        self._sessions = (0, 0)
-        self._gaps = 0
+        self._counts: Counter[str] = Counter()
         self.leader_changes = 0
-        """How often a lead was seen to begin, whoever leads."""
         self.gate_closings = 0
 
-    def look(self, node: Node, now_ns: int) -> None:
-        """Called with every housekeeping; looks when it is time."""
-        if now_ns < self._look_ns:
+    def poll(self, clients: Clients, stalls: int, now_ns: int) -> None:
+        """Emit events for whatever has changed, if a poll is due."""
+        if now_ns < self._poll_ns:
             return
-        self._look_ns = now_ns + LOOK_NS
-        self._look_at_leader(node)
-        self._look_at_clock(node)
-        node.peer_log.poll(node.peers.reachable())
-        self._look_at_members(node, now_ns)
-        if now_ns >= self._sum_ns:
-            self._sum_ns = now_ns + SUM_NS
-            self._sum_up(node)
+        self._poll_ns = now_ns + POLL_NS
+        self._poll_leader()
+        self._poll_clock()
+        self._peer_log.poll(self._peers.reachable())
+        if self._local.member is not None:
+            self._poll_members(self._local.member.raft)
+            self._poll_replacements(now_ns)
+        if now_ns >= self._totals_ns:
+            self._totals_ns = now_ns + TOTALS_NS
+            self._poll_totals(clients, stalls)
 
-    def since_ms(self, place: str, incarnation: int) -> int | None:
-        """Since when a change of this place is in the stage that it is in; None where that was not seen."""
-        stage = self._stages.get((place, incarnation))
+    def stage_since_ms(self, replacement: ReplacementView) -> int | None:
+        """Return when a replacement entered its current stage, in Unix milliseconds, if a poll has seen it."""
+        stage = self._stages.get((replacement.place, replacement.incarnation))
         return None if stage is None else stage[1]
 
-    def _look_at_leader(self, node: Node) -> None:
-        raft = node.raft
-        leader = None if raft is None else raft.leader
-        serving = node.lead is not None and node.lead.serving
-        seen = (leader, None if raft is None else raft.term, role(node), serving)
-        if seen == self._leader:
-            return
-        self._leader = seen
-        if raft is not None and leader is not None and (leader, raft.term) != self._led:
-            self._led = (leader, raft.term)
+    def _changed(self, subject: str, value: object) -> bool:
+        before, self._seen[subject] = self._seen.get(subject), value
+        return before != value
+
+    def _poll_leader(self) -> None:
+        member, role, serving = self._local.member, self._status.role(), self._leadership.serving is not None
+        leader, term = (None, None) if member is None else (member.raft.leader, str(member.raft.term))
+        if leader is not None and self._changed("elected", (leader, term)):
             self.leader_changes += 1
-        node.events.add(
-            "leader",
-            leader=leader_facts(node),
-            term=None if raft is None else str(raft.term),
-            role=seen[2],
-            serving=serving,
-        )
+        if self._changed("leader", (leader, term, role, serving)):
+            self._events.add("leader", leader=self._status.leader(), term=term, role=role, serving=serving)
 
-    def _look_at_clock(self, node: Node) -> None:
-        health = node.clock
-        step_ns = health.observe(*read_together(node.shell.elapsed_ns, node.shell.wall_ns))
+    def _poll_clock(self) -> None:
+        step_ns = self._clock.observe(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
         if step_ns:
-            node.shell.log("warning", "the wall clock was set", ms=step_ns // MS)
-            node.events.add("gate", what="step", step_ms=step_ns // MS)
-        gate = clock_gate(node)
-        if gate == self._gate:
+            self._shell.log("warning", "the wall clock was set", ms=step_ns // MS)
+            self._events.add("gate", what="step", step_ms=step_ns // MS)
+        gate, first, source = self._status.gate(), "gate" not in self._seen, self._clock.source_detail
+        if not self._changed("gate", gate):
             return
-        first, self._gate = not self._gate, gate
-        self.gate_closings += gate == "closed"
-        outside = _outside(node) if gate == "closed" else []
+        closed = gate == "closed"
+        self.gate_closings += closed
+        peers = [peer for peer in self._status.clock().peers if closed and peer.verdict != "inside"]
+        outside = [f"{peer.place}: {peer.verdict}, {peer.difference_ms} ms" for peer in peers]
         if not first:
-            level = "warning" if gate == "closed" else "info"
-            node.shell.log(level, "clock gate", gate=gate, source=health.source_detail, outside=outside)
-        node.events.add("gate", what="gate", gate=gate, source=health.source_detail or None, outside=outside)
+            self._shell.log(
+                "warning" if closed else "info", "clock gate", gate=gate, source=source, outside=outside
+            )
+        self._events.add("gate", what="gate", gate=gate, source=source or None, outside=outside)
 
-    def _look_at_members(self, node: Node, now_ns: int) -> None:
-        raft, state = node.raft, node.state
-        if raft is None or state is None:
-            return
-        configuration = raft.configuration
-        seen: dict[tuple[str, str], str] = {}
-        for record in state.members.records:
-            if record.member in configuration.members():
-                voter = record.member in configuration.voters
-                seen[record.place, str(record.node_id)] = "voter" if voter else "not_voting"
-        if seen != self._members:
-            before, self._members = self._members, seen
-            for (place, node_id), standing in seen.items():
-                if before.get((place, node_id)) != standing:
-                    node.events.add("member", what=standing, place=place, node_id=node_id)
-            for place, node_id in before:
-                if (place, node_id) not in seen:
-                    node.events.add("member", what="removed", place=place, node_id=node_id)
-        figure = redundancy(node, raft, now_ns)
-        if figure != self._redundancy:
-            self._redundancy = figure
-            node.events.add("member", what="redundancy", redundancy=figure)
-        self._look_at_changes(node, now_ns)
+    def _poll_members(self, raft: Raft) -> None:
+        before, configuration = self._members, raft.configuration
+        self._members = {
+            (record.place, str(record.node_id)): "voter"
+            if record.member in configuration.voters
+            else "not_voting"
+            for record in self._local.member_records
+            if record.member in configuration.members()
+        }
+        for name, node_id in self._members | before:
+            role = self._members.get((name, node_id), "removed")
+            if before.get((name, node_id)) != role:
+                self._events.add("member", what=role, place=name, node_id=node_id)
+        spare = self._status.redundancy(raft)
+        if self._changed("redundancy", spare):
+            self._events.add("member", what="redundancy", redundancy=spare)
 
-    def _look_at_changes(self, node: Node, now_ns: int) -> None:
-        governing = node.membership.governing
-        stages: dict[tuple[str, int], tuple[str, int]] = {}
-        if governing is not None:
-            for view in governing.views(now_ns):
-                about = (view.place, view.incarnation)
-                known = self._stages.get(about)
-                if known is None or known[0] != view.stage:
-                    known = (view.stage, node.shell.wall_ns() // MS)
-                    node.events.add(
-                        "member",
-                        what="change",
-                        place=view.place,
-                        node_id=str(view.node_id) if view.node_id else None,
-                        stage=view.stage,
-                        text=view.text,
-                        operator=view.operator,
-                    )
-                stages[about] = known
-        self._stages = stages
+    def _poll_replacements(self, now_ns: int) -> None:
+        coordinator = self._leadership.coordinator
+        before, self._stages = self._stages, {}
+        for view in [] if coordinator is None else coordinator.replacements(now_ns):
+            stage = before.get((view.place, view.incarnation))
+            if stage is None or stage[0] != view.stage:
+                stage = (view.stage, self._shell.wall_ns() // MS)
+                self._events.add("member", what="change", **describe_replacement(view))
+            self._stages[view.place, view.incarnation] = stage
 
-    def _sum_up(self, node: Node) -> None:
-        counts = {**node.figures.counters, **node.clients.counters}
-        before, self._counts = self._counts, counts
-        _say_rises(node, "lock", _DONE, counts, before)
-        _say_rises(node, "overload", (*_OVERLOADS, *_CLIENT_OVERLOADS), counts, before)
-        if node.iteration.gaps != self._gaps:
-            self._gaps = node.iteration.gaps
-            node.events.add("overload", what="loop", gaps=node.iteration.gaps)
-        sessions = (node.clients.ready_count, node.clients.opening_count)
-        if sessions != self._sessions:
-            self._sessions = sessions
-            node.events.add("session", open=sessions[0], unauthenticated=sessions[1])
-
-
-def _outside(node: Node) -> list[str]:
-    """The peers that are not inside as seen from here, and how far off they are, for people."""
-    now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
-    return [
-        f"{peer['place']}: {peer['verdict']}, {peer['difference_ms']} ms"
-        for peer in clock(node, now_ns, wall_ns)["peers"]
-        if peer["verdict"] != "inside"
-    ]
-
-
-def _say_rises(
-    node: Node, kind: str, names: tuple[str, ...], counts: dict[str, int], before: dict[str, int]
-) -> None:
-    """One event with what has risen since the last look, if anything has."""
-    rises: dict[str, Any] = {}
-    for name in names:
-        rise = counts[name] - before.get(name, 0)
-        if rise:
-            rises[name] = rise
-    if rises:
-        node.events.add(kind, what="counts", counts=rises)
+    def _poll_totals(self, clients: Clients, stalls: int) -> None:
+        counts = Counter(self._leadership.stats.counters | clients.counters)
+        increases, self._counts = counts - self._counts, counts
+        for kind, names in _COUNTERS.items():
+            if increased := {name: increases[name] for name in names if name in increases}:
+                self._events.add(kind, what="counts", counts=increased)
+        if self._changed("stalls", stalls):
+            self._events.add("overload", what="loop", gaps=stalls)
+        if self._changed("sessions", (clients.ready_count, clients.opening_count)):
+            self._events.add("session", open=clients.ready_count, unauthenticated=clients.opening_count)

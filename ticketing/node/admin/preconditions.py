@@ -1,48 +1,41 @@
-"""What operators ask of a node that it cannot do here, or not now; and who leads."""
+"""Checks that this node is the right one for an admin request. Each raises `CannotError` otherwise."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Any
 
-from ticketing.node.admin.status import leader_facts
-from ticketing.node.errors import CannotError as CannotError
-
-if TYPE_CHECKING:
-    from ticketing.node.leader.state import Lead
-    from ticketing.node.membership.coordinator import Governing
-    from ticketing.node.node import Node
-    from ticketing.node.state.replicated import ReplicatedState
-    from ticketing.raft.core import Raft
+from ticketing.node.errors import CannotError
+from ticketing.node.leader.state import ServingLeader
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.state.local import LocalProcess, MemberState
+from ticketing.node.state.members import MemberRecord
 
 
-def need_state(node: Node) -> ReplicatedState:
-    """The replicated state; `CannotError` without membership."""
-    if node.state is None:
+def require_member(local: LocalProcess) -> MemberState:
+    """Return the member state."""
+    if local.member is None:
         raise CannotError(
-            "no_leader", "this process is no member of a domain (yet): status says what it waits for"
+            "no_leader", "this node has not joined a cluster; run `ticketing status` to see why"
         )
-    return node.state
+    return local.member
 
 
-def need_lead(node: Node) -> tuple[Raft, ReplicatedState, Lead]:
-    """What only the leader has that serves; `CannotError` names the leader elsewhere, if one is known."""
-    state = need_state(node)
-    raft, lead = node.raft, node.lead
-    assert raft is not None, "state without a log"
-    if lead is not None and lead.serving:
-        return raft, state, lead
-    if lead is not None:
-        raise CannotError("no_leader", "this node leads and does not serve yet: ask again in a moment")
-    leader = leader_facts(node)
-    if leader is None:
-        raise CannotError("no_leader", "no leader is known here: ask again in a moment")
-    raise CannotError("not_leader", f"{leader['place']} leads", node=leader)
+def require_leader(local: LocalProcess, leadership: Leadership) -> ServingLeader:
+    """Return the serving leader's state. On a follower, the error names the leader."""
+    record = require_member(local).leader_record
+    if leadership.serving is not None:
+        return leadership.serving
+    if leadership.leader is not None:
+        raise CannotError(
+            "no_leader", "this node is the leader but is not serving yet; run `ticketing status`"
+        )
+    if record is None:
+        raise CannotError(
+            "no_leader", "this node knows no leader; retry in a moment, or run `ticketing status`"
+        )
+    raise CannotError("not_leader", f"send the request to the leader, {record.place}", node=contact(record))
 
 
-def need_governing(node: Node) -> tuple[Raft, ReplicatedState, Governing]:
-    """What decides on members; standalone nodes have none."""
-    raft, state, _lead = need_lead(node)
-    governing = node.membership.governing
-    if governing is None:
-        raise CannotError("standalone", "a standalone node has no other members")
-    return raft, state, governing
+def contact(record: MemberRecord) -> dict[str, Any]:
+    """Return a member's name and addresses for a redirect."""
+    return {"place": record.place, "client": record.client, "admin": record.admin or None}

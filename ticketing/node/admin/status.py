@@ -1,218 +1,258 @@
-"""What a node says of itself (`status`): JSON-ready facts, one moment's worth, cheap enough for once a second.
+"""Build the node's status. It is cheap enough to poll. docs/reference/admin-api.md describes the fields.
 
-Numbers that take 64 bits (tokens, NodeIds, terms, indexes, incarnations) are strings: many JSON readers round them.
+64-bit numbers are strings, because many JSON readers round them.
 """
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from collections.abc import Container
+from typing import Any
 
-from ticketing.locks.manager.durations import BOUNDS_S
-from ticketing.node.clock.gate import ClockView, read_together
-from ticketing.node.membership.liveness import spare
+import msgspec
+
+from ticketing.admin import models
+from ticketing.locks.manager.stats import BOUNDS_S
+from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.preconditions import contact
+from ticketing.node.bootstrap.participant import Bootstrap
+from ticketing.node.bootstrap.recovery import LeaseJournal
+from ticketing.node.clients import Clients
+from ticketing.node.clock.gate import ClockHealth, ClockView, read_together
+from ticketing.node.leader.state import gate_open
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.liveness import redundancy
+from ticketing.node.membership.rejoin import Rejoin
+from ticketing.node.membership.replacement import ReplacementView
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
-from ticketing.raft.types import Configuration, Member
 from ticketing.units import MS, SECOND
 
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
-
 STATUS_FORMAT = 1
-WAIT_BOUNDS_MS = [bound_s * 1_000 for bound_s in BOUNDS_S]
-HEARD_NS = 1 * SECOND
-"""A voter that was not heard for longer does not count as living in `redundancy`."""
+HEARD_NS = 2 * SECOND
+"""A voter that has been silent for longer does not count towards redundancy."""
 
 
-def status(node: Node) -> dict[str, Any]:
-    """Everything at once; the keys are documented in `docs/reference/admin-api.md`."""
-    now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
-    facts: dict[str, Any] = {
-        "format": STATUS_FORMAT,
-        "version": node.settings.version,
-        "place": node.settings.place,
-        "standalone": node.settings.standalone,
-        "node_id": str(node.member.node_id) if node.raft is not None else None,
-        "incarnation": str(node.incarnation),
-        "domain": node.state.domain.shown if node.state is not None else None,
-        "wall_ms": wall_ns // MS,
-        "role": role(node),
-        "serving": node.lead is not None and node.lead.serving,
-        "leader": None,
-        "leader_serves": _leader_serves(node),
-        "stopping": node.membership.departure.stopping,
-        "membership": node.membership.status(),
-        "addresses": {
-            "client": node.place.client,
-            "peer": node.place.peer or None,
-            "admin": node.place.admin or None,
-        },
-        "sessions": {"open": node.clients.ready_count, "unauthenticated": node.clients.opening_count},
-        "links": {
-            "missing": node.peers.missing(),
-            "formats": node.peers.formats(),
-            **node.peers.counters,
-        },
-        "loop": {"gaps": node.iteration.gaps, "foreign_messages": node.traffic.foreign_messages},
-        "counters": dict(node.clients.counters),
-        "clock": clock(node, now_ns, wall_ns),
-        "raft": None,
-        "locks": None,
-    }
-    raft, state = node.raft, node.state
-    if raft is not None and state is not None:
-        facts["raft"] = consensus(node, raft, now_ns)
-        facts["leader"] = leader_facts(node)
-        facts["locks"] = {"held": len(state.table.held), "next_token": str(state.table.next_token)}
-        # Round up, so that 0 always means that the wait is over.
-        facts["serves_in_s"] = math.ceil(state.quarantine_left_ns(now_ns) / (100 * MS)) / 10
-        if node.lead is not None:
-            desk = node.lead.lock_manager
-            facts["locks"] |= {
-                "waiting": desk.waiting,
-                "keys_waited_for": desk.keys_waited_for,
-                "waits": {"bounds_ms": WAIT_BOUNDS_MS, "counts": list(node.figures.waits.counts)},
-            }
-    facts["counters"] |= {f"lock_{name}": count for name, count in node.figures.counters.items()}
-    return facts
+def as_json(value: object) -> dict[str, Any]:
+    """Convert a response model, or a dict that contains some, to plain JSON values."""
+    return msgspec.json.decode(msgspec.json.encode(value), type=dict[str, Any])
 
 
-def _leader_serves(node: Node) -> bool:
-    """Whether somebody is known here to answer clients."""
-    if node.lead is not None:
-        return node.lead.serving
-    # A standalone node names itself to its clients before it serves them.
-    return not node.settings.standalone and node.clients.leader_address is not None
+class StatusReporter:
+    """Describes this node and the cluster as it sees it."""
+
+    def __init__(
+        self,
+        local: LocalProcess,
+        shell: Shell,
+        clients: Clients,
+        peers: Peers,
+        clock: ClockHealth,
+        leadership: Leadership,
+    ) -> None:
+        self._local, self._shell = local, shell
+        self._clients = clients
+        self._peers = peers
+        self._clock = clock
+        self._leadership = leadership
+
+    def overview(self) -> dict[str, Any]:
+        """Return the identity, role, connections, clock, Raft state and lock totals."""
+        local, clients, peers, member = self._local, self._clients, self._peers, self._local.member
+        settings, spec, serving = local.settings, local.spec, self._leadership.serving is not None
+        lock_counters = {f"lock_{name}": count for name, count in self._leadership.stats.counters.items()}
+        status: dict[str, Any] = {
+            "format": STATUS_FORMAT,
+            "version": settings.version,
+            "place": spec.name,
+            "standalone": settings.standalone,
+            "incarnation": str(local.incarnation),
+            "wall_ms": self._shell.wall_ns() // MS,
+            "role": self.role(),
+            "serving": serving,
+            "leader": self.leader(),
+            # A standalone node announces itself before it serves.
+            "leader_serves": serving or (not settings.standalone and clients.leader_address is not None),
+            "addresses": {"client": spec.client, "peer": spec.peer or None, "admin": spec.admin or None},
+            "sessions": models.Sessions(clients.ready_count, clients.opening_count, clients.legacy_count),
+            "links": {"missing": peers.missing(), "formats": peers.formats(), **peers.counters},
+            "counters": clients.counters | lock_counters,
+            "clock": self.clock(),
+            **dict.fromkeys(("node_id", "domain", "raft", "locks")),
+        }
+        if member is not None:
+            status["node_id"], status["domain"] = str(local.me.node_id), member.state.domain.label
+            status["raft"], status["locks"] = self.raft(member.raft), self._locks(member.state.table)
+            status["serves_in_s"] = _seconds(member.state.quarantine_left_ns(self._shell.elapsed_ns()))
+        return as_json(status)
+
+    def _locks(self, table: LockTable) -> object:
+        if self._leadership.leader is None:
+            return {"held": len(table.held), "next_token": str(table.next_token)}
+        manager, waits = self._leadership.leader.lock_manager, self._leadership.stats.waits
+        bounds_ms, maxima_ms = (bound_s * 1_000 for bound_s in BOUNDS_S), (ns / MS for ns in waits.maxima_ns)
+        histogram = models.WaitHistogram(tuple(bounds_ms), tuple(waits.counts), tuple(maxima_ms))
+        return models.LockStats(
+            len(table.held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram
+        )
+
+    def membership(
+        self, bootstrap: Bootstrap, rejoin: Rejoin | None, journal: LeaseJournal, exited: Container[int]
+    ) -> dict[str, Any]:
+        """Return the progress of bootstrap, rejoin and replacements. `exited` holds incarnations."""
+        local, now_ns = self._local, self._shell.elapsed_ns()
+        if local.settings.standalone:
+            return {"state": "standalone", "waiting_for": [], "asked": [], "replacements": []}
+        peers, coordinator = self._peers.reachable(), self._leadership.coordinator
+        voters = () if local.member is None else local.member.raft.configuration.voters
+        lost = [
+            voter
+            for voter in voters
+            if voter.incarnation in exited and not self._peers.linked(voter.incarnation)
+        ]
+        status = models.MembershipStatus(
+            state=bootstrap.state_text,
+            waiting_for=tuple(bootstrap.waiting_for),
+            nodes=local.settings.names,
+            has_permit=bool(bootstrap.permit) and all(peer.facts.permit for peer in peers),
+            forming=bootstrap.in_progress,
+            lost_voters=tuple(record.place for record in local.member_records if record.member in lost),
+            peers_in_domain=tuple(peer.place for peer in peers if peer.domain),
+            form_wait_s=_seconds(journal.expected_wait_ns(local.member, now_ns)),
+        )
+        replacements = [] if coordinator is None else coordinator.replacements(now_ns)
+        return as_json(status) | {
+            "previous_domain": local.settings.earlier_domain or None,
+            "asked": [] if rejoin is None else [view._asdict() for view in rejoin.views()],
+            "replacements": [describe_replacement(view) for view in replacements],
+        }
+
+    def leader(self) -> dict[str, Any] | None:
+        """Return the leader's name and addresses, if known."""
+        record = None if self._local.member is None else self._local.member.leader_record
+        return None if record is None else contact(record)
+
+    def role(self) -> str:
+        """Return leader, candidate, follower, learner, or waiting for a non-member."""
+        if self._local.member is None:
+            return "waiting"
+        raft = self._local.member.raft
+        if raft.role is not Role.FOLLOWER:
+            return "leader" if raft.role is Role.LEADER else "candidate"
+        return "follower" if raft.configuration.is_voter(raft.me) else "learner"
+
+    def raft(self, raft: Raft) -> models.RaftStatus:
+        """Return the Raft state and every member."""
+        records = (
+            record for record in self._local.member_records if record.member in raft.configuration.members()
+        )
+        return models.RaftStatus(
+            term=str(raft.term),
+            commit_index=str(raft.commit_index),
+            applied_index=str(raft.applied_index),
+            last_index=str(raft.last_index),
+            joint=raft.configuration.joint,
+            transferring=raft.transferring is not None,
+            redundancy=self.redundancy(raft),
+            members=tuple(self._member(raft, record) for record in records),
+        )
+
+    def _member(self, raft: Raft, record: MemberRecord) -> models.Member:
+        progress, own = raft.progress(record.member), record.member == raft.me
+        heard_ns = self._peers.heard_ns.get(record.incarnation)
+        non_voter = "leaving" if raft.configuration.joint else "learner"
+        return models.Member(
+            **contact(record),
+            peer=record.peer or None,
+            node_id=str(record.node_id),
+            incarnation=str(record.incarnation),
+            role="voter" if record.member in raft.configuration.voters else non_voter,
+            command_id=record.command_id or None,
+            linked=own or self._peers.is_up(record.incarnation),
+            heard_ms=0 if own else None if heard_ns is None else (self._shell.elapsed_ns() - heard_ns) // MS,
+            match_index=None if progress is None else str(progress.match),
+            lag=None if progress is None else max(0, raft.last_index - progress.match),
+        )
+
+    def redundancy(self, raft: Raft) -> int:
+        """Return how many more voters may fail. It is negative if this node cannot hear a majority."""
+        since_ns = self._shell.elapsed_ns() - HEARD_NS
+        heard = {incarnation for incarnation, at_ns in self._peers.heard_ns.items() if at_ns >= since_ns}
+        return redundancy(raft.configuration, lambda voter: voter == raft.me or voter.incarnation in heard)
+
+    def gate(self) -> str:
+        """Return whether this node could grant as leader: open, closed, or unknown for a non-member."""
+        if self._local.settings.standalone:
+            return "open"
+        if self._local.member is None:
+            return "unknown"
+        return "open" if gate_open(self._clock, self._local.member.raft, *self._now()) else "closed"
+
+    def clock(self) -> models.ClockStatus:
+        """Return the clock gate and each peer's clock relative to ours."""
+        names = {peer.facts.incarnation: peer.place for peer in self._peers.reachable()}
+        names |= {record.incarnation: record.place for record in self._local.member_records}
+        views = self._clock.verdicts(*self._now())
+        return models.ClockStatus(
+            gate=self.gate(),
+            delta_ms=self._clock.delta_ns // MS,
+            steps=self._clock.steps,
+            last_step_ms=_scaled(self._clock.last_step_ns, MS),
+            source=self._clock.source_detail or None,
+            peers=tuple(_peer_clock(names.get(peer, "?"), view) for peer, view in views.items()),
+        )
+
+    def all_clocks(self) -> dict[str, Any]:
+        """Return `clock` together with each peer's verdict on its own clock."""
+        own, name = as_json(self.clock()), self._local.spec.name
+        nodes = [{"place": name, "inside": own["gate"] == "open", "peers": own.pop("peers")}]
+        inside = {peer: view.reports_inside for peer, view in self._clock.verdicts(*self._now()).items()}
+        peers = sorted(self._peers.reachable(), key=lambda peer: peer.place)
+        nodes += [
+            {"place": peer.place, "inside": inside.get(peer.facts.incarnation), "peers": None}
+            for peer in peers
+        ]
+        return own | {"place": name, "wall_ms": self._shell.wall_ns() // MS, "nodes": nodes}
+
+    def _now(self) -> tuple[int, int]:
+        return read_together(self._shell.elapsed_ns, self._shell.wall_ns)
 
 
-def leader_facts(node: Node) -> dict[str, Any] | None:
-    """The leader's place and where it is reached, as far as it is known here."""
-    raft, state = node.raft, node.state
-    record = None
-    if raft is not None and state is not None and raft.leader is not None:
-        record = state.members.find(raft.leader)
-    if record is None:
-        return None
-    return {"place": record.place, "client": record.client, "admin": record.admin or None}
-
-
-def role(node: Node) -> str:
-    """One word for people: leader, follower, candidate, learner, or waiting (no membership)."""
-    raft = node.raft
-    if raft is None:
-        return "waiting"
-    if raft.role is Role.LEADER:
-        return "leader"
-    if raft.role is not Role.FOLLOWER:
-        return "candidate"
-    return "follower" if raft.configuration.is_voter(raft.me) else "learner"
-
-
-def consensus(node: Node, raft: Raft, now_ns: int) -> dict[str, Any]:
-    """Raft's state, and every member as this node sees it."""
-    assert node.state is not None
-    configuration = raft.configuration
-    members = [
-        _member(node, raft, record, configuration, now_ns)
-        for record in node.state.members.records
-        if record.member in configuration.members()
-    ]
+def describe_replacement(view: ReplacementView) -> dict[str, Any]:
+    """Return a replacement as the status and the event stream show it."""
+    node_id = str(view.node_id) if view.node_id else None
     return {
-        "term": str(raft.term),
-        "commit_index": str(raft.commit_index),
-        "applied_index": str(raft.applied_index),
-        "last_index": str(raft.last_index),
-        "joint": configuration.joint,
-        "members": members,
-        "redundancy": redundancy(node, raft, now_ns),
-        "transferring": raft.transferring is not None,
+        "place": view.place,
+        "node_id": node_id,
+        "stage": view.stage,
+        "text": view.text,
+        "operator": view.operator,
     }
 
 
-def _member(
-    node: Node, raft: Raft, record: MemberRecord, configuration: Configuration, now_ns: int
-) -> dict[str, Any]:
-    member = record.member
-    progress = raft.progress(member)
-    heard_ns = node.peers.heard_ns.get(record.incarnation)
-    own = member == raft.me
-    return {
-        "place": record.place,
-        "node_id": str(record.node_id),
-        "incarnation": str(record.incarnation),
-        "role": "voter"
-        if member in configuration.voters
-        else "leaving"
-        if configuration.joint
-        else "learner",
-        "client": record.client,
-        "peer": record.peer or None,
-        "admin": record.admin or None,
-        "command_id": record.command_id or None,
-        "linked": own or node.peers.is_up(record.incarnation),
-        "heard_ms": 0 if own else None if heard_ns is None else (now_ns - heard_ns) // MS,
-        "match_index": str(progress.match) if progress is not None else None,
-        "lag": max(0, raft.last_index - progress.match) if progress is not None else None,
-    }
+def _peer_clock(name: str, view: ClockView) -> models.PeerClock:
+    return models.PeerClock(
+        place=name,
+        verdict=view.verdict,
+        difference_ms=_scaled(view.difference_ns, MS),
+        error_ms=_scaled(view.error_ns, MS),
+        age_s=_scaled(view.age_ns, SECOND, digits=2),
+        round_trip_ms=_scaled(view.round_trip_ns, MS),
+        rate_ppm=_scaled(view.rate_ppb, 1_000),
+        rate_error_ppm=_scaled(view.rate_error_ppb, 1_000),
+        steps=view.steps,
+        thrown_away=view.thrown_away,
+    )
 
 
-def redundancy(node: Node, raft: Raft, now_ns: int) -> int:
-    """How many more voters may be lost before the domain is; the smaller figure of both halves of a change.
-
-    Below zero: a majority is not seen from here.
-    """
-
-    def living(voter: Member) -> bool:
-        heard_ns = node.peers.heard_ns.get(voter.incarnation)
-        return voter == raft.me or (heard_ns is not None and now_ns - heard_ns <= 2 * HEARD_NS)
-
-    configuration = raft.configuration
-    figure = spare(configuration.voters, living)
-    if configuration.joint:
-        figure = min(figure, spare(configuration.outgoing, living))
-    return figure
+def _scaled(value: int | None, unit: int, digits: int = 3) -> float | None:
+    return None if value is None else round(value / unit, digits)
 
 
-def clock(node: Node, now_ns: int, wall_ns: int) -> dict[str, Any]:
-    """The gate, and every peer's clocks against ours (spec 8)."""
-    places = {peer.facts.incarnation: peer.place for peer in node.peers.reachable()}
-    if node.state is not None:
-        places |= {record.incarnation: record.place for record in node.state.members.records}
-    views = node.clock.verdicts(now_ns, wall_ns)
-    return {
-        "gate": clock_gate(node),
-        "delta_ms": node.clock.delta_ns // MS,
-        "steps": node.clock.steps,
-        "last_step_ms": _ms(node.clock.last_step_ns),
-        "source": node.clock.source_detail or None,
-        "peers": [_clock_of(places.get(peer, "?"), view) for peer, view in views.items()],
-    }
-
-
-def clock_gate(node: Node) -> str:
-    """`open`, `closed`, or `unknown` without membership: where grants may be made, or could if this node led."""
-    if node.settings.standalone:
-        return "open"
-    inside = node.traffic.inside(*read_together(node.shell.elapsed_ns, node.shell.wall_ns))
-    return "unknown" if inside is None else "open" if inside else "closed"
-
-
-def _clock_of(place: str, view: ClockView) -> dict[str, Any]:
-    return {
-        "place": place,
-        "verdict": view.verdict,
-        "difference_ms": _ms(view.difference_ns),
-        "error_ms": _ms(view.error_ns),
-        "age_s": None if view.age_ns is None else round(view.age_ns / SECOND, 2),
-        "round_trip_ms": _ms(view.round_trip_ns),
-        "rate_ppm": None if view.rate_ppb is None else round(view.rate_ppb / 1000, 3),
-        "rate_error_ppm": None if view.rate_error_ppb is None else round(view.rate_error_ppb / 1000, 3),
-        "steps": view.steps,
-        "thrown_away": view.thrown_away,
-    }
-
-
-def _ms(nanoseconds: int | None) -> float | None:
-    return None if nanoseconds is None else round(nanoseconds / MS, 3)
+def _seconds(wait_ns: int) -> float:
+    """Round up to a tenth, so that 0 always means that the wait is over."""
+    return math.ceil(wait_ns / (100 * MS)) / 10 or 0

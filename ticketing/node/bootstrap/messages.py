@@ -70,12 +70,12 @@ class Formed(msgspec.Struct, frozen=True, array_like=True, tag=6):
     domain_id: DomainId
 
 
-FormingMessage = Propose | Promise | Decline | Record | Recorded | Formed
+BootstrapMessage = Propose | Promise | Decline | Record | Recorded | Formed
 
-encode_forming = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(FormingMessage)
+encode_bootstrap = msgspec.msgpack.Encoder().encode
+_decoder = msgspec.msgpack.Decoder(BootstrapMessage)
 
 
-def decode_forming(payload: bytes) -> FormingMessage:
+def decode_bootstrap(payload: bytes) -> BootstrapMessage:
     """A FORMING frame's payload. Raises `msgspec.DecodeError` where it is none."""
     return _decoder.decode(payload)

@@ -147,7 +147,7 @@ class Quarantine:
     """Exchanges lease bounds with the peers and ends the quarantine as early as they allow."""
 
     def __init__(self, settings: NodeSettings, peers: Peers, journal: LeaseJournal) -> None:
-        self._names = [node.name for node in settings.places]
+        self._names = settings.names
         self._peers = peers
         self._journal = journal
         self._reports: dict[str, tuple[Report, int]] = {}

@@ -4,9 +4,10 @@ others.
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+from dataclasses import dataclass, field
+from typing import Protocol
 
-from ticketing.node.bootstrap.messages import FormingMessage
+from ticketing.node.bootstrap.messages import BootstrapMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.initial import InitialState
@@ -22,14 +23,14 @@ LEADERLESS_NS = 30 * SECOND
 """A member that has heard of no leader for this long says so, and may leave its domain for a new one."""
 
 
-class FormingHost(Protocol):
+class BootstrapHost(Protocol):
     """What the forming asks of its node."""
 
     def random_bytes(self, count: int) -> bytes:
         """From the system's random source."""
         ...
 
-    def clock_within(self, place: str) -> bool | None:
+    def clock_within(self, name: str) -> bool | None:
         """Whether that place's wall clock is within Δ of this one's; None: not known."""
         ...
 
@@ -42,39 +43,34 @@ class FormingHost(Protocol):
         ...
 
 
-class FormingOutput(NamedTuple):
+@dataclass
+class BootstrapOutput:
     """What the node has to do now, in this order."""
 
-    drop: bool
-    """Leave the present domain at once and for good: no vote, no answer, no grant any more. Comes with
-    `store`.
-    """
-    store: InitialState | None
+    store: InitialState | None = None
     """Write this durably, then call `stored`."""
-    messages: list[tuple[int, FormingMessage]]
+    messages: list[tuple[int, BootstrapMessage]] = field(default_factory=list)
     """To send, each to the process of that incarnation; what cannot be sent may be dropped."""
-    formed: InitialState | None
+    formed: InitialState | None = None
     """The domain exists: this process is its member and may vote and campaign."""
-    notes: list[str]
+    notes: list[str] = field(default_factory=list)
     """For the log."""
     alone: bool = False
     """What was recorded has not formed for long: it is time to look what domains the others are in."""
 
 
-class FormingProcess:
+class BootstrapState:
     """One process: who is up, what hinders, what is recorded, and the output gathered so far.
 
     Invariant: `recorded` names the only domain that this process may act in, from before it is stored until
     another first state takes its place.
     """
 
-    def __init__(self, settings: NodeSettings, incarnation: int, host: FormingHost, now_ns: int) -> None:
-        assert not settings.standalone
-        assert len(settings.places) > 1, settings.places
+    def __init__(self, settings: NodeSettings, incarnation: int, host: BootstrapHost, now_ns: int) -> None:
         self.settings = settings
         self.incarnation = incarnation
         self.host = host
-        self.others = [place.name for place in settings.places if place.name != settings.place]
+        self.others = [name for name in settings.names if name != settings.place]
         assert len(self.others) == len(settings.places) - 1, settings.place
         self.wall_ms = 0
         """The wall clock as it was last handed in."""
@@ -90,11 +86,11 @@ class FormingProcess:
         """All are known to have recorded `recorded`."""
         self.leaderless_ns = 0
         """For how long this process, a member, has heard of no leader."""
-        self._up: dict[str, dict[int, LinkPeer]] = {place: {} for place in self.others}
+        self._up: dict[str, dict[int, LinkPeer]] = {name: {} for name in self.others}
         """Who is up at each other place, by incarnation. More than one is a fault outside, and forms nothing.
         """
-        self._observed_ns = now_ns
-        self.output = FormingOutput(drop=False, store=None, messages=[], formed=None, notes=[])
+        self.observed_ns = now_ns
+        self.output = BootstrapOutput()
 
     # --- who is up
 
@@ -108,9 +104,9 @@ class FormingProcess:
         if peer.place in self._up:
             self._up[peer.place].pop(peer.facts.incarnation, None)
 
-    def peer(self, place: str) -> LinkPeer | None:
+    def peer(self, name: str) -> LinkPeer | None:
         """The one process that is up at a place."""
-        up = self._up[place]
+        up = self._up[name]
         return next(iter(up.values())) if len(up) == 1 else None
 
     def peers(self) -> list[LinkPeer]:
@@ -125,9 +121,19 @@ class FormingProcess:
         return self.recorded is not None or bool(self.host.domain())
 
     @property
+    def half_formed(self) -> bool:
+        """Whether this process has recorded a domain that it does not know to be complete."""
+        return self.recorded is not None and not self.formed
+
+    @property
     def permit(self) -> str:
-        """This process's valid permit, or empty; see `Forming.permit`."""
+        """This process's valid permit, or empty; see `Bootstrap.permit`."""
         return "" if self.spent else self.settings.permit
+
+    def obstacles(self, *, operator: bool) -> list[str]:
+        """Return everything that prevents a bootstrap, each as `node: reason`."""
+        own = [f"{self.settings.place}: {reason}" for reason in self.own_obstacles(operator=operator)]
+        return own + self.peer_obstacles() + ([] if operator else self.permit_obstacles())
 
     def own_obstacles(self, *, operator: bool) -> list[str]:
         """Why this process itself cannot take part now, by an operator's `form` or by a permit."""
@@ -149,24 +155,24 @@ class FormingProcess:
             found.append("has no valid permit")
         return found
 
-    def seen_obstacles(self) -> list[str]:
+    def peer_obstacles(self) -> list[str]:
         """What this process sees amiss with other places, each as `place: what`."""
         found = []
         own = self.settings.place
-        for place, up in self._up.items():
+        for name, up in self._up.items():
             if len(up) != 1:
                 found.append(
-                    f"{place}: more than one process is up" if up else f"{place}: is not connected with {own}"
+                    f"{name}: more than one process is up" if up else f"{name}: is not connected with {own}"
                 )
                 continue
             (peer,) = up.values()
             if peer.facts.cluster != self.settings.cluster:
-                found.append(f"{place}: has another configuration than {own}")
-            within = self.host.clock_within(place)
+                found.append(f"{name}: has another configuration than {own}")
+            within = self.host.clock_within(name)
             if within is None:
-                found.append(f"{place}: its clock is not yet compared with that of {own}")
+                found.append(f"{name}: its clock is not yet compared with that of {own}")
             elif not within:
-                found.append(f"{place}: its clock and that of {own} are not within Δ")
+                found.append(f"{name}: its clock and that of {own} are not within Δ")
         return found
 
     def permit_obstacles(self) -> list[str]:
@@ -183,18 +189,13 @@ class FormingProcess:
 
     # --- what happens
 
-    @property
-    def observed_ns(self) -> int:
-        """The last time handed in."""
-        return self._observed_ns
-
     def observe(self, now_ns: int) -> None:
         """Counts the time without a leader; a gap of this process's own counts one second at most.
 
         One turn of the loop may hand in readings that are a little older than the last one.
         """
-        gap_ns = min(max(now_ns - self._observed_ns, 0), SECOND)
-        self._observed_ns = max(now_ns, self._observed_ns)
+        gap_ns = min(max(now_ns - self.observed_ns, 0), SECOND)
+        self.observed_ns = max(now_ns, self.observed_ns)
         if not self.member or self.host.leader_alive():
             self.leaderless_ns = 0
             return
@@ -202,7 +203,7 @@ class FormingProcess:
         self.leaderless_ns = before_ns + gap_ns
         if before_ns < LEADERLESS_NS <= self.leaderless_ns:
             self.note(self.leaderless_text())
-            self.output = self.output._replace(alone=self.recorded is not None and not self.formed)
+            self.output.alone = self.half_formed
 
     def leaderless_text(self) -> str:
         """What to say once `LEADERLESS_NS` are over."""
@@ -218,7 +219,7 @@ class FormingProcess:
         """Adds a line for the log."""
         self.output.notes.append(text)
 
-    def send(self, peer: LinkPeer, message: FormingMessage) -> None:
+    def send(self, peer: LinkPeer, message: BootstrapMessage) -> None:
         """Adds a message to a process that is up."""
         self.output.messages.append((peer.facts.incarnation, message))
 
@@ -227,7 +228,7 @@ class FormingProcess:
         assert not self.storing
         assert self.output.store is None
         assert state.first_token > self.earlier, (state.first_token, self.earlier)
-        self.output = self.output._replace(drop=self.member, store=state, formed=None)
+        self.output.store, self.output.formed = state, None
         self.recorded = state
         self.earlier = state.first_token
         self.spent = True
@@ -255,11 +256,11 @@ class FormingProcess:
         assert not self.storing
         assert not self.formed
         self.formed = True
-        self.output = self.output._replace(formed=state)
+        self.output.formed = state
         self.note(f"formed domain {state.domain}")
 
-    def take_output(self) -> FormingOutput:
+    def take_output(self) -> BootstrapOutput:
         """Everything since the last call."""
         output = self.output
-        self.output = FormingOutput(drop=False, store=None, messages=[], formed=None, notes=[])
+        self.output = BootstrapOutput()
         return output

@@ -1,182 +1,219 @@
-"""The node follows Raft's role: it takes a lead up, opens and pauses its desk, and lets go of it (spec 4, 9)."""
+"""Follow Raft's role: start, pause, end and transfer this node's leadership."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.node.clock.gate import read_together
-from ticketing.node.leader.state import Lead
+from ticketing.locks.manager.stats import LockStats
+from ticketing.node.clients import Clients
+from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.leader.state import ServingLeader
+from ticketing.node.membership.coordinator import Coordinator
+from ticketing.node.membership.stop_approval import PendingStops
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Shell
+from ticketing.node.snapshots.manager import SnapshotManager
+from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Member
 from ticketing.units import SECOND
 
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
-
 _LEADER = Role.LEADER
 
-LEAD_MOVES_NS = 2 * SECOND
-"""How soon a leader whose own clock is outside tries again to give its lead away."""
+CLOCK_TRANSFER_RETRY_NS = 2 * SECOND
 STEP_DOWN_SLICE = 2_000
-"""Keys and waiters dealt with in the turn in which their leader's lead is over; the others follow in slices."""
+"""Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
 
 
-class Leading:
-    """Sets `Node.lead`, and what the sessions are told of who leads."""
+class Leadership:
+    """Owns the leader-only state, and tells client sessions who leads."""
 
-    def __init__(self, node: Node, now_ns: int) -> None:
-        self._node = node
+    def __init__(
+        self,
+        local: LocalProcess,
+        shell: Shell,
+        clients: Clients,
+        peers: Peers,
+        clock: ClockHealth,
+        snapshots: SnapshotManager,
+        stops: PendingStops,
+    ) -> None:
+        self._local, self._shell = local, shell
+        self._clients = clients
+        self._peers = peers
+        self._clock = clock
+        self._snapshots = snapshots
+        self._stops = stops
+        self.leader: ServingLeader | None = None
+        self.coordinator: Coordinator | None = None
+        """Set together with `leader`, except on a standalone node."""
+        self.stats = LockStats()
+        """Accumulated over all terms in which this process was leader."""
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
-        """Desks of leads that are over whose waiters are still being told so, in slices, and the sessions that
-        have to go after that, beside those that the desk itself names then.
-        """
-        self._moves_ns = now_ns
+        """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
+        self._clock_transfer_ns = shell.elapsed_ns()
         self._synced_term = -1
-        """Of the entry applied last when `follow` was through; below zero: it has to look in any case."""
 
-    def in_step(self, raft: Raft, *, role_changed: bool) -> bool:
-        """Whether `follow` would find nothing new. What time alone changes it sees at the next housekeeping."""
-        node = self._node
-        lead, state = node.lead, node.state
-        assert state is not None
-        if role_changed or node.clients.mute or self.closing or state.applied_term != self._synced_term:
+    @property
+    def serving(self) -> ServingLeader | None:
+        """The leader state, if this node handles lock requests now."""
+        return self.leader if self.leader is not None and self.leader.serving else None
+
+    def in_sync(self, member: MemberState) -> bool:
+        """Return whether `sync` can be skipped, given an unchanged Raft role. Housekeeping covers timeouts."""
+        if self._clients.mute or self.closing or member.state.applied_term != self._synced_term:
             return False
-        return lead is None or (lead.serving and raft.confirmed)
+        return self.leader is None or (self.leader.serving and member.raft.confirmed)
 
     def members_changed(self) -> None:
-        """What the state says of its members is not what it said: `follow` has to look."""
+        """Force the next `sync`, because the leader's address may have changed."""
         self._synced_term = -1
 
-    def follow(self, now_ns: int) -> None:
-        """Follows Raft's role: takes the lead's desk up, opens or closes it, or drops it."""
-        node = self._node
-        clients = node.clients
-        raft, state, lead = node.raft, node.state, node.lead
-        assert raft is not None
-        assert state is not None
-        leading = raft.role is _LEADER
-        if lead is not None and (not leading or lead.term != raft.term):
-            self.stand_down(lead, now_ns)
-            lead = None
-        if leading and lead is None:
-            node.lead = lead = Lead(raft, state, node.clock, node.settings, now_ns)
-            clients.desk_of_lead = lead.lock_manager
-            node.figures.lend(lead.lock_manager)
-            lead.lock_manager.dirty = clients.dirty  # type: ignore[assignment]
-            if not node.settings.standalone:
-                clients.announce(None)
-            clients.hold()
-            node.membership.lead_began(now_ns)
-            node.shell.log("info", "leading", term=raft.term)
-        quarantine = state.quarantine_left_ns(now_ns) > 0
-        if lead is not None:
-            serving = raft.confirmed and state.applied_term == raft.term and not quarantine
-            serving = serving and not self.closing
-            if serving != lead.serving:
-                if serving:
-                    lead.serving = True
-                    lead.lock_manager.open()
-                    now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
-                    lead.begin_turn(now_ns, wall_ns)
-                    clients.serve(lead.lock_manager)
-                    if clients.drain():
-                        node.iteration.work_left = True
-                    node.shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
-                else:
-                    lead.pause()
-                    clients.hold()
-            elif not serving and quarantine:
+    def sync(self, member: MemberState, now_ns: int) -> bool:
+        """Match the leader state and the sessions to Raft's role. Return whether deferred requests remain."""
+        clients, raft, state = self._clients, member.raft, member.state
+        if self.leader is not None and (raft.role is not _LEADER or self.leader.term != raft.term):
+            self.step_down(member, now_ns)
+        if raft.role is _LEADER and self.leader is None:
+            self._begin_term(member, now_ns)
+        leader, deferred = self.leader, False
+        quarantined = state.quarantine_left_ns(now_ns) > 0
+        ready = state.applied_term == raft.term and not quarantined and not self.closing
+        if leader is not None:
+            ready = ready and raft.confirmed
+            if ready and not leader.serving:
+                leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
+                clients.serve(leader.lock_manager)
+                deferred = clients.drain()
+                self._shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
+            elif leader.serving and not ready:
+                leader.pause()
+                clients.hold()
+            elif quarantined:
                 clients.stand_down()
-        mute = lead is not None and not raft.confirmed
+        mute = leader is not None and not raft.confirmed
         if mute or clients.mute:
-            # Answers that wait are looked at again before they leave: others may have led meanwhile.
-            node.answers_overtaken()
+            # Another node may have led in the meantime, so recheck buffered grants before sending them.
+            clients.overtaken_by = state.table.held
         clients.mute = mute
-        leader = raft.leader
-        address = self._client_address(leader) if leader is not None else None
-        clients.moved_to = address if leader != raft.me else None
-        known = lead.serving if lead is not None else state.applied_term == raft.term and not quarantine
-        if node.settings.standalone:
-            known = not quarantine  # Clients have no other node to try, and this one defers their requests.
-        clients.announce(address if known and not self.closing else None)
+        address = _leader_address(member)
+        clients.moved_to = address if raft.leader != raft.me else None
+        if self._local.settings.standalone:
+            ready = not quarantined  # Clients have no other node to try, and this one defers their requests.
+        clients.announce(address if ready else None)
         self._synced_term = state.applied_term
+        return deferred
 
-    def drop_ended(self, raft: Raft, now_ns: int) -> None:
-        """A lead that has just ended decides nothing more, not even for what else came in this turn."""
-        lead = self._node.lead
-        if lead is not None and (raft.role is not _LEADER or raft.term != lead.term):
-            self.follow(now_ns)
+    def _begin_term(self, member: MemberState, now_ns: int) -> None:
+        settings, clients = self._local.settings, self._clients
+        self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.dirty)
+        clients.desk_of_lead = self.leader.lock_manager
+        clients.hold()
+        if not settings.standalone:
+            clients.announce(None)
+            self.coordinator = Coordinator(
+                member, settings, self._shell, self._peers, self._snapshots, self._stops, now_ns
+            )
+        self._shell.log("info", "leading", message="Elected leader.", term=member.raft.term)
 
-    def stand_down(self, lead: Lead, now_ns: int) -> None:
-        """The lead is over: what was never proposed is told so, in slices."""
-        node = self._node
-        clients = node.clients
-        node.lead = None
-        raft = node.raft
-        assert raft is not None
+    def step_down_if_deposed(self, member: MemberState, now_ns: int) -> None:
+        """Step down at once, so that a deposed leader decides nothing in the rest of this iteration."""
+        leader, raft = self.leader, member.raft
+        if leader is not None and (raft.role is not _LEADER or raft.term != leader.term):
+            self.sync(member, now_ns)
+
+    def step_down(self, member: MemberState, now_ns: int) -> None:
+        """Drop the leader state, if any, and start refusing the requests that were never proposed."""
+        if self.leader is None:
+            return
+        manager, clients = self.leader.lock_manager, self._clients
+        self.leader = self.coordinator = None
         unconfirmed = clients.take_grants() if clients.mute else []
         clients.mute = False
-        clients.moved_to = self._client_address(raft.leader) if raft.leader is not None else None
+        clients.moved_to = _leader_address(member)
         clients.announce(None)
-        lead.lock_manager.step_down(now_ns, STEP_DOWN_SLICE)
+        manager.step_down(now_ns, STEP_DOWN_SLICE)
         clients.desk_of_lead = None
         clients.stand_down()
-        self.closing.append((lead.lock_manager, [*unconfirmed]))
-        self._close_done()
-        node.snapshots.stop_sending()
-        node.membership.lead_ended()
-        node.shell.log("info", "not leading any more", term=raft.term)
+        self.closing.append((manager, [*unconfirmed]))
+        self._close_finished()
+        self._snapshots.stop_sending()
+        self._shell.log(
+            "info", "not leading any more", message="No longer the leader.", term=member.raft.term
+        )
 
-    def go_on_closing(self, now_ns: int) -> None:
-        """Another slice of waiters of a lead that is over: each was never proposed and is told so."""
+    def continue_closing(self, now_ns: int) -> None:
+        """Refuse the next slice of a past term's waiters."""
         self.closing[0][0].run_due(now_ns)
-        self._close_done()
-        if not self.closing and self._node.raft is not None:
-            self.follow(now_ns)
+        self._close_finished()
+        if not self.closing and self._local.member is not None:
+            self.sync(self._local.member, now_ns)
 
-    def _close_done(self) -> None:
-        """Sessions with requests that cannot be answered go last: their other requests have an answer."""
+    def _close_finished(self) -> None:
+        """Close sessions with unanswerable requests last, so that their other requests get a response."""
         while self.closing and not self.closing[0][0].more:
-            desk, unconfirmed = self.closing.pop(0)
-            for session in (*desk.stranded, *unconfirmed):
-                self._node.clients.move(session)  # type: ignore[arg-type]
+            manager, unconfirmed = self.closing.pop(0)
+            for session in (*manager.stranded, *unconfirmed):
+                self._clients.move(session)  # type: ignore[arg-type]
 
-    def move_from_odd_clock(self, raft: Raft, now_ns: int) -> None:
-        """A leader whose own wall clock is the one outside gives its lead to a voter inside (spec 8)."""
-        node = self._node
-        lead = node.lead
-        if lead is None or not lead.serving or lead.lock_manager.gate_open or now_ns < self._moves_ns:
+    def coordinate(self, now_ns: int) -> None:
+        """Advance membership changes if this node leads."""
+        if self.coordinator is not None and (transfer := self.coordinator.step(now_ns)) is not None:
+            self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
+
+    def transfer_if_clock_is_wrong(self, raft: Raft, now_ns: int) -> None:
+        """Transfer leadership if this leader's wall clock disagrees with the majority."""
+        if self.serving is None or self.serving.lock_manager.gate_open or now_ns < self._clock_transfer_ns:
             return
-        now_ns, wall_ns = read_together(node.shell.elapsed_ns, node.shell.wall_ns)
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         configuration = raft.configuration
-        fit = node.clock.odd_one_out(now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing)
-        for target in fit:
-            if node.peers.is_up(target.incarnation) and not node.membership.departure.leaves(target, now_ns):
-                self._moves_ns = now_ns + LEAD_MOVES_NS
+        healthy = self._clock.odd_one_out(
+            now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
+        )
+        for target in healthy:
+            if self._peers.is_up(target.incarnation) and not self._stops.wants_to_stop(target, now_ns):
+                self._clock_transfer_ns = now_ns + CLOCK_TRANSFER_RETRY_NS
                 refused = self.transfer_to(target, now_ns)
-                node.shell.log("audit", "own clock outside: giving the lead away", refused=refused)
+                message = "This node's clock disagrees with the majority. Transferring leadership."
+                self._shell.log(
+                    "audit", "own clock outside: giving the lead away", message=message, refused=refused
+                )
                 return
 
-    def _client_address(self, member: Member) -> str | None:
-        state = self._node.state
-        assert state is not None
-        record = state.members.find(member)
-        return record.client if record is not None else None
+    def transfer(self, now_ns: int, name: str | None = None) -> str | None:
+        """Transfer leadership to the named node, or to the best successor. Return a reason code on failure."""
+        if self.leader is None:
+            return "not_leader"
+        raft, matches = self.leader.raft, {}
+        if self.coordinator is not None:
+            view = self.coordinator.view()
+            for voter in view.configuration.voters:
+                progress = raft.progress(voter)
+                if name not in (None, view.name_of(voter)) or progress is None or progress.rolled_back:
+                    continue
+                heard = self._peers.is_up(voter.incarnation) and now_ns - progress.heard_ns <= SECOND
+                if heard and voter not in (*view.leaving, *view.stopping):
+                    matches[voter] = progress.match
+        target = max(matches, key=matches.__getitem__, default=None)
+        if target is None:
+            return "no_other_voter" if name is None else "no_such_voter"
+        return self.transfer_to(target, now_ns)
 
     def transfer_to(self, target: Member, now_ns: int) -> str | None:
-        """Gives the lead to a voter; why that was not begun, or None."""
-        node = self._node
-        raft, lead = node.raft, node.lead
-        if raft is None or lead is None:
+        """Start a transfer to a voter. Return a reason code if Raft refuses."""
+        leader = self.leader
+        if leader is None:
             return "not_leader"
-        if lead.serving:
-            # What the desk has gathered in this turn goes into the log first: nothing is taken afterwards.
-            lead.propose(now_ns)
-        refused = raft.transfer(target, now_ns)
-        if lead.serving:
-            # Where it was refused the turn goes on, perhaps long after `now_ns`: both clocks are read anew.
-            lead.begin_turn(*read_together(node.shell.elapsed_ns, node.shell.wall_ns))
+        if leader.serving:
+            leader.propose(now_ns)  # Raft accepts no proposals during the transfer.
+        refused = leader.raft.transfer(target, now_ns)
+        if leader.serving:
+            # After a refusal the iteration continues, possibly long after `now_ns`, so read both clocks again.
+            leader.begin_iteration(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
         return refused
+
+
+def _leader_address(member: MemberState) -> str | None:
+    record = member.leader_record
+    return None if record is None else record.client

@@ -1,105 +1,93 @@
-"""Where peers are by their own word, or by another member's: addresses that neither the files nor the members' records
-have (spec 9, Rejoin).
-"""
+"""Decide which peer addresses to dial."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ticketing.node.membership.messages import DialMe, JoinAsk, encode
+from ticketing.node.membership.messages import DialMe, JoinRequest, encode
 from ticketing.node.membership.rejoin import LeaderAt
 from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
 from ticketing.units import SECOND
 
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
-
-ASKERS_MAX = 8
-ASKER_NS = 10 * SECOND
-"""How long the address of a process that asked for a place, or to be dialled, is dialled in vain after its last ask."""
+CLAIMS_MAX = 8
+CLAIM_NS = 10 * SECOND
+"""How long after its last request an unreachable claimed address is still dialed."""
 DIAL_ME_NS = 1 * SECOND
 
 
-class Whereabouts:
-    """Further addresses to be dialled, and our own told to who needs it. Bounded by `ASKERS_MAX`."""
+class AddressBook:
+    """Combines the configuration, the member records, a leader hint, and addresses that peers claim."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._leader_at: LeaderAt | None = None
-        """Where a member said that the leader is, which no configured address of its place leads to."""
-        self._askers: dict[str, tuple[str, int]] = {}
-        """Peer addresses of processes that asked for a place, or to be dialled: the place, and until when they are
-        at least.
-        """
+    def __init__(self, local: LocalProcess, shell: Shell, peers: Peers) -> None:
+        self._local, self._shell = local, shell
+        self._peers = peers
+        self.leader_hint: LeaderAt | None = None
+        """Where a member said the leader is, if that differs from the configuration."""
+        self._claims: dict[str, tuple[str, int]] = {}
+        """The node name and expiry time of each claimed address."""
         self._dial_me_ns = 0
-        """When peers that have no link to us are asked for one again."""
 
-    # --- what was said
+    def set_targets(self) -> None:
+        """Dial every address at which a peer may be."""
+        targets = self._known_targets() | self.learned_targets()
+        targets.pop(self._local.spec.peer, None)
+        self._peers.set_targets(targets.items(), self._shell.elapsed_ns())
 
-    def told_of_leader(self, at: LeaderAt | None) -> None:
-        """A member says where the leader is; None: what was said is void."""
-        self._leader_at = at
-        if at is not None:
-            self._node.traffic.set_targets()
+    def learned_targets(self) -> dict[str, str]:
+        """Return the node name for each address learned from a peer."""
+        return {address: name for address, (name, _) in self._claims.items()} | self._hinted_target()
 
-    def asked(self, asker: JoinAsk | DialMe, now_ns: int) -> None:
-        """Dials whoever is at an address that nothing here tells of: only so does what we say reach it.
+    def addresses_of(self, name: str) -> list[str]:
+        """Return a node's trusted addresses. These exclude its own claims, because they decide certificate checks."""
+        found = [spec.peer for spec in self._local.settings.places if spec.name == name]
+        found += [record.peer for record in self._local.member_records if record.place == name]
+        found += [address for address, hinted in self._hinted_target().items() if hinted == name]
+        return list(dict.fromkeys(found))
 
-        Not where another place is: who asks may have been told a wrong address for itself.
+    def add_claim(self, claim: JoinRequest | DialMe, now_ns: int) -> None:
+        """Dial the address that a process gives for itself, so that our responses reach it.
+
+        Ignore it if another node is there: the sender may be misconfigured.
         """
-        node = self._node
-        if not node.peers.may_be_at(asker.place, asker.peer, asker.incarnation):
+        if not self._peers.may_be_at(claim.place, claim.peer, claim.incarnation):
             return
-        known = self._askers.get(asker.peer)
-        if known is not None or len(self._askers) < ASKERS_MAX:
-            self._askers[asker.peer] = (asker.place, now_ns + ASKER_NS)
-            if known is None or known[0] != asker.place:
-                node.traffic.set_targets()
+        known = self._claims.get(claim.peer)
+        if known is not None or len(self._claims) < CLAIMS_MAX:
+            self._claims[claim.peer] = (claim.place, now_ns + CLAIM_NS)
+            if known is None or known[0] != claim.place:
+                self.set_targets()
 
-    def forget(self, now_ns: int) -> None:
-        """Drops askers whose time is over, but for whom a link leads to: they ask no more because they are dialled."""
-        if not self._askers:
-            return
-        node = self._node
+    def expire_claims(self, now_ns: int) -> None:
+        """Drop old claims, unless a link depends on one. A peer stops repeating its claim once it is dialed."""
         kept = {
-            address: asker
-            for address, asker in self._askers.items()
-            if asker[1] >= now_ns
-            or (node.peers.reaches(address) and not node.traffic.knows(address, asker[0]))
+            address: (name, until_ns)
+            for address, (name, until_ns) in self._claims.items()
+            if until_ns >= now_ns
+            or (self._peers.reaches(address) and self._known_targets().get(address) != name)
         }
-        if len(kept) < len(self._askers):
-            self._askers = kept
-            node.traffic.set_targets()
+        if len(kept) < len(self._claims):
+            self._claims = kept
+            self.set_targets()
 
-    # --- what is known by it
-
-    def targets(self) -> dict[str, str]:
-        """Further peer addresses to be dialled: address to place."""
-        found = {address: place for address, (place, _until_ns) in self._askers.items()}
-        at = self._told_leader()
-        if at is not None:
-            found[at.address] = at.place
-        return found
-
-    def addresses_of(self, place: str) -> list[str]:
-        """Where a place is by the word of another member: never its own."""
-        at = self._told_leader()
-        return [at.address] if at is not None and at.place == place else []
-
-    def _told_leader(self) -> LeaderAt | None:
-        """Also for a learner, until a snapshot says where the members are."""
-        state = self._node.state
-        return self._leader_at if state is None or not state.members.records else None
-
-    # --- what we say
-
-    def ask_to_be_dialled(self, now_ns: int) -> None:
-        """Tells peers that we reach, and that have no link to us, where we are."""
-        node = self._node
-        if node.settings.standalone or node.raft is None or now_ns < self._dial_me_ns:
+    def advertise(self, now_ns: int) -> None:
+        """Send this member's address to the peers that it reaches but that do not dial it."""
+        local = self._local
+        if local.member is None or now_ns < self._dial_me_ns:
             return
         self._dial_me_ns = now_ns + DIAL_ME_NS
-        ask = DialMe(node.settings.place, node.incarnation, node.place.peer)
-        for peer in node.peers.one_way(now_ns):
+        request = DialMe(local.spec.name, local.incarnation, local.spec.peer)
+        for peer in self._peers.one_way(now_ns):
             if peer.format >= 2:
-                node.peers.send(peer.facts.incarnation, PeerKind.MEMBERSHIP, encode(ask))
+                self._peers.send(peer.facts.incarnation, PeerKind.MEMBERSHIP, encode(request))
+
+    def _known_targets(self) -> dict[str, str]:
+        local = self._local
+        targets = {spec.peer: spec.name for spec in local.settings.places if spec != local.spec}
+        others = (record for record in local.member_records if record.incarnation != local.incarnation)
+        return targets | {record.peer: record.place for record in others}
+
+    def _hinted_target(self) -> dict[str, str]:
+        # A learner needs the hint until its snapshot brings the member records.
+        hint = self.leader_hint
+        return {} if hint is None or self._local.member_records else {hint.address: hint.place}

@@ -27,7 +27,7 @@ class CommitHistory:
         while len(samples) > 1 and samples[1][0] <= now_ns - self.ago_ns:
             samples.popleft()
 
-    def stood(self, now_ns: int) -> tuple[int, int] | None:
+    def lagged(self, now_ns: int) -> tuple[int, int] | None:
         """(when, index): the index that stood `ago_ns` before now; None where no sample is of that time."""
         if not self._samples:
             return None

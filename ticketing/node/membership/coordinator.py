@@ -1,36 +1,40 @@
-"""The leader's care for the membership: replacements and leaves, decided elsewhere and carried out here (spec 9).
+"""The leader's membership duties: run replacements and approve stops.
 
-Made when a lead begins and dropped with it. What it goes by is gathered anew for each decision, from Raft, the links
-and the replicated state.
+A coordinator lives for one leader term. It builds a fresh `ClusterView` for each decision.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from ticketing.node.membership.liveness import ClusterFacts, MemberFacts
-from ticketing.node.membership.messages import JoinAnswer, JoinAsk, JoinTaken, LeaveAsk, encode
+from ticketing.node.membership.liveness import ClusterView, MemberView
+from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
 from ticketing.node.membership.replacement import (
     Done,
     ProposeChange,
     Replacement,
     ReplacementView,
-    Tell,
+    SendAccepted,
     Transfer,
 )
-from ticketing.node.membership.stop_approval import Leaves
+from ticketing.node.membership.stop_approval import PendingStops, StopApprovals
 from ticketing.node.peers.framing import PeerKind
-from ticketing.raft.core import Raft
+from ticketing.node.peers.links import Peers
+from ticketing.node.settings import NodeSettings
+from ticketing.node.shell import Shell
+from ticketing.node.snapshots.manager import SnapshotManager
+from ticketing.node.state.local import MemberState
 from ticketing.raft.membership import ChangeRefused
-from ticketing.raft.progress import Flow, ProgressView
-from ticketing.raft.types import ConfigurationChange, Member
+from ticketing.raft.progress import Flow
+from ticketing.raft.types import Member
+from ticketing.units import SECOND
 
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
+REJOIN_NS = 10 * SECOND
+"""The time that a restarted process needs to become a voter, including its wait behind others."""
 
 
 class Announced(NamedTuple):
-    """An operator's replacement whose process has not asked yet. Known to one lead only, for people."""
+    """An operator's replacement whose process has not asked to join yet. For display only, and not replicated."""
 
     command_id: str
     who: str
@@ -38,116 +42,128 @@ class Announced(NamedTuple):
     since_ms: int
 
 
-class Governing:
-    """One lead's replacements and leaves."""
+class Coordinator:
+    """Executes the decisions of `Replacement` and `StopApprovals`."""
 
-    def __init__(self, node: Node, raft: Raft, now_ns: int) -> None:
-        assert node.state is not None
-        domain = node.state.domain
-        self._node = node
-        self._raft = raft
+    def __init__(
+        self,
+        member: MemberState,
+        settings: NodeSettings,
+        shell: Shell,
+        peers: Peers,
+        snapshots: SnapshotManager,
+        stops: PendingStops,
+        now_ns: int,
+    ) -> None:
+        self._raft, self._state = member.raft, member.state  # A leader never installs a snapshot.
+        self._shell = shell
+        self._peers = peers
+        self._snapshots = snapshots
+        self._stops = stops
         self._since_ns = now_ns
-        self._given_up: dict[Member, None] = {}
+        self.given_up: set[Member] = set()
+        """Members for which Raft no longer retains the log."""
         self.announced: dict[str, Announced] = {}
-        """By place."""
-        self.leaves = Leaves()
+        """By node name."""
+        self.approvals = StopApprovals()
+        domain, timeout_ns = member.state.domain, settings.raft.election_timeout_max_ns
         self.replacement = Replacement(
-            domain.domain_id,
-            domain.first_token,
-            domain.delta_ns,
-            tuple(place.name for place in node.settings.places),
-            node.settings.raft.election_timeout_max_ns,
+            domain.domain_id, domain.first_token, domain.delta_ns, settings.names, timeout_ns
         )
 
-    def facts(self) -> ClusterFacts:
-        """What is known now."""
-        node, raft = self._node, self._raft
-        assert node.state is not None
+    def view(self) -> ClusterView:
+        """Return the current state of all members."""
+        raft, now_ns = self._raft, self._shell.elapsed_ns()
         configuration = raft.configuration
         voters = tuple(dict.fromkeys((*configuration.voters, *configuration.outgoing)))
-        for voter in voters:
-            if voter != raft.me:
-                self.leaves.lives(voter, self._progress(voter).answered_ns)
-        leaving = self.leaves.given(voters)
-        departure, now_ns = node.membership.departure, node.shell.elapsed_ns()
-        if raft.me not in leaving and departure.goes(raft, now_ns):
+        peers = {member: self._member_view(member) for member in configuration.members() if member != raft.me}
+        for member, peer in peers.items():
+            self.approvals.responded(member, peer.answered_ns)
+        leaving = self.approvals.approved(voters)
+        if raft.me not in leaving and self._leader_counts_as_lost(now_ns):
             leaving = (*leaving, raft.me)
-        return ClusterFacts(
+        return ClusterView(
             me=raft.me,
             configuration=configuration,
             configuration_index=raft.configuration_index,
-            committed=raft.configuration_index <= node.state.applied_index,
+            committed=raft.configuration_index <= self._state.applied_index,
             ready=raft.own_term_committed and raft.confirmed,
             since_ns=self._since_ns,
             commit_index=raft.commit_index,
-            members=node.state.members,
-            peers={member: self._member(member) for member in configuration.members() if member != raft.me},
+            members=self._state.members,
+            peers=peers,
             leaving=leaving,
-            stopping=tuple(voter for voter in voters if departure.leaves(voter, now_ns)),
+            stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
         )
 
-    def _progress(self, member: Member) -> ProgressView:
-        progress = self._raft.progress(member)
-        assert progress is not None, f"the leader does not follow {member}"
-        return progress
+    def _leader_counts_as_lost(self, now_ns: int) -> bool:
+        """Return whether this leader wants to stop, and either has a successor or is nearly out of time.
 
-    def _member(self, member: Member) -> MemberFacts:
-        progress = self._progress(member)
-        return MemberFacts(
-            linked=self._node.peers.linked(member.incarnation),
+        If all voters want to stop, the leader stays and approves one of them, which can lead when it is back.
+        Otherwise no stop would be approved, and all would time out together.
+        """
+        attempt = self._stops.own
+        if attempt is None or attempt.until_ns - now_ns < REJOIN_NS:
+            return attempt is not None
+        return any(
+            self._peers.is_up(voter.incarnation) and not self._stops.wants_to_stop(voter, now_ns)
+            for voter in self._raft.configuration.voters
+        )
+
+    def _member_view(self, member: Member) -> MemberView:
+        progress = self._raft.progress(member)
+        assert progress is not None, f"the leader does not track {member}"
+        return MemberView(
+            linked=self._peers.linked(member.incarnation),
             heard_ns=progress.heard_ns,
             answered_ns=progress.answered_ns,
             match=progress.match,
-            given_up=member in self._given_up,
-            progress=self._node.snapshots.progress(member),
+            given_up=member in self.given_up,
+            progress=self._snapshots.progress(member),
             needs_snapshot=progress.state is Flow.SNAPSHOT,
         )
 
-    def given_up(self, member: Member) -> None:
-        """Raft no longer keeps the log for this member's catching up."""
-        self._given_up[member] = None
-
-    def step(self, now_ns: int) -> None:
-        """Called every 50 ms: the next step of whatever is under way."""
-        action = self.replacement.step(self.facts(), now_ns)
-        node = self._node
+    def step(self, now_ns: int) -> Transfer | None:
+        """Advance the current replacement. Return a leadership transfer for the caller to start."""
+        action = self.replacement.step(self.view(), now_ns)
         match action:
-            case None:
-                return
             case ProposeChange():
-                self.propose(action.change, action.audit, now_ns)
-            case Tell():
-                node.peers.send(action.incarnation, PeerKind.MEMBERSHIP, encode(action.message))
-            case Transfer():
-                refusal = node.leading.transfer_to(action.target, now_ns)
-                node.shell.log("audit", action.audit, refused=refusal)
+                self.propose(action, now_ns)
+            case SendAccepted():
+                self._peers.send(action.incarnation, PeerKind.MEMBERSHIP, encode(action.message))
             case Done():
-                node.shell.log("audit", action.audit)
+                self._shell.log("audit", action.audit)
+        return action if isinstance(action, Transfer) else None
 
-    def propose(self, change: ConfigurationChange, audit: str, now_ns: int) -> str | None:
-        """Proposes a change of members; an audit line once Raft took it, else why it did not."""
+    def propose(self, proposal: ProposeChange, now_ns: int) -> str | None:
+        """Propose and audit a membership change. Return the reason if Raft refuses it."""
         try:
-            self._raft.propose_configuration(change, now_ns)
+            self._raft.propose_configuration(proposal.change, now_ns)
         except ChangeRefused as refusal:
             return str(refusal)
-        self._node.shell.log("audit", audit)
+        self._shell.log("audit", proposal.audit)
         return None
 
-    def asked_to_join(self, ask: JoinAsk, now_ns: int) -> JoinAnswer | JoinTaken:
-        """The answer to a process that asks for its place."""
-        return self.replacement.ask(ask, self.facts(), now_ns)
+    def join_requested(self, request: JoinRequest, now_ns: int) -> JoinResponse | JoinAccepted:
+        """Return the response to a join request."""
+        return self.replacement.join_requested(request, self.view(), now_ns)
 
-    def asked_for_leave(self, ask: LeaveAsk, now_ns: int) -> bytes:
-        """The answer to a voter that wants to stop."""
-        facts = self.facts()
-        busy = self.replacement.keeps_from_leave(facts, now_ns)
-        answer = self.leaves.ask(ask, facts, busy, self._raft.term, now_ns)
-        if not answer.refusal:
-            self._node.shell.log(
-                "audit", f"leave to stop given to {facts.place_of(Member(ask.node_id, ask.incarnation))}"
+    def stop_requested(self, request: StopRequest, now_ns: int) -> None:
+        """Respond to a member that wants to stop."""
+        view = self.view()
+        busy = self.replacement.stop_obstacle(view, now_ns)
+        response = self.approvals.decide(request, view, busy, self._raft.term, now_ns)
+        if not response.refusal:
+            name = view.name_of(Member(request.node_id, request.incarnation))
+            self._shell.log(
+                "audit", f"leave to stop given to {name}", message=f"Approved the stop of {name}."
             )
-        return encode(answer)
+        self._peers.send(request.incarnation, PeerKind.LEAVE, encode(response))
 
-    def views(self, now_ns: int) -> list[ReplacementView]:
-        """Replacements under way or waiting, for status."""
-        return self.replacement.views(self.facts(), now_ns)
+    def stop_refusal(self, member: Member, view: ClusterView, now_ns: int) -> str | None:
+        """Return why a member could not stop now, without approving anything."""
+        return self.approvals.could_stop(member, view, self.replacement.stop_obstacle(view, now_ns), now_ns)
+
+    def replacements(self, now_ns: int) -> list[ReplacementView]:
+        """Return the running and the waiting replacements."""
+        return self.replacement.views(self.view(), now_ns)

@@ -8,17 +8,18 @@ anybody while the leader has just begun or stood still.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from ticketing.node.state.members import Members
+from ticketing.raft.quorum import majority
 from ticketing.raft.types import Configuration, Member
 from ticketing.units import SECOND
 
 SILENT_NS = 1 * SECOND
 
 
-class MemberFacts(NamedTuple):
+class MemberView(NamedTuple):
     """One member other than the leader, as the leader sees it now."""
 
     linked: bool
@@ -41,7 +42,7 @@ class MemberFacts(NamedTuple):
     """It answers heartbeats, but can acknowledge no entry until a snapshot has reached it."""
 
 
-class ClusterFacts(NamedTuple):
+class ClusterView(NamedTuple):
     """What the leader knows when it is asked for a decision."""
 
     me: Member
@@ -56,21 +57,26 @@ class ClusterFacts(NamedTuple):
     """When this lead began."""
     commit_index: int
     members: Members
-    peers: Mapping[Member, MemberFacts]
+    peers: Mapping[Member, MemberView]
     """Every member of `configuration` but `me`."""
     leaving: tuple[Member, ...] = ()
     """Voters that were given leave to stop, `me` among them where it stops."""
     stopping: tuple[Member, ...] = ()
     """Other voters that have said lately that they want to stop. They live, and would give a lead back at once."""
 
-    def living(self, member: Member, now_ns: int) -> bool:
+    @property
+    def stable(self) -> bool:
+        """Whether the leader is ready and no configuration change is in flight."""
+        return self.ready and self.committed and not self.configuration.joint
+
+    def alive(self, member: Member, now_ns: int) -> bool:
         """Whether a link is up, it was heard within a second, and it is not about to stop."""
         if member in self.leaving:
             return False
         if member == self.me:
             return True
-        facts = self.peers.get(member)
-        return facts is not None and facts.linked and now_ns - facts.answered_ns < SILENT_NS
+        peer = self.peers.get(member)
+        return peer is not None and peer.linked and now_ns - peer.answered_ns < SILENT_NS
 
     def silent(self, member: Member, now_ns: int) -> bool:
         """Whether it was seen not to live: not heard for a second, or about to stop. Links may blink."""
@@ -78,53 +84,40 @@ class ClusterFacts(NamedTuple):
             return True
         if member == self.me:
             return False
-        facts = self.peers.get(member)
-        return facts is None or now_ns - facts.heard_ns >= SILENT_NS
+        peer = self.peers.get(member)
+        return peer is None or now_ns - peer.heard_ns >= SILENT_NS
 
     def gone(self, member: Member, now_ns: int) -> bool:
         """Whether its place may be taken by whoever comes for it: no link, and not heard for a second."""
         if member == self.me:
             return False
-        facts = self.peers.get(member)
-        return facts is None or (not facts.linked and now_ns - facts.heard_ns >= SILENT_NS)
+        peer = self.peers.get(member)
+        return peer is None or (not peer.linked and now_ns - peer.heard_ns >= SILENT_NS)
 
-    def not_living(self, now_ns: int) -> list[Member]:
+    def not_alive(self, now_ns: int) -> list[Member]:
         """The voters (of the new half, where joint) that are not living."""
-        return [voter for voter in self.configuration.voters if not self.living(voter, now_ns)]
+        return [voter for voter in self.configuration.voters if not self.alive(voter, now_ns)]
 
-    def place_of(self, member: Member) -> str:
+    def name_of(self, member: Member) -> str:
         """The name of its place, or its number where no record is known."""
         record = self.members.find(member)
         return record.place if record is not None else str(member)
 
-    def seen(self, member: Member, now_ns: int) -> str:
+    def describe(self, member: Member, now_ns: int) -> str:
         """How a member looks from here, for people."""
         if member == self.me:
             return "it is the leader itself"
-        facts = self.peers.get(member)
-        if facts is None:
+        peer = self.peers.get(member)
+        if peer is None:
             return "nothing is known of it"
-        link = "a link is up" if facts.linked else "no link"
-        return f"{link}, heard {(now_ns - facts.heard_ns) / SECOND:.1f} s ago"
+        link = "a link is up" if peer.linked else "no link"
+        return f"{link}, heard {(now_ns - peer.heard_ns) / SECOND:.1f} s ago"
 
 
-def spare(voters: Iterable[Member], living: Callable[[Member], bool]) -> int:
-    """How many more of these voters may be lost while a majority of them lives; negative where none lives
-    now.
+def redundancy(configuration: Configuration, alive: Callable[[Member], bool]) -> int:
+    """Return how many more voters may fail, taking the weaker half of a joint configuration.
+
+    0 means that one more failure ends the domain. A negative value means that no majority is alive.
     """
-    total = alive = 0
-    for voter in voters:
-        total += 1
-        alive += living(voter)
-    return alive - (total // 2 + 1)
-
-
-def redundancy(configuration: Configuration, living: Callable[[Member], bool]) -> int:
-    """Failures until the domain is lost; during a change the smaller figure of both halves (spec 9).
-
-    0 is an alarm: one more failure ends the domain. -1: a majority does not live already.
-    """
-    figure = spare(configuration.voters, living)
-    if configuration.outgoing:
-        figure = min(figure, spare(configuration.outgoing, living))
-    return max(figure, -1)
+    halves = (configuration.voters, configuration.outgoing or configuration.voters)
+    return min(sum(map(alive, half)) - majority(len(half)) for half in halves)

@@ -36,17 +36,17 @@ LONG_TEXT_MAX = 512
 U64 = Annotated[int, msgspec.Meta(ge=0)]
 FirstToken = Annotated[int, msgspec.Meta(gt=0, le=FIRST_TOKEN_MAX)]
 """It is written into `state/` and every later one must rise above it."""
-PlaceName = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 Address = Annotated[str, msgspec.Meta(max_length=128)]
 CommandId = Annotated[str, msgspec.Meta(max_length=64)]
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 LongText = Annotated[str, msgspec.Meta(max_length=LONG_TEXT_MAX)]
 
 
-class JoinAsk(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A process asks to become the voter of its place. Repeated until it is taken in."""
 
-    place: PlaceName
+    place: NodeName
     incarnation: U64
     client: Address
     peer: Address
@@ -89,7 +89,7 @@ class Verdict(StrEnum):
     """An operator took the replacement back that this process was started for: it may stop."""
 
 
-class JoinAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Not taken in (yet)."""
 
     incarnation: U64
@@ -103,8 +103,8 @@ class JoinAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2):
     to where whoever asks does not look for it."""
 
 
-class _JoinAnswer1(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A `JoinAnswer` as format 1 has it."""
+class _JoinResponse1(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """A `JoinResponse` as format 1 has it."""
 
     incarnation: U64
     verdict: Verdict
@@ -112,12 +112,12 @@ class _JoinAnswer1(msgspec.Struct, frozen=True, array_like=True, tag=2):
     leader: str
 
 
-class JoinTaken(msgspec.Struct, frozen=True, array_like=True, tag=3):
+class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The process is a member from now on: a learner under this NodeId, which the leader then catches up."""
 
     incarnation: U64
     """The process life that had asked."""
-    place: PlaceName
+    place: NodeName
     node_id: U64
     domain_id: DomainId
     first_token: FirstToken
@@ -146,18 +146,18 @@ class DialMe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     as long as the peer does not know, no vote of it comes here, and this may be the only possible leader (spec 9).
     """
 
-    place: PlaceName
+    place: NodeName
     incarnation: U64
     peer: Address
 
     def __post_init__(self) -> None:
-        """As `JoinAsk`."""
+        """As `JoinRequest`."""
         problem = address_problem(self.peer)
         if problem is not None:
             raise ValueError(f"wants to be dialled at an address that is none: {problem}")
 
 
-class LeaveAsk(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class StopRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A voter wants to stop and asks whether it may."""
 
     node_id: U64
@@ -166,7 +166,7 @@ class LeaveAsk(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The Raft term in which it follows whom it asks."""
 
 
-class LeaveAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class StopResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Leave, where `refusal` is empty; else why not now."""
 
     node_id: U64
@@ -176,18 +176,18 @@ class LeaveAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2):
     refusal: LongText = ""
 
 
-MembershipMessage = JoinAsk | JoinAnswer | JoinTaken | JoinApplied | Removed | DialMe
-LeaveMessage = LeaveAsk | LeaveAnswer
+MembershipMessage = JoinRequest | JoinResponse | JoinAccepted | JoinApplied | Removed | DialMe
+StopMessage = StopRequest | StopResponse
 
 _encoder = msgspec.msgpack.Encoder()
 _membership_decoder: msgspec.msgpack.Decoder[MembershipMessage] = msgspec.msgpack.Decoder(MembershipMessage)
-_leave_decoder: msgspec.msgpack.Decoder[LeaveMessage] = msgspec.msgpack.Decoder(LeaveMessage)
+_stop_decoder: msgspec.msgpack.Decoder[StopMessage] = msgspec.msgpack.Decoder(StopMessage)
 
 
-def encode(message: MembershipMessage | LeaveMessage, link_format: int = FORMAT) -> bytes:
+def encode(message: MembershipMessage | StopMessage, link_format: int = FORMAT) -> bytes:
     """The payload of one frame on a link that speaks this format."""
-    if link_format < 2 and isinstance(message, JoinAnswer):
-        former = _JoinAnswer1(message.incarnation, message.verdict, message.text, message.leader)
+    if link_format < 2 and isinstance(message, JoinResponse):
+        former = _JoinResponse1(message.incarnation, message.verdict, message.text, message.leader)
         return _encoder.encode(former)
     return _encoder.encode(message)
 
@@ -197,6 +197,6 @@ def decode_membership(payload: bytes | memoryview) -> MembershipMessage:
     return _membership_decoder.decode(payload)
 
 
-def decode_leave(payload: bytes | memoryview) -> LeaveMessage:
+def decode_stop(payload: bytes | memoryview) -> StopMessage:
     """A LEAVE frame's payload. Raises `msgspec.DecodeError` where it is none."""
-    return _leave_decoder.decode(payload)
+    return _stop_decoder.decode(payload)

@@ -9,23 +9,21 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import msgspec
-
 from ticketing.node.membership.messages import (
     TEXT_MAX,
-    JoinAnswer,
+    JoinAccepted,
     JoinApplied,
-    JoinAsk,
-    JoinTaken,
+    JoinRequest,
+    JoinResponse,
     Verdict,
 )
-from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state.members import Members
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
 
 ASK_EVERY_NS = 1 * SECOND
-NEXT_PLACE_NS = 200 * MS
+NEXT_NODE_NS = 200 * MS
 """How soon the next place is asked after one has answered that it does not lead."""
 DENIED_AGAIN_NS = 5 * SECOND
 REPORT_EVERY_NS = 1 * SECOND
@@ -39,17 +37,11 @@ that, though it stopped in good order.
 FAILED = 1
 
 
-class Ask(NamedTuple):
+class SendRequest(NamedTuple):
     """Send this to the process at that place."""
 
     place: str
-    message: JoinAsk
-
-
-class Taken(NamedTuple):
-    """This process is a learner from now on."""
-
-    message: JoinTaken
+    message: JoinRequest
 
 
 class LeaderAt(NamedTuple):
@@ -68,7 +60,7 @@ class Stop(NamedTuple):
     reason: str
 
 
-class AskedView(msgspec.Struct, frozen=True, kw_only=True):
+class ContactView(NamedTuple):
     """One place as the asking process sees it, for status and log."""
 
     place: str
@@ -76,29 +68,23 @@ class AskedView(msgspec.Struct, frozen=True, kw_only=True):
     linked: bool
     said: str
     """What it said last, or why it could not be asked; empty before the first time."""
-    said_ago_ns: int | None = None
 
 
-class _Asked:
+class _Contact:
     """One place that is asked."""
 
-    __slots__ = ("address", "links", "place", "said", "said_ns")
+    __slots__ = ("address", "links", "name", "said")
 
-    def __init__(self, place: NodeSpec) -> None:
-        self.place = place
-        self.address = place.peer
+    def __init__(self, spec: NodeSpec) -> None:
+        self.name = spec.name
+        self.address = spec.peer
         """Where it is to be reached, as far as is known."""
         self.links: set[int] = set()
         """Incarnations of its processes to which a link is up: a former one may still live at another address."""
         self.said = ""
-        self.said_ns: int | None = None
-
-    def note(self, text: str, now_ns: int) -> None:
-        self.said = text
-        self.said_ns = now_ns
 
 
-def refusal(settings: NodeSettings) -> str | None:
+def start_refusal(settings: NodeSettings) -> str | None:
     """Why a process that may not rejoin (`--no-rejoin`) does not start, None where it may start."""
     if settings.rejoin or settings.standalone or not settings.earlier_domain:
         return None
@@ -109,47 +95,28 @@ def refusal(settings: NodeSettings) -> str | None:
     )
 
 
-def asks(settings: NodeSettings, *, domain_lives: bool) -> bool:
-    """Whether this process asks for its place, as it stands without membership.
-
-    It does where an earlier one ended (a record), or without a valid permit. A permit is for one forming:
-    where another place is a member of a domain already (`domain_lives`), it has been used without this
-    process.
-    """
-    if not settings.rejoin or settings.standalone:
-        return False
-    return bool(settings.earlier_domain) or not settings.permit or domain_lives
-
-
 class Rejoin:
     """Made by a process without membership that `asks`; dropped when it is a member."""
 
-    def __init__(
-        self,
-        settings: NodeSettings,
-        incarnation: int,
-        now_ns: int,
-        *,
-        command_id: str = "",
-        who: str = "",
-        why: str = "",
-    ) -> None:
-        """`command_id`, `who`, `why`: of the operator's command that this process was prepared by, if any."""
-        own = next(place for place in settings.places if place.name == settings.place)
-        self._message = JoinAsk(
+    def __init__(self, settings: NodeSettings, incarnation: int, now_ns: int) -> None:
+        command = settings.operator_command or OperatorCommand(command_id="")
+        own = next(spec for spec in settings.places if spec.name == settings.place)
+        self._message = JoinRequest(
             own.name,
             incarnation,
             own.client,
             own.peer,
             own.admin,
-            command_id[:64],
-            who[:TEXT_MAX],
-            (why or ("started again" if settings.earlier_domain else "started without record"))[:TEXT_MAX],
+            command.command_id[:64],
+            command.who[:TEXT_MAX],
+            (command.why or ("started again" if settings.earlier_domain else "started without record"))[
+                :TEXT_MAX
+            ],
         )
         self._earlier_formed_token = settings.earlier_formed_token
-        self._asked = {place.name: _Asked(place) for place in settings.places if place.name != own.name}
-        self._order = list(self._asked)
-        self._turn = 0
+        self._contacts = {spec.name: _Contact(spec) for spec in settings.places if spec.name != own.name}
+        self._order = list(self._contacts)
+        self._position = 0
         self._leader = ""
         """The place that is asked while it answers: it leads, or is said to."""
         self._named = ""
@@ -158,88 +125,88 @@ class Rejoin:
         """The place asked last, until it answers."""
         self._next_ns = now_ns
 
-    def linked(self, place: str, incarnation: int, now_ns: int) -> None:
+    def linked(self, name: str, incarnation: int, now_ns: int) -> None:
         """A link to a process of a place came up."""
-        asked = self._asked.get(place)
-        if asked is None:
+        contact = self._contacts.get(name)
+        if contact is None:
             return
-        asked.links.add(incarnation)
-        if place == self._named:
+        contact.links.add(incarnation)
+        if name == self._named:
             self._named = ""
-            self._leader = place
+            self._leader = name
             self._next_ns = now_ns
 
-    def parted(self, place: str, incarnation: int, now_ns: int) -> None:
+    def unlinked(self, name: str, incarnation: int, now_ns: int) -> None:
         """The link to a process of a place is over."""
-        asked = self._asked.get(place)
-        if asked is None:
+        contact = self._contacts.get(name)
+        if contact is None:
             return
-        asked.links.discard(incarnation)
-        if not asked.links:
-            self._down(asked, "no link", now_ns)
+        contact.links.discard(incarnation)
+        if not contact.links:
+            self._down(contact, "no link", now_ns)
 
-    def turned_away(self, place: str, text: str, now_ns: int) -> None:
+    def link_refused(self, name: str, text: str, now_ns: int) -> None:
         """A link to a place was refused in its handshake."""
-        asked = self._asked.get(place)
-        if asked is not None and not asked.links:
-            self._down(asked, text, now_ns)
+        contact = self._contacts.get(name)
+        if contact is not None and not contact.links:
+            self._down(contact, text, now_ns)
 
-    def _down(self, asked: _Asked, text: str, now_ns: int) -> None:
-        asked.note(text, now_ns)
-        if asked.place.name == self._leader:
+    def _down(self, contact: _Contact, text: str, now_ns: int) -> None:
+        contact.said = text
+        if contact.name == self._leader:
             self._leader = ""
-            self._next_ns = min(self._next_ns, now_ns + NEXT_PLACE_NS)
+            self._next_ns = min(self._next_ns, now_ns + NEXT_NODE_NS)
 
-    def step(self, now_ns: int) -> Ask | None:
+    def step(self, now_ns: int) -> SendRequest | None:
         """Whom to ask now, if anybody; to be called at every tick."""
         if now_ns < self._next_ns:
             return None
         if self._unanswered == self._leader:
             self._leader = ""  # a leader that says nothing leads no more
-        place = self._leader or self._next_linked()
-        if not place:
+        name = self._leader or self._next_linked()
+        if not name:
             return None
-        self._unanswered = place
+        self._unanswered = name
         self._next_ns = now_ns + ASK_EVERY_NS
-        return Ask(place, self._message)
+        return SendRequest(name, self._message)
 
     def _next_linked(self) -> str:
         for _ in self._order:
-            place = self._order[self._turn % len(self._order)]
-            self._turn += 1
-            if self._asked[place].links:
-                return place
+            name = self._order[self._position % len(self._order)]
+            self._position += 1
+            if self._contacts[name].links:
+                return name
         return ""
 
     def receive(
-        self, place: str, message: JoinAnswer | JoinTaken, now_ns: int
-    ) -> Taken | Stop | LeaderAt | None:
+        self, name: str, message: JoinResponse | JoinAccepted, now_ns: int
+    ) -> JoinAccepted | Stop | LeaderAt | None:
         """A place answers."""
-        asked = self._asked.get(place)
-        if asked is None or message.incarnation != self._message.incarnation:
+        contact = self._contacts.get(name)
+        if contact is None or message.incarnation != self._message.incarnation:
             return None
-        if place == self._unanswered:
+        if name == self._unanswered:
             self._unanswered = ""
-        if isinstance(message, JoinTaken):
-            return self._taken(asked, message, now_ns)
-        asked.note(f"{message.verdict}: {message.text}", now_ns)
+        if isinstance(message, JoinAccepted):
+            return self._accepted(contact, message)
+        contact.said = f"{message.verdict}: {message.text}"
         match message.verdict:
             case Verdict.UNDONE:
                 return Stop(REMOVED, message.text)
             case Verdict.WAITING:
-                self._leader = place
+                self._leader = name
             case Verdict.DENIED:
-                self._leader = place
+                self._leader = name
                 self._next_ns = now_ns + DENIED_AGAIN_NS
             case Verdict.NOT_LEADING:
-                return self._named_by(message, now_ns)
+                return self._follow_hint(message, now_ns)
         return None
 
-    def _named_by(self, message: JoinAnswer, now_ns: int) -> LeaderAt | None:
+    def _follow_hint(self, message: JoinResponse, now_ns: int) -> LeaderAt | None:
         """Somebody who does not lead answers; it may know who does, and where."""
         self._leader = self._named = ""
-        self._next_ns = min(self._next_ns, now_ns + NEXT_PLACE_NS)
-        named = self._asked.get(message.leader)
+        self._next_ns = min(self._next_ns, now_ns + NEXT_NODE_NS)
+        named = self._contacts.get(message.leader)
         if named is None:
             return None
         if message.leader_peer not in ("", named.address):
@@ -253,31 +220,24 @@ class Rejoin:
             self._named = message.leader
         return None
 
-    def _taken(self, asked: _Asked, message: JoinTaken, now_ns: int) -> Taken | None:
+    def _accepted(self, contact: _Contact, message: JoinAccepted) -> JoinAccepted | None:
         if message.place != self._message.place:
             return None
         if message.first_token < self._earlier_formed_token:
             # Tokens must only rise: whoever leads an older domain has been overtaken and does not know it.
-            asked.note(
-                f"its domain {message.first_token}.{message.domain_id} is older than the one recorded here",
-                now_ns,
+            contact.said = (
+                f"its domain {message.first_token}.{message.domain_id} is older than the one recorded here"
             )
             self._leader = ""
             return None
-        asked.note(f"taken in as {message.node_id}", now_ns)
-        return Taken(message)
+        contact.said = f"taken in as {message.node_id}"
+        return message
 
-    def views(self, now_ns: int) -> list[AskedView]:
+    def views(self) -> list[ContactView]:
         """What was asked and what was said, in configured order."""
         return [
-            AskedView(
-                place=place,
-                address=asked.address,
-                linked=bool(asked.links),
-                said=asked.said,
-                said_ago_ns=None if asked.said_ns is None else now_ns - asked.said_ns,
-            )
-            for place, asked in self._asked.items()
+            ContactView(name, contact.address, bool(contact.links), contact.said)
+            for name, contact in self._contacts.items()
         ]
 
 

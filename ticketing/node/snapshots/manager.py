@@ -1,234 +1,215 @@
-"""The snapshots of one node: when one is sent, on which link, and what becomes of one that has arrived (spec 9)."""
+"""Decide which snapshot to send, and install those that arrive."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from ticketing.locks.table.restore import BadSnapshot
+from ticketing.locks.table.table import LockTable
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
-from ticketing.node.shell import Link
-from ticketing.node.snapshots import stream as snapshots
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Link, Shell
+from ticketing.node.snapshots import stream
+from ticketing.node.state.local import LocalProcess, MemberState
+from ticketing.node.state.replicated import ReplicatedState
+from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.progress import Flow
+from ticketing.raft.quorum import majority
 from ticketing.raft.types import Member
 from ticketing.raft.validation import check_base
-
-if TYPE_CHECKING:
-    from ticketing.node.node import Node
 
 SNAPSHOT = "snapshot"
 
 
-class SnapshotTraffic:
-    """At most one snapshot goes out at a time; each link that brings one in has a receiver."""
+class SnapshotManager:
+    """Sends at most one snapshot at a time, and keeps a receiver for each inbound snapshot link."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self.sender: snapshots.SnapshotSender | None = None
+    def __init__(
+        self,
+        local: LocalProcess,
+        shell: Shell,
+        peers: Peers,
+        install: Callable[[MemberState, ReplicatedState], None],
+        discard: Callable[[LockTable], None],
+    ) -> None:
+        """`install` replaces the member's state. `discard` frees an unused table in slices."""
+        self._local, self._shell = local, shell
+        self._peers = peers
+        self._install = install
+        self._discard = discard
+        self.sender: stream.SnapshotSender | None = None
         self._link: Link | None = None
-        """Dialled for the present sender."""
-        self.receivers: dict[Link, snapshots.SnapshotReceiver] = {}
+        """The link dialed for `sender`."""
+        self.receivers: dict[Link, stream.SnapshotReceiver] = {}
 
     @property
     def busy(self) -> bool:
-        """Whether `step` is to be called soon."""
+        """Whether `step` has work."""
         if self.sender is not None:
             return True
         return bool(self.receivers) and any(receiver.finishing for receiver in self.receivers.values())
 
-    def step(self, now_ns: int) -> None:
-        """One slice of everything under way."""
+    def step(self, member: MemberState, now_ns: int) -> None:
+        """Run one slice of every transfer."""
         if self.sender is not None:
-            self._step_sender(self.sender, now_ns)
-        for link, receiver in list(self.receivers.items()):
-            if receiver.finishing:
-                try:
-                    self._step_receiver(link, receiver)
-                except BadSnapshot as error:
-                    node = self._node
-                    node.shell.log("warning", "bad snapshot", remote=link.address, reason=str(error))
-                    node.peers.close(link, now_ns)
-
-    # --- out
-
-    def wanted(self, member: Member, now_ns: int) -> None:
-        """Raft cannot bring a member up to date from its log."""
-        node = self._node
-        raft, state = node.raft, node.state
-        assert raft is not None
-        assert state is not None
-        record = state.members.find(member)
-        if record is None or not node.peers.is_up(member.incarnation):
-            return
-        if self.sender is not None:
-            if not self._gives_way(self.sender.member, member, now_ns):
-                return  # one at a time; Raft asks again
-            node.shell.log(
-                "warning", "snapshot given up for another", of=str(self.sender.member), to=record.place
-            )
-            self.stop_sending()
-        base = raft.snapshot_base()
-        rate = node.settings.snapshot_bytes_per_s
-        sender = snapshots.SnapshotSender(node.shell, member, state, base, rate)
-        if not raft.snapshot_begun(member, base, now_ns):
-            sender.close()
-            return
-        self.sender = sender
-        self._link = node.peers.dial_snapshot(record.peer)
-        node.shell.log("info", "sending a snapshot", to=record.place, keys=sender.total_records)
-
-    def progress(self, member: Member) -> str:
-        """How the snapshot to this member stands, for people; empty where none is under way."""
-        sender = self.sender
-        if sender is None or sender.member != member:
-            return ""
-        return f"snapshot: {sender.sent_records} of {sender.total_records} keys sent"
-
-    def percent(self, member: Member) -> int | None:
-        """The share of the snapshot to this member that was sent; None where none is under way."""
-        sender = self.sender
-        if sender is None or sender.member != member:
-            return None
-        return 100 * sender.sent_records // max(1, sender.total_records)
-
-    def link_up(self, peer: LinkPeer, link: Link) -> None:
-        """A dialled link is up; it must lead to the very process that the present snapshot is for."""
-        sender = self.sender
-        if sender is None or link is not self._link or sender.member.incarnation != peer.facts.incarnation:
-            self._node.peers.close(link, self._node.shell.elapsed_ns())
-            return
-        sender.connected(link)
+            self._step_sender(self.sender, member.raft, now_ns)
+        for link in list(self.receivers):
+            try:
+                self._step_receiver(link, member)
+            except BadSnapshot as error:
+                self._shell.log("warning", "bad snapshot", remote=link.address, reason=str(error))
+                self._peers.close(link, now_ns)
 
     def link_down(self, link: Link) -> None:
-        """A link, out or in, is over."""
+        """Abandon the transfer on a closed link, in either direction."""
         receiver = self.receivers.pop(link, None)
-        unfinished = None if receiver is None else receiver.abandon()
-        if unfinished is not None:
-            self._node.retire(unfinished)
+        if receiver is not None and (unfinished := receiver.abandon()) is not None:
+            self._discard(unfinished)
         if link is self._link:
             self.stop_sending()
 
-    def writable(self, link: Link, now_ns: int) -> None:
-        """A link takes more."""
-        if self.sender is not None and self.sender.link is link:
-            self._step_sender(self.sender, now_ns)
+    # --- sending
 
-    def drop(self, member: Member) -> None:
-        """Gives up the snapshot to this member, if there is one."""
-        if self.sender is not None and self.sender.member == member:
+    def send_to(self, peer: Member, member: MemberState, now_ns: int) -> None:
+        """Start a snapshot for a peer that cannot catch up from the log. Raft asks again if this does nothing."""
+        raft, record = member.raft, member.state.members.find(peer)
+        if record is None or not self._peers.is_up(peer.incarnation):
+            return
+        if self.sender is not None:
+            if not _preempts(raft, peer, self.sender.member, now_ns):
+                return
+            self._shell.log(
+                "warning", "snapshot given up for another", of=str(self.sender.member), to=record.place
+            )
+            self.stop_sending()
+        base, rate = raft.snapshot_base(), self._local.settings.snapshot_bytes_per_s
+        if raft.snapshot_begun(peer, base, now_ns):
+            self.sender = stream.SnapshotSender(self._shell, peer, member.state, base, rate)
+            self._link = self._peers.dial_snapshot(record.peer)
+            self._shell.log("info", "sending a snapshot", to=record.place, keys=self.sender.total_records)
+
+    def progress(self, peer: Member) -> str:
+        """Describe the snapshot to a peer, or return "" if there is none."""
+        sender = self._sender_to(peer.incarnation)
+        return (
+            "" if sender is None else f"snapshot: {sender.sent_records} of {sender.total_records} keys sent"
+        )
+
+    def percent(self, peer: Member) -> int | None:
+        """Return how much of the snapshot to a peer has been sent, if there is one."""
+        sender = self._sender_to(peer.incarnation)
+        return None if sender is None else 100 * sender.sent_records // max(1, sender.total_records)
+
+    def link_up(self, peer: LinkPeer, link: Link) -> None:
+        """Start streaming, if the dialed link reached the intended process."""
+        sender = self._sender_to(peer.facts.incarnation)
+        if sender is not None and link is self._link:
+            sender.connected(link)
+        else:
+            self._peers.close(link, self._shell.elapsed_ns())
+
+    def writable(self, link: Link, now_ns: int) -> None:
+        """Continue after the link's write buffer has drained."""
+        if self.sender is not None and self.sender.link is link and self._local.member is not None:
+            self._step_sender(self.sender, self._local.member.raft, now_ns)
+
+    def drop(self, peer: Member) -> None:
+        """Abandon the snapshot to a peer, if there is one."""
+        if self._sender_to(peer.incarnation) is not None:
             self.stop_sending()
 
     def stop_sending(self) -> None:
-        """Gives up the snapshot that is under way, also while its link is still being dialled."""
-        sender, node = self.sender, self._node
-        if sender is None:
-            return
-        self._end(sender)
-        if node.raft is not None:
-            node.raft.snapshot_failed(sender.member, node.shell.elapsed_ns())
+        """Abandon the outgoing snapshot, even if its link is still being dialed."""
+        if (sender := self.sender) is not None and self._local.member is not None:
+            self._close(sender)
+            self._local.member.raft.snapshot_failed(sender.member, self._shell.elapsed_ns())
 
-    def _end(self, sender: snapshots.SnapshotSender) -> None:
-        self.sender = None
-        link, self._link = self._link, None
-        sender.link = None
-        sender.close()
-        if link is not None:
-            self._node.peers.close(link, self._node.shell.elapsed_ns())
-
-    def _step_sender(self, sender: snapshots.SnapshotSender, now_ns: int) -> None:
-        sender.step(now_ns)
-        if sender.stalled(now_ns):
-            self._node.shell.log("warning", "snapshot stalled", member=str(sender.member))
-            self.stop_sending()
-        elif not self._needs_one(sender.member):
-            self._end(sender)  # its own word of that was lost
-
-    def _needs_one(self, member: Member) -> bool:
-        """Whether a member still lacks what the log no longer has."""
-        raft = self._node.raft
-        progress = raft.progress(member) if raft is not None else None
-        return progress is None or progress.state is Flow.SNAPSHOT
-
-    def _gives_way(self, present: Member, member: Member, now_ns: int) -> bool:
-        """Whether who is being sent a snapshot waits for another one: because its answers do not come any more, or
-        because it does not count and a majority cannot do without the other.
-        """
-        raft = self._node.raft
-        assert raft is not None
-        configuration = raft.configuration
-        if not self._answers(present, now_ns):
-            return True
-        if configuration.is_voter(present) or not configuration.is_voter(member):
-            return False
-        halves = (half for half in (configuration.voters, configuration.outgoing) if member in half)
-        return any(
-            2 * sum(self._answers(voter, now_ns) and not self._needs_one(voter) for voter in half)
-            <= len(half)
-            for half in halves
+    def _sender_to(self, incarnation: int) -> stream.SnapshotSender | None:
+        return (
+            self.sender if self.sender is not None and self.sender.member.incarnation == incarnation else None
         )
 
-    def _answers(self, member: Member, now_ns: int) -> bool:
-        raft = self._node.raft
-        progress = raft.progress(member) if raft is not None else None
-        return progress is not None and now_ns - progress.heard_ns <= snapshots.SILENT_NS
+    def _close(self, sender: stream.SnapshotSender) -> None:
+        link, self._link, self.sender = self._link, None, None
+        sender.close()
+        if link is not None:
+            self._peers.close(link, self._shell.elapsed_ns())
 
-    # --- in
+    def _step_sender(self, sender: stream.SnapshotSender, raft: Raft, now_ns: int) -> None:
+        sender.step(now_ns)
+        if sender.stalled(now_ns):
+            self._shell.log("warning", "snapshot stalled", member=str(sender.member))
+            self.stop_sending()
+        elif not _needs_snapshot(raft, sender.member):
+            self._close(sender)  # The peer's `Installed` message was lost.
+
+    # --- receiving
 
     def stop_receiving(self) -> None:
-        """The domain is left: what its members send is of no use."""
+        """Close all inbound snapshot links."""
         for link in list(self.receivers):
-            self._node.peers.close(link, self._node.shell.elapsed_ns())
+            self._peers.close(link, self._shell.elapsed_ns())
 
-    def message(self, peer: LinkPeer, link: Link, payload: bytes) -> None:
-        """A frame of kind SNAPSHOT. Raises `BadSnapshot` or `msgspec.DecodeError`: its link is to be closed."""
-        node = self._node
-        # A reading made after the bytes were read: stamps rest on it (spec 7).
-        now_ns = node.shell.elapsed_ns()
-        message = snapshots.decode(payload)
-        if isinstance(message, snapshots.Installed):
-            self._installed(peer, message, now_ns)
-            return
-        if peer.purpose != SNAPSHOT or node.state is None:
-            return
-        receiver = self.receivers.get(link)
-        if receiver is None:
-            receiver = snapshots.SnapshotReceiver(node.state.domain.domain_id)
-            self.receivers[link] = receiver
-        if isinstance(message, snapshots.Begin):
-            assert node.raft is not None
-            check_base(node.raft.term, message.base)
-        receiver.receive(message, now_ns)
-        if receiver.finishing:
-            self._step_receiver(link, receiver)
+    def receive(self, peer: LinkPeer, link: Link, payload: bytes, now_ns: int) -> None:
+        """Handle a SNAPSHOT frame. Lease timestamps depend on `now_ns`, so read it after the frame's bytes.
 
-    def _installed(self, peer: LinkPeer, message: snapshots.Installed, now_ns: int) -> None:
-        sender, raft = self.sender, self._node.raft
-        if sender is None or sender.member.incarnation != peer.facts.incarnation:
+        Raises `BadSnapshot` or `msgspec.DecodeError` if the caller must close the link.
+        """
+        message, member = stream.decode(payload), self._local.member
+        if member is None:
             return
-        if message.index != sender.base.index:
-            return  # of an earlier one
-        self._end(sender)
-        if raft is not None:
-            raft.snapshot_done(sender.member, now_ns)
+        if isinstance(message, stream.Installed):
+            sender = self._sender_to(peer.facts.incarnation)
+            if sender is not None and message.index == sender.base.index:
+                self._close(sender)
+                member.raft.snapshot_done(sender.member, now_ns)
+        elif peer.purpose == SNAPSHOT:
+            if link not in self.receivers:
+                self.receivers[link] = stream.SnapshotReceiver(member.state.domain.domain_id)
+            if isinstance(message, stream.Begin):
+                check_base(member.raft.term, message.base)
+            self.receivers[link].receive(message, now_ns)
+            self._step_receiver(link, member)
 
-    def _step_receiver(self, link: Link, receiver: snapshots.SnapshotReceiver) -> None:
-        state = receiver.step()
+    def _step_receiver(self, link: Link, member: MemberState) -> None:
+        receiver = self.receivers[link]
+        if not receiver.finishing:
+            return
+        state, base, now_ns = receiver.step(), receiver.base, self._shell.elapsed_ns()
         if state is None:
-            # Nothing more comes on this link meanwhile, and it is not deserted.
-            link.logic.heard_ns = self._node.shell.elapsed_ns()
+            link.logic.heard_ns = (
+                now_ns  # The link is silent while the table is built, but it is not abandoned.
+            )
             return
         del self.receivers[link]
-        node = self._node
-        raft, base = node.raft, receiver.base
-        assert raft is not None
-        assert base is not None
-        # A leader's log holds all that a former one's snapshot tells, and its desk stands on the table that it has.
-        if raft.role is Role.LEADER or not raft.restore(base, node.shell.elapsed_ns()):
-            node.retire(state.table)
+        # A leader's log covers any earlier leader's snapshot, and its lock manager refers to the current table.
+        if member.raft.role is Role.LEADER or not member.raft.restore(base, now_ns):
+            self._discard(state.table)
         else:
-            node.take_state(state)
-            node.shell.log("info", "snapshot installed", index=base.index, keys=len(state.table.held))
-        peer = link.logic.peer
-        installed = snapshots.encode(snapshots.Installed(base.index))
-        node.peers.send(peer.facts.incarnation, PeerKind.SNAPSHOT, installed)
+            self._install(member, state)
+            self._shell.log("info", "snapshot installed", index=base.index, keys=len(state.table.held))
+        installed = stream.encode(stream.Installed(base.index))
+        self._peers.send(link.logic.peer.facts.incarnation, PeerKind.SNAPSHOT, installed)
+
+
+def _needs_snapshot(raft: Raft, peer: Member) -> bool:
+    progress = raft.progress(peer)
+    return progress is None or progress.state is Flow.SNAPSHOT
+
+
+def _preempts(raft: Raft, peer: Member, current: Member, now_ns: int) -> bool:
+    """Return whether `peer` goes first: `current` is silent, or is a learner while a majority needs `peer`."""
+
+    def responds(member: Member) -> bool:
+        progress = raft.progress(member)
+        return progress is not None and now_ns - progress.heard_ns <= stream.SILENT_NS
+
+    configuration = raft.configuration
+    needed = any(
+        sum(responds(voter) and not _needs_snapshot(raft, voter) for voter in half) < majority(len(half))
+        for half in (configuration.voters, configuration.outgoing)
+        if peer in half
+    )
+    return not responds(current) or (needed and not configuration.is_voter(current))

@@ -14,8 +14,8 @@ from ticketing.locks.table.table import LockTable
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.shell import Link, Shell
 from ticketing.node.state.members import Members
-from ticketing.node.state.replicated import DomainFacts, ReplicatedState
-from ticketing.raft.types import Base, Member
+from ticketing.node.state.replicated import DomainInfo, ReplicatedState
+from ticketing.raft.types import BLANK, Base, Member
 from ticketing.units import SECOND
 
 FORMAT = 1
@@ -36,7 +36,7 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Opens the stream."""
 
     format: int
-    domain: DomainFacts
+    domain: DomainInfo
     base: Base
     members: bytes
     sender_clock_ns: int
@@ -150,9 +150,7 @@ class SnapshotSender:
     def close(self) -> None:
         """Ends the stream and frees what it kept."""
         self._reader.close()
-        if self.link is not None:
-            self._shell.hang_up(self.link)
-            self.link = None
+        self.link = None
 
 
 class SnapshotReceiver:
@@ -160,7 +158,7 @@ class SnapshotReceiver:
 
     def __init__(self, domain_id: str) -> None:
         """`domain_id`: of the receiver; no other domain's state is taken."""
-        self.base: Base | None = None
+        self.base = BLANK
         self._domain_id = domain_id
         self._members = Members()
         self._begin: Begin | None = None
@@ -174,7 +172,7 @@ class SnapshotReceiver:
             if self._begin is not None or message.format != FORMAT:
                 raise BadSnapshot(f"a second header, or format {message.format} where {FORMAT} is read")
             if message.domain.domain_id != self._domain_id:
-                raise BadSnapshot(f"of domain {message.domain.shown}")
+                raise BadSnapshot(f"of domain {message.domain.label}")
             self._members = Members.decode(message.members)
             self._begin = message
             self.base = message.base

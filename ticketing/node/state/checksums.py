@@ -15,7 +15,7 @@ from ticketing.node.errors import CannotError
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.units import MS, SECOND
 
-ASKED_MAX = 4
+REQUESTS_MAX = 4
 """At a time; each may keep a copy of what changes meanwhile."""
 REACH_NS = 3 * SECOND
 """How long it is waited for the index."""
@@ -33,86 +33,86 @@ class StateChecksum(NamedTuple):
     """Locks held then."""
 
 
-Told = Callable[[StateChecksum | None], None]
+ChecksumCallback = Callable[[StateChecksum | None], None]
 """Called once; with None where the state was replaced meanwhile, or is gone."""
 
 
-class _Reckoning:
+class _Computation:
     """One that has begun."""
 
-    __slots__ = ("held", "index", "rest", "table", "told")
+    __slots__ = ("done", "held", "index", "rest", "table")
 
-    def __init__(self, state: ReplicatedState, told: Told) -> None:
-        self.told = told
+    def __init__(self, state: ReplicatedState, done: ChecksumCallback) -> None:
+        self.done = done
         self.index = state.applied_index
         self.held = len(state.table.held)
         self.rest = state.checksum_without_table()
-        self.table = TableChecksum(state.table)
+        self.table = TableChecksum(state.table.begin_snapshot())
 
 
 class Checksums:
     """Those that are asked for. Nothing of it costs anything while nobody asks."""
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[int, int, Told]] = []
+        self._waiting: list[tuple[int, int, ChecksumCallback]] = []
         """Index, until when it is waited for, and whom to tell."""
-        self._reckoning: list[_Reckoning] = []
+        self._running: list[_Computation] = []
         self.next_index = NEVER
         """The smallest index that is waited for: `applied` is to be called when it has been applied."""
 
     @property
     def busy(self) -> bool:
         """Whether there is work for `step` now."""
-        return bool(self._reckoning)
+        return bool(self._running)
 
     @property
-    def asked(self) -> bool:
+    def pending(self) -> bool:
         """Whether `step` is wanted at all: also for those whose time to wait may be over."""
-        return bool(self._reckoning or self._waiting)
+        return bool(self._running or self._waiting)
 
-    def ask(self, state: ReplicatedState, index: int, now_ns: int, told: Told) -> None:
+    def request(self, state: ReplicatedState, index: int, now_ns: int, done: ChecksumCallback) -> None:
         """Wants the checksum at this index, or at the present one where that has been passed."""
-        if len(self._waiting) + len(self._reckoning) >= ASKED_MAX:
+        if len(self._waiting) + len(self._running) >= REQUESTS_MAX:
             raise CannotError(
-                "busy", f"{ASKED_MAX} checksums are being reckoned already: ask again in a moment"
+                "busy", f"{REQUESTS_MAX} checksums are being reckoned already: ask again in a moment"
             )
         if index <= state.applied_index:
-            self._reckoning.append(_Reckoning(state, told))
+            self._running.append(_Computation(state, done))
         else:
-            self._waiting.append((index, now_ns + REACH_NS, told))
-            self._look_ahead()
+            self._waiting.append((index, now_ns + REACH_NS, done))
+            self._update_next_index()
 
     def applied(self, state: ReplicatedState) -> None:
         """An entry was applied whose index is waited for."""
-        self._begin(state, [one for one in self._waiting if one[0] <= state.applied_index])
+        self._begin(state, [job for job in self._waiting if job[0] <= state.applied_index])
 
     def step(self, state: ReplicatedState, now_ns: int, clock_ns: Callable[[], int]) -> None:
-        """A slice of the work; to be called at every tick while `asked`, soon while `busy`."""
-        self._begin(state, [one for one in self._waiting if one[1] <= now_ns])
+        """A slice of the work; to be called at every tick while `pending`, soon while `busy`."""
+        self._begin(state, [job for job in self._waiting if job[1] <= now_ns])
         until_ns = now_ns + SLICE_NS
-        while self._reckoning and clock_ns() <= until_ns:
-            one = self._reckoning[0]
-            found = one.table.step(SLICE)
+        while self._running and clock_ns() <= until_ns:
+            job = self._running[0]
+            found = job.table.step(SLICE)
             if found is not None:
-                del self._reckoning[0]
-                one.told(StateChecksum(one.index, found ^ one.rest, one.held))
+                del self._running[0]
+                job.done(StateChecksum(job.index, found ^ job.rest, job.held))
 
     def drop(self) -> None:
         """The state is replaced, or gone: whoever waits is told so. Before its table is taken apart."""
         waiting, self._waiting = self._waiting, []
-        reckoning, self._reckoning = self._reckoning, []
+        running, self._running = self._running, []
         self.next_index = NEVER
-        for _, _, told in waiting:
-            told(None)
-        for one in reckoning:
-            one.table.close()
-            one.told(None)
+        for _, _, done in waiting:
+            done(None)
+        for job in running:
+            job.table.close()
+            job.done(None)
 
-    def _begin(self, state: ReplicatedState, due: list[tuple[int, int, Told]]) -> None:
+    def _begin(self, state: ReplicatedState, due: list[tuple[int, int, ChecksumCallback]]) -> None:
         if due:
-            self._waiting = [one for one in self._waiting if one not in due]
-            self._reckoning += [_Reckoning(state, told) for _, _, told in due]
-            self._look_ahead()
+            self._waiting = [job for job in self._waiting if job not in due]
+            self._running += [_Computation(state, done) for _, _, done in due]
+            self._update_next_index()
 
-    def _look_ahead(self) -> None:
+    def _update_next_index(self) -> None:
         self.next_index = min((index for index, _, _ in self._waiting), default=NEVER)

@@ -90,7 +90,7 @@ def permit_is_fresh(made_ms: int, wall_ms: int) -> bool:
     return made_ms > 0 and abs(wall_ms - made_ms) <= PERMIT_FRESH_MS
 
 
-def first_members(settings: NodeSettings, incarnations: dict[str, int]) -> tuple[InitialMember, ...]:
+def initial_members(settings: NodeSettings, incarnations: dict[str, int]) -> tuple[InitialMember, ...]:
     """All configured places in their order, numbered from 1."""
     return tuple(
         InitialMember(place.name, number, incarnations[place.name], place.client, place.peer, place.admin)
@@ -105,7 +105,7 @@ def new_domain_id(random_bytes: Callable[[int], bytes]) -> str:
     return drawn.hex()
 
 
-def standalone_first_state(
+def standalone_initial_state(
     settings: NodeSettings, incarnation: int, random_bytes: Callable[[int], bytes], wall_ms: int
 ) -> InitialState:
     """The domain of a standalone node, new at each start: no permit, no wait, no look at the date (spec 9).
@@ -119,7 +119,7 @@ def standalone_first_state(
     return InitialState(
         domain_id=new_domain_id(random_bytes),
         first_token=max(risen, settings.first_token_floor),
-        members=first_members(settings, {settings.place: incarnation}),
+        members=initial_members(settings, {settings.place: incarnation}),
         delta_ns=settings.delta_ns,
         quarantine_s=QUARANTINE_S if settings.earlier_domain else 0,
         permit="",

@@ -2,14 +2,60 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
+from ticketing.node.settings import NodeSettings
+from ticketing.node.state.members import MemberRecord
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Raft
+from ticketing.raft.types import Member
 
 
-class MemberState(NamedTuple):
+class MemberState:
     """What a process has only while it is a member of a domain."""
 
-    raft: Raft
-    state: ReplicatedState
+    __slots__ = ("domain_tag", "raft", "state", "was_voter")
+
+    def __init__(self, raft: Raft, state: ReplicatedState) -> None:
+        self.raft = raft
+        self.state = state
+        """Replaced when a snapshot is installed."""
+        self.domain_tag = bytes.fromhex(state.domain.domain_id)
+        """Prefix of every Raft message. A process can belong to successive domains with the same node id and links,
+        and a late message from one domain must not count in the next.
+        """
+        self.was_voter = False
+
+    @property
+    def leader_record(self) -> MemberRecord | None:
+        """The leader's name and addresses, if they are known here."""
+        leader = self.raft.leader
+        return None if leader is None else self.state.members.find(leader)
+
+
+class LocalProcess:
+    """Who this process is. It holds data only, and only `Node` assigns `member`."""
+
+    __slots__ = ("incarnation", "joining_domain", "member", "settings", "spec")
+
+    def __init__(self, settings: NodeSettings, incarnation: int) -> None:
+        self.settings = settings
+        self.spec = next(spec for spec in settings.places if spec.name == settings.place)
+        self.incarnation = incarnation
+        """A random number that distinguishes this process from all others, including earlier ones on this node."""
+        self.member: MemberState | None = None
+        self.joining_domain = ""
+        """The id of the domain that has accepted this process, while its record is being written."""
+
+    @property
+    def me(self) -> Member:
+        """The Raft identity. A non-member has node id 0."""
+        return Member(0, self.incarnation) if self.member is None else self.member.raft.me
+
+    @property
+    def domain_id(self) -> str:
+        """The domain that this process belongs to or is joining, or ""."""
+        return self.joining_domain if self.member is None else self.member.state.domain.domain_id
+
+    @property
+    def member_records(self) -> tuple[MemberRecord, ...]:
+        """All known members. Empty on a non-member, and on a learner before its snapshot."""
+        return () if self.member is None else self.member.state.members.records

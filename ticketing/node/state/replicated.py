@@ -12,18 +12,14 @@ from ticketing.locks.table.table import LockTable
 from ticketing.node.state.initial import InitialState
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.messages import decode_change
-from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member
+from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member, first_base
 from ticketing.units import SECOND
 
 _COMMANDS = EntryKind.COMMANDS
 _CONFIGURATION = EntryKind.CONFIGURATION
 
-FIRST_INDEX = 1
-FIRST_TERM = 1
-"""Where the log of a formed domain begins: its first state stands at this index and term."""
 
-
-class DomainFacts(msgspec.Struct, frozen=True, array_like=True):
+class DomainInfo(msgspec.Struct, frozen=True, array_like=True):
     """What a domain was formed with and keeps."""
 
     domain_id: str
@@ -35,7 +31,7 @@ class DomainFacts(msgspec.Struct, frozen=True, array_like=True):
     formed_wall_ms: int
 
     @property
-    def shown(self) -> str:
+    def label(self) -> str:
         """As banners and people see it: `<first token>.<domain id>`."""
         return f"{self.first_token}.{self.domain_id}"
 
@@ -44,7 +40,7 @@ class ReplicatedState:
     """The state machine that Raft replicates. Deterministic: apply reads the entry and this state, nothing else."""
 
     __slots__ = (
-        "_ended",
+        "_removed",
         "applied_index",
         "applied_term",
         "domain",
@@ -55,7 +51,7 @@ class ReplicatedState:
 
     def __init__(
         self,
-        domain: DomainFacts,
+        domain: DomainInfo,
         table: LockTable,
         members: Members,
         applied: Base,
@@ -66,7 +62,7 @@ class ReplicatedState:
         self.members = members
         self.applied_index = applied.index
         self.applied_term = applied.term
-        self._ended: list[MemberRecord] = []
+        self._removed: list[MemberRecord] = []
         self.quarantine_stamp_ns = quarantine_stamp_ns
         """This node's elapsed clock at the forming, stamped like a lease; not replicated (spec 7)."""
 
@@ -93,13 +89,13 @@ class ReplicatedState:
             entry.decoded = None
             return commands, self.table.apply(commands, entry.stamp_ns)
         if entry.kind == _CONFIGURATION:
-            self._ended += self.members.apply(decode_change(entry.data))
+            self._removed += self.members.apply(decode_change(entry.data))
         return None
 
-    def take_ended(self) -> list[MemberRecord]:
+    def take_removed(self) -> list[MemberRecord]:
         """The members that applied configuration entries have ended since the last call."""
-        ended, self._ended = self._ended, []
-        return ended
+        removed, self._removed = self._removed, []
+        return removed
 
     def checksum(self) -> int:
         """Equal on all nodes at equal index (stamps lie outside)."""
@@ -107,15 +103,15 @@ class ReplicatedState:
 
     def checksum_without_table(self) -> int:
         """What `checksum` has beside the table's."""
-        return zlib.crc32(self.domain.shown.encode() + self.members.encode())
+        return zlib.crc32(self.domain.label.encode() + self.members.encode())
 
 
-def formed_state(first: InitialState, now_ns: int) -> tuple[ReplicatedState, Base]:
+def formed_state(initial: InitialState, now_ns: int) -> tuple[ReplicatedState, Base]:
     """The state of a domain that has just formed, and where its log begins."""
-    voters = tuple(Member(record.node_id, record.incarnation) for record in first.members)
-    base = Base(FIRST_INDEX, FIRST_TERM, Configuration(voters))
-    facts = DomainFacts(
-        first.domain_id, first.first_token, first.delta_ns, first.quarantine_s, first.formed_wall_ms
+    voters = tuple(Member(record.node_id, record.incarnation) for record in initial.members)
+    base = first_base(Configuration(voters))
+    domain = DomainInfo(
+        initial.domain_id, initial.first_token, initial.delta_ns, initial.quarantine_s, initial.formed_wall_ms
     )
-    state = ReplicatedState(facts, LockTable(first.first_token), Members(first.members), base, now_ns)
+    state = ReplicatedState(domain, LockTable(initial.first_token), Members(initial.members), base, now_ns)
     return state, base

@@ -1,0 +1,64 @@
+"""Apply committed log entries and notify the parts that depend on them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from ticketing.locks.codec import UnknownEntry
+from ticketing.node.admin.commands import audit_revocations
+from ticketing.node.bootstrap.recovery import LeaseJournal
+from ticketing.node.events import EventLog
+from ticketing.node.leader.state import ServingLeader
+from ticketing.node.shell import Shell
+from ticketing.node.state.checksums import Checksums
+from ticketing.node.state.local import MemberState
+from ticketing.raft.types import Entry, EntryKind
+
+
+class Applier:
+    """Runs the state machine."""
+
+    def __init__(
+        self,
+        shell: Shell,
+        events: EventLog,
+        journal: LeaseJournal,
+        checksums: Checksums,
+        on_configuration: Callable[[MemberState, int], None],
+    ) -> None:
+        self._shell = shell
+        self._events = events
+        self._journal = journal
+        self._checksums = checksums
+        self._on_configuration = on_configuration
+
+    def apply(
+        self, member: MemberState, leader: ServingLeader | None, entries: list[Entry], now_ns: int
+    ) -> bool:
+        """Apply entries in order. Return whether any of them was not a batch of lock commands."""
+        state, other = member.state, False
+        table = state.table
+        for entry in entries:
+            decoded = entry.decoded is not None
+            try:
+                applied = state.apply(entry)
+            except (UnknownEntry, msgspec.DecodeError) as error:
+                # Skipping the entry would make this replica diverge.
+                self._shell.stop(1, f"log entry {entry.index} cannot be applied: {error}; upgrade this node")
+                raise
+            if applied is not None:
+                if table.revocations:
+                    audit_revocations(table, self._shell, self._events)
+                if leader is not None:
+                    if table.expiry_high_water_ns > self._journal.renew_above_ns:
+                        self._journal.reserve(member)
+                    leader.applied(*applied, now_ns, mine=decoded and entry.term == leader.term)
+            else:
+                other = True
+                if entry.kind == EntryKind.CONFIGURATION:
+                    self._on_configuration(member, now_ns)
+            if entry.index >= self._checksums.next_index:
+                self._checksums.applied(state)
+        return other

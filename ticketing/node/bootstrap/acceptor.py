@@ -1,0 +1,162 @@
+"""The bootstrap role of every node except the first: respond to proposals."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.node.bootstrap.messages import (
+    REASON_MAX,
+    BootstrapMessage,
+    Decline,
+    Formed,
+    Promise,
+    Propose,
+    Record,
+    Recorded,
+)
+from ticketing.node.bootstrap.state import (
+    RESEND_NS,
+    BootstrapState,
+)
+from ticketing.node.peers.handshake import LinkPeer
+from ticketing.node.state.initial import (
+    FIRST_TOKEN_MAX,
+    QUARANTINE_S,
+    InitialState,
+    first_token,
+    initial_members,
+    permit_is_fresh,
+)
+from ticketing.units import MS
+
+
+class _Promised(NamedTuple):
+    """What this process has promised, and to which life of the proposer."""
+
+    proposer: int
+    domain_id: str
+    operator: bool
+
+
+class Acceptor:
+    """The part of every other place: answers the lowest one."""
+
+    def __init__(self, process: BootstrapState, now_ns: int) -> None:
+        self._process = process
+        self._proposer = process.settings.places[0].name
+        self._promised: _Promised | None = None
+        self._reminded_ns = now_ns
+
+    def link_down(self, name: str) -> None:
+        """A promise lapses with the link to the proposer."""
+        if name == self._proposer:
+            self._promised = None
+
+    def waiting_for(self) -> list[str]:
+        """What is missing, each as `place: what`, as far as this process can see."""
+        process = self._process
+        if process.member:
+            return (
+                [f"{self._proposer}: to say that all have recorded the first state"]
+                if process.half_formed
+                else []
+            )
+        operator = self._promised is not None and self._promised.operator
+        return process.obstacles(operator=operator) or [f"{self._proposer}: proposes the first state"]
+
+    def receive(self, peer: LinkPeer, message: BootstrapMessage, _now_ns: int) -> None:
+        """A message of another place; only the lowest has anything to say."""
+        if peer.place != self._proposer:
+            return
+        recorded = self._process.recorded
+        known = recorded.domain_id if recorded is not None else ""
+        if isinstance(message, Propose):
+            if message.domain_id == known:
+                self.send_recorded()
+            else:
+                self._on_propose(peer, message)
+        elif isinstance(message, Record):
+            if message.state.domain_id == known:
+                self.send_recorded()
+            else:
+                self._on_record(peer, message.state)
+        elif isinstance(message, Formed) and message.domain_id == known:
+            self.domain_exists()
+
+    def step(self, now_ns: int) -> None:
+        """Repeats that the record stands until it is known to be complete: a link may have swallowed either."""
+        if now_ns - self._reminded_ns >= RESEND_NS:
+            self._reminded_ns = now_ns
+            if not self._process.formed:
+                self.send_recorded()
+
+    def domain_exists(self) -> None:
+        """Somebody knows that all have recorded what is recorded here."""
+        if not self._process.storing and not self._process.formed:
+            self._process.become_formed()
+
+    def send_recorded(self) -> None:
+        """Says that the record stands, to the life of the proposer whose proposal it was."""
+        recorded = self._process.recorded
+        peer = self._process.peer(self._proposer)
+        if recorded is None or self._process.storing or peer is None:
+            return
+        if peer.facts.incarnation == recorded.members[0].incarnation:
+            self._process.send(peer, Recorded(recorded.domain_id))
+
+    def _on_propose(self, peer: LinkPeer, proposal: Propose) -> None:
+        process, settings = self._process, self._process.settings
+        self._promised = None
+        reasons = process.own_obstacles(operator=proposal.operator) + process.peer_obstacles()
+        if not proposal.operator and process.permit and proposal.permit != process.permit:
+            reasons.append(f"has another permit than {self._proposer}")
+        if proposal.cluster != settings.cluster:
+            reasons.append(f"has another configuration than {self._proposer}")
+        if proposal.delta_ns != settings.delta_ns:
+            reasons.append(
+                f"has a Δ of {settings.delta_ns // MS} ms, {self._proposer} one of {proposal.delta_ns // MS} ms"
+            )
+        if reasons:
+            self._decline(peer, proposal.domain_id, reasons)
+            return
+        incarnation = peer.facts.incarnation
+        self._promised = _Promised(incarnation, proposal.domain_id, proposal.operator)
+        fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
+        process.send(peer, Promise(proposal.domain_id, incarnation, process.earlier, fresh))
+
+    def _on_record(self, peer: LinkPeer, state: InitialState) -> None:
+        promised, self._promised = self._promised, None
+        incarnation = peer.facts.incarnation
+        if promised is None or (promised.proposer, promised.domain_id) != (incarnation, state.domain_id):
+            self._decline(peer, state.domain_id, ["its promise has lapsed"])
+            return
+        reasons = self._process.own_obstacles(operator=promised.operator)
+        defect = self._defect(state, incarnation)
+        if defect:
+            reasons.append(defect)
+        if reasons:
+            self._decline(peer, state.domain_id, reasons)
+            return
+        self._process.record(state)
+
+    def _defect(self, state: InitialState, proposer: int) -> str:
+        """What makes a first state unfit to be recorded here, or empty: mistakes of its proposer."""
+        process, settings = self._process, self._process.settings
+        incarnations = {member.place: member.incarnation for member in state.members}
+        if tuple(incarnations) != settings.names:
+            return "the first state has other places"
+        if state.members != initial_members(settings, incarnations):
+            return "the first state has other addresses or numbers"
+        if incarnations[settings.place] != process.incarnation or incarnations[self._proposer] != proposer:
+            return "the first state names an earlier life of a process"
+        if state.cluster != settings.cluster or state.delta_ns != settings.delta_ns:
+            return "the first state has another configuration"
+        if state.quarantine_s not in (0, QUARANTINE_S):
+            return f"the first state has a quarantine of {state.quarantine_s} s"
+        lowest = max(first_token(0, process.earlier, 0), 1)
+        if not lowest <= state.first_token <= FIRST_TOKEN_MAX:
+            return "the first token does not rise above an earlier one, or is out of range"
+        return ""
+
+    def _decline(self, peer: LinkPeer, domain_id: str, reasons: list[str]) -> None:
+        self._process.send(peer, Decline(domain_id, "; ".join(reasons)[:REASON_MAX]))

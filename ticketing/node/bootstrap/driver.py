@@ -1,0 +1,96 @@
+"""Connect the bootstrap protocol to the node's links, clocks and disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ticketing.node.bootstrap.messages import encode_bootstrap
+from ticketing.node.bootstrap.participant import Bootstrap
+from ticketing.node.bootstrap.records import DomainRecords
+from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.handshake import LinkPeer
+from ticketing.node.peers.links import Peers
+from ticketing.node.shell import Shell
+from ticketing.node.state.initial import InitialState
+from ticketing.node.state.local import LocalProcess
+from ticketing.units import MS
+
+
+class BootstrapDriver:
+    """Feeds `Bootstrap` its inputs and executes its output. It is also the protocol's `BootstrapHost`."""
+
+    def __init__(
+        self,
+        local: LocalProcess,
+        shell: Shell,
+        peers: Peers,
+        clock: ClockHealth,
+        records: DomainRecords,
+        *,
+        on_recording: Callable[[InitialState], None],
+        on_formed: Callable[[InitialState, int], None],
+    ) -> None:
+        """`on_recording` must leave the current domain. `on_formed` must make this process a member."""
+        self._local, self._shell = local, shell
+        self._peers = peers
+        self._clock = clock
+        self._records = records
+        self._on_recording = on_recording
+        self._on_formed = on_formed
+        self.protocol = Bootstrap(local.settings, local.incarnation, self, shell.elapsed_ns())
+
+    def random_bytes(self, count: int) -> bytes:
+        """Return bytes from the system's random source."""
+        return self._shell.random_bytes(count)
+
+    def clock_within(self, name: str) -> bool | None:
+        """Return whether a node's wall clock is within Δ of ours, or None if that is unknown."""
+        for peer in self._peers.reachable():
+            if peer.place == name:
+                now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+                return self._clock.within_delta(peer.facts.incarnation, now_ns, wall_ns)
+        return None
+
+    def leader_alive(self) -> bool:
+        """Return whether this process is a leader or knows a live one."""
+        return self._local.member is not None and self._local.member.raft.leader is not None
+
+    def domain(self) -> str:
+        """Return the id of this process's domain, or ""."""
+        return self._local.domain_id
+
+    def tick(self, now_ns: int) -> None:
+        """Run the protocol's timers. A non-member polls on every tick, because clock samples raise no event."""
+        if self._local.member is None or now_ns >= self.protocol.next_deadline_ns:
+            self.protocol.tick(now_ns, self._shell.wall_ns() // MS)
+            self.execute()
+
+    def raft_message_seen(self, peer: LinkPeer, domain_id: str, now_ns: int) -> None:
+        """Treat a Raft message from an initial voter as proof that the recorded domain has formed."""
+        recorded = self.protocol.recorded
+        voters = recorded.members if recorded is not None and recorded.domain_id == domain_id else ()
+        if any(voter.incarnation == peer.facts.incarnation for voter in voters):
+            self.protocol.domain_heard(domain_id, now_ns)
+            self.execute()
+
+    def execute(self) -> None:
+        """Execute the protocol's pending output. Call this after every input to `protocol`."""
+        output = self.protocol.take_output()
+        if output.store is not None:
+            self._records.store_initial(output.store, self._stored)
+            self._on_recording(output.store)
+        for incarnation, message in output.messages:
+            self._peers.send(incarnation, PeerKind.FORMING, encode_bootstrap(message))
+        if output.alone:
+            # Peers state their domain only in the handshake, so refresh the links.
+            self._peers.redial(self._shell.elapsed_ns())
+        if output.formed is not None:
+            self._records.formed(output.formed.first_token)
+            self._on_formed(output.formed, self._shell.elapsed_ns())
+        for note in output.notes:
+            self._shell.log("info", "forming", note=note)
+
+    def _stored(self, now_ns: int) -> None:
+        self.protocol.stored(now_ns)
+        self.execute()
