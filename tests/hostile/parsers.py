@@ -32,7 +32,7 @@ from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, NONCE_BYTES, LinkF
 from ticketing.node.peers.rollback_detection import Mark, Shows
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state.members import MemberRecord, Members
-from ticketing.node.state.replicated import DomainFacts
+from ticketing.node.state.replicated import DomainInfo
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
 from ticketing.protocol.fields import KEY_LINE_MAX, LINE_BYTES_MAX
@@ -215,11 +215,11 @@ def _examples() -> dict[str, list[bytes]]:
     table = LockTable(1 << 40)
     table.apply([ChangeOwner(b"k", 0, 1 << 63, 5, 1_000, "name")], 5)
     reader = table.begin_snapshot()
-    domain = DomainFacts("00000000000000aa", 1 << 40, 0, 0, 0)
+    domain = DomainInfo("00000000000000aa", 1 << 40, 0, 0, 0)
     begin = snapshots.Begin(snapshots.FORMAT, domain, BLANK, Members().encode(), 1, 1, reader.header())
     records = reader.next_slice(10)
     stream: list[snapshots.SnapshotMessage] = [begin, snapshots.Slice(records), snapshots.End()]
-    ask = membership_messages.JoinAsk("a", 7, "h:1", "h:2", "h:3")
+    ask = membership_messages.JoinRequest("a", 7, "h:1", "h:2", "h:3")
     return {
         "requests": [
             frames.encode_q(5, 5, 1 << 63, b"key"),
@@ -240,11 +240,11 @@ def _examples() -> dict[str, list[bytes]]:
         ],
         "raft_configurations": [messages.encode_change(ConfigurationChange(three, b"context"))],
         "forming_messages": [
-            forming_messages.encode_forming(forming_messages.Propose("0" * 16, False, "p", "c", 5)),
-            forming_messages.encode_forming(forming_messages.Promise("0" * 16, 7, 0, True)),
+            forming_messages.encode_bootstrap(forming_messages.Propose("0" * 16, False, "p", "c", 5)),
+            forming_messages.encode_bootstrap(forming_messages.Promise("0" * 16, 7, 0, True)),
         ],
         "membership_messages": [membership_messages.encode(ask)],
-        "leave_messages": [membership_messages.encode(membership_messages.LeaveAsk(1, 7, 2))],
+        "leave_messages": [membership_messages.encode(membership_messages.StopRequest(1, 7, 2))],
         "clock_messages": [clock_messages.encode(clock_messages.ClockReply(1, 2, 3, 4, 5))],
         "snapshot_messages": [snapshots.encode(begin), snapshots.encode(snapshots.Slice(records))],
         "member_records": [Members([MemberRecord("a", 1, 7, "h:1", "h:2", "h:3")]).encode()],
@@ -272,9 +272,9 @@ PARSERS: dict[str, Callable[[bytes], None]] = {
     "peer_frames": peer_frames,
     "raft_messages": _decoded(messages.decode),
     "raft_configurations": _decoded(messages.decode_change),
-    "forming_messages": _decoded(forming_messages.decode_forming),
+    "forming_messages": _decoded(forming_messages.decode_bootstrap),
     "membership_messages": _decoded(membership_messages.decode_membership),
-    "leave_messages": _decoded(membership_messages.decode_leave),
+    "leave_messages": _decoded(membership_messages.decode_stop),
     "clock_messages": _decoded(clock_messages.decode),
     "snapshot_messages": _decoded(snapshots.decode),
     "member_records": _decoded(Members.decode),

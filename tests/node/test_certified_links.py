@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
-from ticketing.node.membership.messages import DialMe, JoinAnswer, Verdict, encode
+from ticketing.node.membership.messages import DialMe, JoinResponse, Verdict, encode
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import OperatorCommand
@@ -121,7 +121,7 @@ def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     certify: Certify, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A living majority must be able to elect even if the leader did not wait for this voter."""
-    monkeypatch.setattr(Replacement, "_another_is_missing", lambda *_: None)
+    monkeypatch.setattr(Replacement, "_other_voter_missing", lambda *_: None)
     cluster = formed()
     teller, (moving, asleep) = cluster.leader, cluster.followers
     place = moving.place.name
@@ -137,7 +137,7 @@ def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     asleep.cut = False
     asleep.resume()
     cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving)
-    assert asleep.up.traffic.addresses_of(place) == [moving.place.peer, new.place.peer]
+    assert asleep.up.router.addresses_of(place) == [moving.place.peer, new.place.peer]
 
 
 def test_dial_back_address_must_match_the_certificate(certify: Certify) -> None:
@@ -151,7 +151,7 @@ def test_dial_back_address_must_match_the_certificate(certify: Certify) -> None:
         logged = encode(DialMe(place, incarnation, address))
         leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.MEMBERSHIP, logged)))
         cluster.world.run(100 * MS)
-        return address in leader.up.membership.whereabouts.targets()
+        return address in leader.up.addresses.learned_targets()
 
     assert not dials_after("elsewhere:6225")
     assert leader.logged("asks to be dialled at an address that it has no certificate for") == 1
@@ -222,19 +222,19 @@ def test_leader_hint_expires_once_the_members_are_known(certify: Certify) -> Non
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
     peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
-    told = JoinAnswer(process.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
+    told = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
-        lambda: process.traffic.peer_message(
+        lambda: process.router.peer_message(
             peer, link, PeerKind.MEMBERSHIP, encode(told), cluster.world.now_ns
         )
     )
     cluster.world.run(MS)
-    assert "passing:6225" in process.traffic.addresses_of(place)
+    assert "passing:6225" in process.router.addresses_of(place)
     cluster.world.until(
         lambda: process.raft is not None and process.raft.configuration.is_voter(process.raft.me)
     )
-    assert "passing:6225" not in process.traffic.addresses_of(place)
+    assert "passing:6225" not in process.router.addresses_of(place)
 
 
 def test_hinted_leader_must_authenticate_like_any_peer(
@@ -249,10 +249,10 @@ def test_hinted_leader_must_authenticate_like_any_peer(
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
     peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
-    lie = JoinAnswer(process.incarnation, Verdict.NOT_LEADING, "", leader.place.name, "stray:6225")
+    lie = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", leader.place.name, "stray:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
-        lambda: process.traffic.peer_message(
+        lambda: process.router.peer_message(
             peer, link, PeerKind.MEMBERSHIP, encode(lie), cluster.world.now_ns
         )
     )

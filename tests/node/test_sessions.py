@@ -35,7 +35,7 @@ def test_the_first_line_names_the_leader_and_the_banner_the_node() -> None:
         assert banner is not None
         assert banner.node_address == machine.place.client
         assert machine.up.state is not None
-        assert banner.domain == machine.up.state.domain.shown
+        assert banner.domain == machine.up.state.domain.label
 
 
 def test_a_process_without_membership_lets_clients_in_and_answers_requests_with_not_active() -> None:

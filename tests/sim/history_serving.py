@@ -9,7 +9,7 @@ from tests.sim.world import MS, World
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
-    from ticketing.node.leader.state import Lead
+    from ticketing.node.leader.state import ServingLeader
 
 NEVER_NS = 1 << 62
 STALL_NS = 200 * MS
@@ -104,7 +104,7 @@ class ServingNotes:
     def __init__(self, world: World, serving: Serving) -> None:
         self._world = world
         self._serving = serving
-        self._present: dict[Process, tuple[Lead, Stretch]] = {}
+        self._present: dict[Process, tuple[ServingLeader, Stretch]] = {}
         self._leads = 0
 
     def after_turn(self, process: Process) -> None:
@@ -115,7 +115,7 @@ class ServingNotes:
         elif process in self._present:
             del self._present[process]
 
-    def _note(self, process: Process, lead: Lead) -> None:
+    def _note(self, process: Process, lead: ServingLeader) -> None:
         now, manager = self._world.now, lead.lock_manager
         ends, gate = manager.expiry.rate_ok and not is_starved(manager), manager.gate_open
         present = self._present.get(process)
@@ -130,4 +130,4 @@ class ServingNotes:
             self._leads = number = self._leads + 1
         stretch = Stretch(number, now, now, ends=ends, gate=gate)
         self._present[process] = lead, stretch
-        self._serving.add(process.node.place.client, stretch)
+        self._serving.add(process.node.local.spec.client, stretch)

@@ -11,7 +11,7 @@ from tests.locks.inspection import budget_left
 from tests.sim.world import MS, S, Violation
 from ticketing.locks.manager.keystate import GRANTING, KeyState, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.node.leader.state import Lead
+from ticketing.node.leader.state import ServingLeader
 from ticketing.raft.core import Raft
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Owed:
     )
 
     def __init__(self) -> None:
-        self._lead: Lead | None = None
+        self._lead: ServingLeader | None = None
         self._pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
         """For each key or ended session: its next piece of work, and for how many iterations it has been pending."""
         self._undelivered: dict[bytes, _Undelivered] = {}
@@ -80,7 +80,7 @@ class Owed:
         """(fencing token, renewal) of leases that were long overdue at the last check, with nothing in flight."""
         self._taken_over = 0
 
-    def before_applying(self, lead: Lead) -> None:
+    def before_applying(self, lead: ServingLeader) -> None:
         """Record undelivered grants before the leader applies entries."""
         if lead is self._lead:
             for state in lead.lock_manager.keys.states.values():
@@ -88,7 +88,7 @@ class Owed:
                 if waiter is not None and waiter.session.ended:
                     self._undelivered[state.key] = _Undelivered(waiter)
 
-    def after_turn(self, process: Process, raft: Raft, lead: Lead) -> None:
+    def after_turn(self, process: Process, raft: Raft, lead: ServingLeader) -> None:
         """Check a leader after each iteration that did any work."""
         if lead is not self._lead:
             self._lead = lead
@@ -125,7 +125,7 @@ class Owed:
 
     # --- bounds
 
-    def _check_bounds(self, process: Process, lead: Lead) -> None:
+    def _check_bounds(self, process: Process, lead: ServingLeader) -> None:
         """Recount everything that has a capacity limit, and compare with the limits and the manager's counts."""
         manager, limits, clients = lead.lock_manager, process.node.settings.limits, process.node.clients
         most = max(
@@ -169,7 +169,7 @@ class Owed:
 
     # --- stuck requests
 
-    def _check_pending(self, process: Process, lead: Lead, now_ns: int) -> None:
+    def _check_pending(self, process: Process, lead: ServingLeader, now_ns: int) -> None:
         manager = lead.lock_manager
         former = self._pending
         pending: dict[KeyState | ManagerSession, tuple[Work, int]] = {}
@@ -195,7 +195,7 @@ class Owed:
                 pending[session] = session, iterations + 1
         self._pending = pending
 
-    def _next_work(self, lead: Lead, state: KeyState, now_ns: int) -> Work | None:
+    def _next_work(self, lead: ServingLeader, state: KeyState, now_ns: int) -> Work | None:
         """Return the work that a key with nothing in flight could do now."""
         if state.undelivered:
             return state.undelivered
@@ -222,7 +222,7 @@ class Owed:
 
     # --- expiry and undelivered grants
 
-    def _check_leases(self, process: Process, lead: Lead, now_ns: int) -> None:
+    def _check_leases(self, process: Process, lead: ServingLeader, now_ns: int) -> None:
         """Fail only on the second check in a row, because a slow commit can apply a lease that is already overdue."""
         states = lead.lock_manager.keys.states
         former, self._overdue = self._overdue, set()
@@ -235,7 +235,7 @@ class Owed:
                 raise Violation("leases expire", f"{process.name}: {held} has been overdue for {late_ms} ms")
             self._overdue.add((held.token, held.renewal))
 
-    def _check_undelivered(self, process: Process, lead: Lead, now_ns: int) -> None:
+    def _check_undelivered(self, process: Process, lead: ServingLeader, now_ns: int) -> None:
         """An undelivered grant is released unless another request of its owner takes it over."""
         manager = lead.lock_manager
         undelivered = self._undelivered

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
-from ticketing.node.membership.messages import JoinAsk, decode_membership
+from ticketing.node.membership.messages import JoinRequest, decode_membership
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.peers.links import INBOUND_MAX, UNAUTHENTICATED_MAX
 from ticketing.raft import messages
@@ -60,7 +60,7 @@ def test_newer_link_replaces_the_older_one() -> None:
     old = inbound_of(leader, follower.place.name)
     own = next(link for link in follower.links if link is old.other)
     own.other = None  # its FIN does not arrive
-    follower.up.turn()
+    follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
     follower.end_turn()
     cluster.world.run(SECOND)
@@ -116,7 +116,7 @@ def test_nodes_that_start_one_after_the_other_do_not_wait_for_a_back_off_or_the_
 def test_impossible_message_closes_only_its_link() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    raft, tag = leader.up.raft, bytes.fromhex(leader.up.traffic.facts().domain)
+    raft, tag = leader.up.raft, bytes.fromhex(leader.up.router.facts().domain)
     assert raft is not None
     lies: list[messages.Message] = [
         messages.AppendReply(raft.term, 1, raft.last_index + 1, raft.last_index + 1),
@@ -145,7 +145,7 @@ def test_unauthenticated_connections_keep_no_peer_out() -> None:
         leader.links[stranger] = None
         leader.call(lambda stranger=stranger: leader.up.link_up(stranger))  # type: ignore[misc]
     own = next(link for link in follower.links if link is inbound_of(leader, follower.place.name).other)
-    follower.up.turn()
+    follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
     follower.end_turn()
     cluster.world.run(SECOND)
@@ -168,7 +168,7 @@ def test_join_with_an_invalid_address_is_refused(address: str) -> None:
     """The address would enter the replicated state, and from there banners and `L` frames."""
     for client, peer in ((address, "h:2"), ("h:1", address)):
         with pytest.raises((ValueError, msgspec.ValidationError)):
-            JoinAsk("a", 7, client, peer, "")
+            JoinRequest("a", 7, client, peer, "")
     raw = msgspec.msgpack.encode([1, "a", 7, address, "h:2", "", "", "", ""])
     with pytest.raises(msgspec.ValidationError):
         decode_membership(raw)
