@@ -169,7 +169,7 @@ class Process:
 
     @property
     def leader(self):
-        return self.node.leadership.leader if hasattr(self.node, "leadership") else self.node.lead
+        return self.node.leadership.leader
 
     def buffered(self, link: Link) -> int:
         del link

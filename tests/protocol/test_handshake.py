@@ -22,7 +22,6 @@ from ticketing.protocol.handshake import (
     digest,
     first_line,
     foreign_protocol,
-    format_domain,
     matching_token,
     new_nonce,
     parse_banner,
@@ -36,6 +35,10 @@ BANNER = build_banner(Banner(NONCE, extended=True, node_address="10.0.0.2:5225")
 BANNERS, BANNER_NAMES = named("banners")
 BAD_BANNERS, BAD_BANNER_NAMES = named("bad_banners")
 HANDSHAKES, HANDSHAKE_NAMES = named("handshakes")
+
+
+def format_domain(first_token: int, domain_id: int) -> str:
+    return f"{first_token}.{domain_id:016x}"
 
 
 def banner_of(fields: dict[str, Any]) -> Banner:

@@ -87,13 +87,8 @@ class Banner(NamedTuple):
     version: str = "1"
 
 
-def format_domain(first_token: int, domain_id: int) -> str:
-    """Return the display form of a domain. `domain_id` is 64 random bits."""
-    return f"{first_token}.{domain_id:016x}"
-
-
 def parse_domain(text: str) -> tuple[int, int] | None:
-    """Return (first token, domain id), or None unless `text` is exactly in display form."""
+    """Return (first token, domain id), or None unless `text` is exactly `<first token>.<16 hex digits>`."""
     digits, _, hexadecimal = text.partition(".")
     if len(hexadecimal) != 16 or not all(char in "0123456789abcdef" for char in hexadecimal):
         return None

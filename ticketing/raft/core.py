@@ -208,11 +208,6 @@ class Raft:
         lead = self._election.lead
         return self._election.deadline_ns if lead is None else lead.next_deadline_ns
 
-    @property
-    def log_base_index(self) -> int:
-        """The last compacted index."""
-        return self._replica.log.base_index
-
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""
         lead = self._election.lead

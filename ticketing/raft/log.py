@@ -51,11 +51,6 @@ class Log:
             return self.base_term
         return self._entries[position].term
 
-    def entry_at(self, index: int) -> Entry:
-        """Return the entry at an index after the base."""
-        assert self.base_index < index <= self.last_index, (self.base_index, index, self.last_index)
-        return self._entries[index - self.base_index - 1]
-
     def entries(self, first: int, last: int) -> list[Entry]:
         """Return the entries from `first` to `last`, inclusive."""
         offset = self.base_index + 1

@@ -12,8 +12,6 @@ from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
 from ticketing.raft.types import Base, InvalidMessageError
 
-__all__ = ["InvalidMessageError", "check_base", "check_message"]
-
 TERMS_AHEAD_MAX = 1 << 32
 """The largest accepted jump in term, more than 50 years of elections.
 

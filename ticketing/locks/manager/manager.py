@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from ticketing.locks.commands import Cancel, ChangeOwner, LockCommand, Revoke
 from ticketing.locks.manager import views
@@ -65,11 +64,9 @@ class LockManager:
         limits: ManagerLimits,
         *,
         legacy_resend: bool,
-        stats: LockStats | None = None,
-        dirty: list[ManagerSession] | None = None,
-        term: int = 0,  # noqa: ARG002
+        stats: LockStats,
+        dirty: list[ManagerSession],
     ) -> None:
-        stats, dirty = stats or LockStats(), [] if dirty is None else dirty
         self.keys = keys = ActiveKeys()
         self.proposals = proposals = ProposalBuffer()
         self.barriers = barriers = BarrierQueue()
@@ -440,34 +437,3 @@ class LockManager:
     def longest_queues(self, limit: int) -> list[views.QueueView]:
         """Return the keys with the longest queues; see `views.longest_queues`."""
         return views.longest_queues(self._waiters, limit)
-
-    # --- previous spellings, kept until their callers have moved
-
-    dirty: list[ManagerSession]
-    has_pending: bool
-    barrier_wanted: bool
-
-    def __getattr__(self, name: str) -> Any:
-        part, attribute = _MOVED[name]
-        return getattr(getattr(self, part), attribute)
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        if name in _MOVED:
-            setattr(getattr(self, _MOVED[name][0]), _MOVED[name][1], value)
-        else:
-            object.__setattr__(self, name, value)
-
-
-_MOVED = {
-    **{
-        n: ("proposals", n)
-        for n in ("allow", "wall_ms", "has_pending", "pending_bytes", "take_pending", "cancelling")
-    },
-    **{n: ("_stats", n) for n in ("counters", "waits", "holds")},
-    "_ends_short": ("proposals", "ends_blocked"),
-    "barrier_wanted": ("barriers", "wanted"),
-    "barrier_begun": ("barriers", "begin"),
-    "rate_ok": ("expiry", "rate_ok"),
-    "_states": ("keys", "states"),
-    "dirty": ("_replies", "_dirty"),
-}

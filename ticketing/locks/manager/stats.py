@@ -78,8 +78,3 @@ class LockStats:
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()
         """Time from a grant to the proposal that ends it, for any reason."""
-
-
-def new_counters() -> dict[str, int]:
-    """Return all counters at zero."""
-    return LockStats().counters

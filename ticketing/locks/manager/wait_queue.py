@@ -12,8 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from itertools import islice
 
-from ticketing.locks.manager.keystate import NEVER_NS as NEVER_NS
-from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import WAIT_MAX
 

@@ -26,10 +26,6 @@ class CancelledOwners:
     def __len__(self) -> int:
         return len(self._slots)
 
-    def contains(self, owner: int) -> bool:
-        """Return whether the owner is cancelled."""
-        return owner in self._newest
-
     def __contains__(self, owner: int) -> bool:
         return owner in self._newest
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import Any
 
 import msgspec
 
@@ -20,8 +19,8 @@ class TableChecksum:
 
     __slots__ = ("_digest", "_reader")
 
-    def __init__(self, reader: Any) -> None:
-        self._reader = reader if isinstance(reader, SnapshotReader) else reader.begin_snapshot()
+    def __init__(self, reader: SnapshotReader) -> None:
+        self._reader = reader
         self._digest = blake2b(digest_size=8)
         header = self._reader.header()
         self._digest.update(_encode((header.next_token, header.ring, list(header.admin_ids))))

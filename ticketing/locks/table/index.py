@@ -27,7 +27,6 @@ class HeldKeys:
         self.tokens = sentinel()
         """The sentinel of the circular list of all records in token order."""
         self.cursors: list[TokenCursor] = []
-        self.walks = self.cursors
         # The shift keeps the sign, and -128..127 are all valid list indexes.
         self._parts: list[dict[bytes, LockRecord]] = [{} for _ in range(PARTS)]
         self.count = 0

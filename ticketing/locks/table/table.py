@@ -45,8 +45,6 @@ class Revocation(NamedTuple):
 _NO_KEYS: frozenset[bytes] = frozenset()
 _FOREVER_NS = 1 << 62
 
-__all__ = ["ADMIN_IDS_MAX", "NO_EFFECT", "TOKEN_LIMIT", "LockRecord", "LockTable"]
-
 
 class LockTable:
     """The replicated lock state of one domain, plus this node's expiry order. Only `apply` changes it.
@@ -72,11 +70,6 @@ class LockTable:
         # Interned client names: a few names appear in many records.
         self._names: dict[str, str] = {}
         self._wall_ms = 0  # of the newest grant
-
-    @property
-    def ring(self) -> CancelledOwners:
-        """The previous name of `cancelled`."""
-        return self.cancelled
 
     # --- apply
 
