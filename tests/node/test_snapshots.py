@@ -203,7 +203,7 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     cluster.world.until(lambda: leader.up.peers.is_up(lagging.up.incarnation))
     cluster.world.run(2 * SECOND)
     assert sent_to(leader) == dead.place.name, "three voters live without it"
-    leader.up.settings = msgspec.structs.replace(leader.up.settings, snapshot_bytes_per_s=64 << 20)
+    leader.up.local.settings = msgspec.structs.replace(leader.up.settings, snapshot_bytes_per_s=64 << 20)
     dying.kill()
     cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * SECOND)
     client = cluster.connect(leader)

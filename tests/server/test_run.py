@@ -27,7 +27,6 @@ from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.queries import Reports
-from ticketing.node.node import Node
 from ticketing.node.settings import NodeSpec
 from ticketing.protocol.fields import split_address
 from ticketing.server.faults import Faults, from_our_code
@@ -379,10 +378,10 @@ def test_only_faults_of_our_own_code_end_the_process() -> None:
 
 def test_a_fault_of_a_report_spoils_an_answer_and_not_the_node() -> None:
     with pytest.raises(AttributeError) as reading:
-        Reports(cast("Node", None)).members()
+        Reports.members(None)
     assert not from_our_code(reading.value)
     with pytest.raises(AttributeError) as acting:
-        Operations(cast("Node", None)).transfer(None)
+        Operations.transfer(None, None)
     assert from_our_code(acting.value)
 
 

@@ -78,8 +78,8 @@ class BootstrapDriver:
         """Execute the protocol's pending output. Call this after every input to `protocol`."""
         output = self.protocol.take_output()
         if output.store is not None:
-            self._records.store_initial(output.store, self._stored)
             self._on_recording(output.store)
+            self._records.store_initial(output.store, self._stored)
         for incarnation, message in output.messages:
             self._peers.send(incarnation, PeerKind.FORMING, encode_bootstrap(message))
         if output.alone:
