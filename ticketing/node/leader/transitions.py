@@ -172,7 +172,7 @@ class Leadership:
             now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
         )
         for target in healthy:
-            if self._peers.is_up(target.incarnation) and not self._stops.wants_to_stop(target, now_ns):
+            if self.coordinator is not None and target in self.coordinator.view().successors(now_ns):
                 self._clock_transfer_ns = now_ns + CLOCK_TRANSFER_RETRY_NS
                 refused = self.transfer_to(target, now_ns)
                 message = "This node's clock disagrees with the majority. Transferring leadership."
@@ -183,22 +183,12 @@ class Leadership:
 
     def transfer(self, now_ns: int, name: str | None = None) -> str | None:
         """Transfer leadership to the named node, or to the best successor. Return a reason code on failure."""
-        if self.leader is None:
-            return "not_leader"
-        raft, matches = self.leader.raft, {}
         if self.coordinator is not None:
             view = self.coordinator.view()
-            for voter in view.configuration.voters:
-                progress = raft.progress(voter)
-                if name not in (None, view.name_of(voter)) or progress is None or progress.rolled_back:
-                    continue
-                heard = self._peers.is_up(voter.incarnation) and now_ns - progress.heard_ns <= SECOND
-                if heard and voter not in (*view.leaving, *view.stopping):
-                    matches[voter] = progress.match
-        target = max(matches, key=matches.__getitem__, default=None)
-        if target is None:
-            return "no_other_voter" if name is None else "no_such_voter"
-        return self.transfer_to(target, now_ns)
+            for target in view.successors(now_ns):
+                if name in (None, view.name_of(target)):
+                    return self.transfer_to(target, now_ns)
+        return "no_other_voter" if name is None else "no_such_voter"
 
     def transfer_to(self, target: Member, now_ns: int) -> str | None:
         """Start a transfer to a voter. Return a reason code if Raft refuses."""

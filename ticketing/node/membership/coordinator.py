@@ -79,10 +79,7 @@ class Coordinator:
         peers = {member: self._member_view(member) for member in configuration.members() if member != raft.me}
         for member, peer in peers.items():
             self.approvals.responded(member, peer.answered_ns)
-        leaving = self.approvals.approved(voters)
-        if raft.me not in leaving and self._leader_counts_as_lost(now_ns):
-            leaving = (*leaving, raft.me)
-        return ClusterView(
+        view = ClusterView(
             me=raft.me,
             configuration=configuration,
             configuration_index=raft.configuration_index,
@@ -92,23 +89,15 @@ class Coordinator:
             commit_index=raft.commit_index,
             members=self._state.members,
             peers=peers,
-            leaving=leaving,
+            leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
         )
-
-    def _leader_counts_as_lost(self, now_ns: int) -> bool:
-        """Return whether this leader wants to stop, and either has a successor or is nearly out of time.
-
-        If all voters want to stop, the leader stays and approves one of them, which can lead when it is back.
-        Otherwise no stop would be approved, and all would time out together.
-        """
+        # A stopping leader counts as lost once it has a successor or is nearly out of time. If all voters want to
+        # stop, it stays and approves one, which can lead when it is back. Otherwise all would time out together.
         attempt = self._stops.own
-        if attempt is None or attempt.until_ns - now_ns < REJOIN_NS:
-            return attempt is not None
-        return any(
-            self._peers.is_up(voter.incarnation) and not self._stops.wants_to_stop(voter, now_ns)
-            for voter in self._raft.configuration.voters
-        )
+        if attempt is not None and (attempt.until_ns - now_ns < REJOIN_NS or view.successors(now_ns)):
+            return view._replace(leaving=(*view.leaving, raft.me))
+        return view
 
     def _member_view(self, member: Member) -> MemberView:
         progress = self._raft.progress(member)
@@ -121,6 +110,7 @@ class Coordinator:
             given_up=member in self.given_up,
             progress=self._snapshots.progress(member),
             needs_snapshot=progress.state is Flow.SNAPSHOT,
+            can_lead=self._peers.is_up(member.incarnation) and not progress.rolled_back,
         )
 
     def step(self, now_ns: int) -> Transfer | None:

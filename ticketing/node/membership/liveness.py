@@ -40,6 +40,8 @@ class MemberView(NamedTuple):
     """How its catching up stands, for people; may be empty."""
     needs_snapshot: bool = False
     """It answers heartbeats, but can acknowledge no entry until a snapshot has reached it."""
+    can_lead: bool = True
+    """The leader's outbound link to it is up, and it has not shown a rolled-back log."""
 
 
 class ClusterView(NamedTuple):
@@ -97,6 +99,15 @@ class ClusterView(NamedTuple):
     def not_alive(self, now_ns: int) -> list[Member]:
         """The voters (of the new half, where joint) that are not living."""
         return [voter for voter in self.configuration.voters if not self.alive(voter, now_ns)]
+
+    def successors(self, now_ns: int) -> list[Member]:
+        """Return the voters that can take over leadership and keep it, most up to date first.
+
+        Every transfer uses this rule: for an operator, a shutdown, a replacement or a wrong clock.
+        """
+        others = (voter for voter in self.configuration.voters if voter not in (self.me, *self.stopping))
+        eligible = (voter for voter in others if self.alive(voter, now_ns) and self.peers[voter].can_lead)
+        return sorted(eligible, key=lambda voter: -self.peers[voter].match)
 
     def name_of(self, member: Member) -> str:
         """The name of its place, or its number where no record is known."""

@@ -304,28 +304,17 @@ class Replacement:
     def _transfer(self, why: str, view: ClusterView, now_ns: int) -> Transfer | None:
         if self._transferred_ns is not None and now_ns - self._transferred_ns < TRANSFER_AGAIN_NS:
             return None
-        best = self._next_leader(view, now_ns)
+        best = next(iter(view.successors(now_ns)), None)
         if best is None:
             return None
         self._transferred_ns = now_ns
         return Transfer(best, f"{why}; the lead goes to {view.name_of(best)} first")
 
-    @staticmethod
-    def _next_leader(view: ClusterView, now_ns: int) -> Member | None:
-        """The voter that the lead can go to and stay with."""
-        best: Member | None = None
-        for voter in view.configuration.voters:
-            if voter == view.me or voter in view.stopping or not view.alive(voter, now_ns):
-                continue
-            if best is None or view.peers[voter].match > view.peers[best].match:
-                best = voter
-        return best
-
     def _has_to_lead(self, member: Member, view: ClusterView, now_ns: int) -> bool:
         """Whether it leads and nobody can take that over. Its replacement must then hold up nothing: only a place that
         is filled anew brings somebody who can.
         """
-        return member == view.me and self._next_leader(view, now_ns) is None
+        return member == view.me and not view.successors(now_ns)
 
     # --- reasons
 
@@ -457,7 +446,7 @@ class Replacement:
         configuration = view.configuration
         if view.stable and configuration.learners:
             waits = view.name_of(configuration.learners[0]) == view.name_of(view.me)
-            if waits and self._next_leader(view, now_ns) is None:
+            if waits and not view.successors(now_ns):
                 return None
         return self.busy(view, now_ns)
 

@@ -1,0 +1,37 @@
+"""Every leadership transfer chooses its target by the same rule."""
+
+import pytest
+
+from tests.node.fake_shell import formed
+from tests.node.place_model import Places
+from ticketing.node.peers.framing import PeerKind
+from ticketing.units import MS, SECOND
+
+
+@pytest.mark.parametrize(
+    "flaw", [{"linked": False}, {"can_lead": False}, {"answered_ns": 0}, "leaving", "stopping"]
+)
+def test_most_up_to_date_eligible_voter_comes_first(flaw):
+    places = Places()
+    behind, ahead = places.voter(2), places.voter(3)
+    places.processes[ahead].match += 1
+    view = places.facts()
+    assert view.successors(places.now) == [ahead, behind]
+    if isinstance(flaw, dict):
+        view.peers[ahead] = view.peers[ahead]._replace(**flaw)
+    else:
+        view = view._replace(**{flaw: (ahead,)})
+    assert view.successors(places.now) == [behind]
+
+
+@pytest.mark.parametrize("cause", ["operator", "shutdown", "clock"])
+def test_transfer_skips_a_linked_voter_that_does_not_respond(cause):
+    cluster = formed()
+    leader, (silent, healthy) = cluster.leader, cluster.followers
+    silent.drops = lambda _name, kind, _payload: kind == PeerKind.RAFT
+    cluster.world.run(3 * SECOND)
+    if cause == "clock":
+        leader.wall_offset_ns = 2 * SECOND
+    else:
+        leader.call(leader.up.begin_stop if cause == "shutdown" else lambda: leader.up.transfer(None))
+    cluster.world.until(lambda: cluster.serving() == [healthy], 500 * MS)
