@@ -1,4 +1,4 @@
-"""A folder, a place and the lives of processes in it (spec 9, Identity, Forming, Rejoin, Stopping)."""
+"""Real nodes: the directory lock, rejoining, and bootstrap after a total loss."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from tests.e2e.wire import SessionOverError
 
 
 def record(node: NodeProcess) -> dict[str, Any]:
-    facts: dict[str, Any] = json.loads((node.folder / "state" / "record.json").read_text())
-    return facts
+    content: dict[str, Any] = json.loads((node.folder / "state" / "record.json").read_text())
+    return content
 
 
-async def test_a_second_process_in_a_nodes_folder_is_refused_by_its_lock(cluster: Cluster) -> None:
+async def test_second_process_in_a_directory_is_refused(cluster: Cluster) -> None:
     leader = await cluster.whole()
     before = record(leader)
     second = await asyncio.to_thread(
         run_ticketing, "node", "start", "--config", leader.config, folder=leader.folder
     )
-    assert second.status == 1, second  # a later start may well succeed: it is no matter of the configuration
+    assert second.status == 1, second  # Not a configuration error: a later start may succeed.
     assert str(leader.folder / "state") in second.error
     assert str(leader.pid) in second.error
     assert "Traceback" not in second.error
@@ -38,9 +38,7 @@ async def test_a_second_process_in_a_nodes_folder_is_refused_by_its_lock(cluster
 
 
 @pytest.mark.parametrize("end_it", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "stopped"])
-async def test_a_process_that_starts_where_another_ended_takes_the_place_under_a_new_node_id(
-    cluster: Cluster, end_it: signal.Signals
-) -> None:
+async def test_restarted_process_gets_a_new_node_id(cluster: Cluster, end_it: signal.Signals) -> None:
     leader = await cluster.whole()
     node = cluster.others(leader)[0]
     before = await told_status(node)
@@ -49,7 +47,7 @@ async def test_a_process_that_starts_where_another_ended_takes_the_place_under_a
     assert status == (0 if end_it == signal.SIGTERM else -signal.SIGKILL)
 
     node.start()
-    # Until it is taken in it is nobody.
+    # The new process has no node id until it joins.
     seen = await told_status(node)
     assert seen["node_id"] != before["node_id"]
     await cluster.whole()
@@ -61,7 +59,7 @@ async def test_a_process_that_starts_where_another_ended_takes_the_place_under_a
     assert record(node)["domain"] == record(leader)["domain"]
 
 
-async def test_told_not_to_rejoin_it_refuses_and_says_what_to_do(cluster: Cluster) -> None:
+async def test_no_rejoin_refuses_and_names_the_commands(cluster: Cluster) -> None:
     leader = await cluster.whole()
     node = cluster.others(leader)[0]
     before = record(node)
@@ -76,9 +74,7 @@ async def test_told_not_to_rejoin_it_refuses_and_says_what_to_do(cluster: Cluste
     assert (await told_status(leader))["serving"]
 
 
-async def test_nodes_that_were_all_stopped_do_not_form_by_themselves_and_say_so(
-    cluster: Cluster, open_session: OpenSession
-) -> None:
+async def test_restarted_cluster_does_not_form_by_itself(cluster: Cluster, open_session: OpenSession) -> None:
     leader = await cluster.whole()
     session = await open_session(leader)
     assert (await session.acquire(b"seat", 0, 250)).what == "G"
@@ -99,7 +95,7 @@ async def test_nodes_that_were_all_stopped_do_not_form_by_themselves_and_say_so(
         with pytest.raises(SessionOverError, match="Enot_active"):
             await session.acquire(b"seat", 5, 5)
 
-    async def all_say_so() -> bool:
+    async def all_wait_for_form() -> bool:
         statuses = await asyncio.gather(*(node.status() for node in cluster.nodes))
         return all(
             status is not None
@@ -108,7 +104,7 @@ async def test_nodes_that_were_all_stopped_do_not_form_by_themselves_and_say_so(
             for status in statuses
         )
 
-    await until_told(all_say_so, "status says what to do")
+    await until_told(all_wait_for_form, "status says what to do")
     assert {node.place: record(node) for node in cluster.nodes} == records
 
 
@@ -132,9 +128,7 @@ async def _try_open(open_session: OpenSession, node: NodeProcess) -> Any:
         return None
 
 
-async def test_a_domain_that_was_lost_is_followed_by_one_with_larger_tokens_at_the_operators_word(
-    cluster: Cluster, open_session: OpenSession
-) -> None:
+async def test_form_creates_a_domain_with_higher_tokens(cluster: Cluster, open_session: OpenSession) -> None:
     leader = await cluster.whole()
     session = await open_session(leader)
     held = await session.acquire(b"seat", 0, 250)
@@ -142,9 +136,9 @@ async def test_a_domain_that_was_lost_is_followed_by_one_with_larger_tokens_at_t
     for node in cluster.nodes:
         node.kill()
     cluster.start()
-    lowest = cluster.nodes[0]
-    await told_status(lowest)
-    assert await lowest.ask_admin("POST", "/v1/form", {"first": False}) == {"accepted": True}
+    proposer = cluster.nodes[0]
+    await told_status(proposer)
+    assert await proposer.ask_admin("POST", "/v1/form", {"first": False}) == {"accepted": True}
 
     async def all_members() -> bool:
         statuses = await asyncio.gather(*(node.status() for node in cluster.nodes))
@@ -153,10 +147,10 @@ async def test_a_domain_that_was_lost_is_followed_by_one_with_larger_tokens_at_t
         )
 
     await until_told(all_members, "all are members of the new domain")
-    status = await told_status(lowest)
+    status = await told_status(proposer)
     assert int(status["domain"].partition(".")[0]) >= int(lost["domain"].partition(".")[0]) + (1 << 40)
     assert int(status["locks"]["next_token"]) > held.token
-    # Whoever held a lock in the lost domain may still work: nothing is granted before every lease is over.
+    # The holder of the old 250 s lease may still be working.
     assert 240 < status["serves_in_s"] <= 250
-    session = await open_session(lowest)
+    session = await open_session(proposer)
     assert (await session.acquire(b"seat", 0, 5)).what == "V"

@@ -1,4 +1,4 @@
-"""Standalone: one node without peers, the same client protocol (spec 1, 3, 9)."""
+"""A real standalone node."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import pairwise
 from tests.e2e.conftest import MakeCluster, OpenSession
 
 
-async def test_it_speaks_the_clients_protocol_and_names_itself(
+async def test_serves_the_client_protocol_and_names_itself_leader(
     make_cluster: MakeCluster, open_session: OpenSession
 ) -> None:
     cluster = make_cluster(1)
@@ -31,7 +31,7 @@ async def test_it_speaks_the_clients_protocol_and_names_itself(
     assert (await session.cancel(granted.owner, b"seat")).what == "R"
 
 
-async def test_a_restart_hands_out_larger_tokens_only(
+async def test_fencing_tokens_rise_across_restarts(
     make_cluster: MakeCluster, open_session: OpenSession
 ) -> None:
     cluster = make_cluster(1)

@@ -1,4 +1,4 @@
-"""Nodes that are told to stop: one at a time, never below a majority unasked (spec 9, Stopping)."""
+"""Real nodes stop one at a time, and keep a majority unless they are forced."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.e2e.load import Kept, Load, Sessions
 from tests.e2e.waiting import until_told
 
 
-async def test_all_nodes_restarted_one_by_one_lose_no_answered_grant(cluster: Cluster) -> None:
+async def test_rolling_restart_loses_no_lock(cluster: Cluster) -> None:
     await cluster.whole()
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, workers=4) as load:
         kept = Kept(sessions)
@@ -32,7 +32,7 @@ async def test_all_nodes_restarted_one_by_one_lose_no_answered_grant(cluster: Cl
     assert node_ids.isdisjoint({"1", "2", "3"})
 
 
-async def test_all_nodes_told_to_stop_at_once_and_started_again_lose_no_answered_grant(
+async def test_simultaneous_restart_loses_no_lock(
     cluster: Cluster,
 ) -> None:
     await cluster.whole()
@@ -40,30 +40,30 @@ async def test_all_nodes_told_to_stop_at_once_and_started_again_lose_no_answered
         kept = Kept(sessions)
         await kept.take(3)
 
-        async def start_anew(node: NodeProcess) -> None:
+        async def restart(node: NodeProcess) -> None:
             assert await node.ended(25) == 0
-            assert "leave was given" in node.log_end()
+            assert "stop approved" in node.log_end()
             node.start()
 
         for node in cluster.nodes:
             node.terminate()
-        await asyncio.gather(*map(start_anew, cluster.nodes))
+        await asyncio.gather(*map(restart, cluster.nodes))
         await cluster.whole()
         await kept.still_held()
         await kept.release_all()
 
 
-async def serves_no_more(node: NodeProcess) -> bool:
+async def stopped_serving(node: NodeProcess) -> bool:
     status = await node.status()
     return status is not None and not status["serving"]
 
 
-async def refused_leave(node: NodeProcess) -> bool:
+async def stop_refused(node: NodeProcess) -> bool:
     status = await node.status()
-    return status is not None and "would be left living" in status["membership"]["state"]
+    return status is not None and "would remain" in status["membership"]["state"]
 
 
-async def test_a_node_whose_leave_would_end_the_domain_stays_until_its_wait_is_over(
+async def test_needed_voter_runs_until_the_stop_timeout(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster()
@@ -74,33 +74,33 @@ async def test_a_node_whose_leave_would_end_the_domain_stays_until_its_wait_is_o
         node.config.write_text(settings.replace("# stop_wait_s = 25", f"stop_wait_s = {stop_wait_s}"))
     cluster.start()
     leader = await cluster.whole()
-    dead, asked = cluster.others(leader)
+    dead, stopping = cluster.others(leader)
     async with Sessions(cluster.addresses, cluster.token) as sessions:
         dead.kill()
-        asked.terminate()
-        told = time.monotonic()
-        await until_told(lambda: refused_leave(asked), "its leave is refused")
-        # It was told to stop, and grants go on because it did not.
+        stopping.terminate()
+        signalled_s = time.monotonic()
+        await until_told(lambda: stop_refused(stopping), "the stop is refused")
+        # Grants continue because the node has not stopped.
         async with Load(sessions, workers=2, wait=1) as load:
             await load.more(5)
         load.judge()
-    assert await asked.ended(stop_wait_s + 5) == 0
-    assert time.monotonic() - told >= stop_wait_s
-    assert "may have ended the domain" in asked.log_end()
-    await until_told(lambda: serves_no_more(leader), "the survivor serves no more")
+    assert await stopping.ended(stop_wait_s + 5) == 0
+    assert time.monotonic() - signalled_s >= stop_wait_s
+    assert "ticketing status" in stopping.log_end()
+    await until_told(lambda: stopped_serving(leader), "the survivor stops serving")
 
 
-async def test_a_second_signal_stops_it_at_once(cluster: Cluster) -> None:
+async def test_second_signal_stops_at_once(cluster: Cluster) -> None:
     leader = await cluster.whole()
-    dead, asked = cluster.others(leader)
+    dead, stopping = cluster.others(leader)
     dead.kill()
-    asked.terminate()
-    await until_told(lambda: refused_leave(asked), "its leave is refused")
-    asked.terminate()
-    assert await asked.ended(3) == 0
+    stopping.terminate()
+    await until_told(lambda: stop_refused(stopping), "the stop is refused")
+    stopping.terminate()
+    assert await stopping.ended(3) == 0
 
 
-async def test_of_two_that_are_told_to_stop_the_second_waits_for_the_first_ones_place_to_be_filled(
+async def test_second_voter_waits_for_the_first_to_rejoin(
     cluster: Cluster,
 ) -> None:
     leader = await cluster.whole()
@@ -108,7 +108,7 @@ async def test_of_two_that_are_told_to_stop_the_second_waits_for_the_first_ones_
     first.terminate()
     assert await first.ended() == 0
     second.terminate()
-    await until_told(lambda: refused_leave(second), "its leave is refused")
+    await until_told(lambda: stop_refused(second), "the stop is refused")
     first.start()
     assert await second.ended(20) == 0
     assert (await told_status(leader))["serving"]
@@ -116,8 +116,8 @@ async def test_of_two_that_are_told_to_stop_the_second_waits_for_the_first_ones_
     await cluster.whole()
 
 
-async def test_a_node_that_is_to_be_started_again_says_so_by_its_status(cluster: Cluster) -> None:
-    """`node restart --supervised`: what supervises the node starts it again, and after `node stop` does not."""
+async def test_exit_status_requests_a_restart(cluster: Cluster) -> None:
+    """A supervisor restarts the node after `node restart --supervised`, but not after `node stop`."""
     leader = await cluster.whole()
     for node, body, status in (
         (cluster.others(leader)[0], {"again": True}, 13),

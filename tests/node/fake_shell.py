@@ -1,7 +1,6 @@
-"""A few whole nodes in memory: one virtual clock, links and clients between them, disks, and one fault at a time.
+"""Whole nodes in memory, with one virtual clock, fixed latencies and scripted faults.
 
-Everything takes a fixed time, and nothing is random but what each node draws from its shell, so a test reads as one
-story. What the simulator (`tests/sim`) searches for by chance, these tests state on purpose.
+Tests use this to state a scenario exactly. The simulator in `tests/sim` searches for scenarios at random.
 """
 
 from __future__ import annotations
@@ -28,43 +27,43 @@ LATENCY_NS = 1 * MS
 START_WALL_NS = 1_800_000_000 * SECOND
 """January 2027."""
 KIND_AT = 4
-"""Where a peer frame's kind stands."""
+"""The offset of the kind byte in a peer frame."""
 OWNER = 1 << 63
 
 
 class World:
-    """Time, and what is to happen when."""
+    """Virtual time and its event queue."""
 
     def __init__(self) -> None:
         self.now_ns = 1_000 * SECOND
         self.machines: dict[str, Machine] = {}
-        """By peer address: who listens there."""
+        """The listener at each peer address."""
         self._events: list[tuple[int, int, Callable[[], None]]] = []
         self._count = itertools.count()
 
-    def at(self, when_ns: int, what: Callable[[], None]) -> None:
-        heappush(self._events, (max(when_ns, self.now_ns), next(self._count), what))
+    def at(self, when_ns: int, callback: Callable[[], None]) -> None:
+        heappush(self._events, (max(when_ns, self.now_ns), next(self._count), callback))
 
-    def after(self, wait_ns: int, what: Callable[[], None]) -> None:
-        self.at(self.now_ns + wait_ns, what)
+    def after(self, wait_ns: int, callback: Callable[[], None]) -> None:
+        self.at(self.now_ns + wait_ns, callback)
 
     def run(self, for_ns: int) -> None:
         end_ns = self.now_ns + for_ns
         while self._events and self._events[0][0] <= end_ns:
-            when_ns, _, what = heappop(self._events)
+            when_ns, _, callback = heappop(self._events)
             self.now_ns = when_ns
-            what()
+            callback()
         self.now_ns = end_ns
 
-    def until(self, true: Callable[[], object], within_ns: int = 30 * SECOND) -> None:
-        """Runs on until something is true; fails where it does not come true in time."""
+    def until(self, condition: Callable[[], object], within_ns: int = 30 * SECOND) -> None:
+        """Run until the condition holds. Fail if that takes too long."""
         end_ns = self.now_ns + within_ns
-        while not true():
-            assert self._events, "nothing will happen any more"
-            assert self._events[0][0] <= end_ns, "it did not come true in time"
-            when_ns, _, what = heappop(self._events)
+        while not condition():
+            assert self._events, "no events are left"
+            assert self._events[0][0] <= end_ns, "timed out"
+            when_ns, _, callback = heappop(self._events)
             self.now_ns = when_ns
-            what()
+            callback()
 
 
 class FakeLink(Link):
@@ -81,7 +80,7 @@ class FakeLink(Link):
 
 
 class Machine:
-    """A place with its disk, its kernel and at most one process; `ticketing.node.shell.Shell` for that process."""
+    """A host with a disk and at most one node process, for which it is the `Shell`."""
 
     def __init__(self, world: World, settings: NodeSettings, number: int) -> None:
         self.world = world
@@ -94,12 +93,12 @@ class Machine:
         self.wall_offset_ns = 0
         self.paused = False
         self.cut = False
-        """Nothing leaves this machine and nothing reaches it; its connections stand."""
+        """The machine is partitioned. Its connections stay open."""
         self.drops: Callable[[str, int, bytes], bool] = lambda place, kind, payload: False
-        """Whether a frame that is about to reach this machine (place of its sender, kind, payload) is lost."""
+        """Decides whether to drop an inbound frame, given the sender's name, the kind and the payload."""
         self.stores_after_ns = MS
         self.lines: list[tuple[str, str, dict[str, object]]] = []
-        """Log lines: level, event, facts."""
+        """The level, event and fields of each log line."""
         self.stopped: tuple[int, str] | None = None
         self.links: dict[FakeLink, None] = {}
         self.clients: dict[ClientSession, Client] = {}
@@ -110,10 +109,10 @@ class Machine:
         self._timer = 0
         self.node: InspectedNode | None = None
 
-    # --- its process
+    # --- process control
 
     def start(self) -> InspectedNode:
-        """A new process life, with what the disk says."""
+        """Start a new process from the state on disk."""
         assert self.node is None
         record = msgspec.json.decode(self.disk["record.json"]) if "record.json" in self.disk else None
         floor = msgspec.json.decode(self.disk["floor.json"]) if "floor.json" in self.disk else None
@@ -142,7 +141,7 @@ class Machine:
         return self.node
 
     def kill(self) -> None:
-        """The process is gone; its kernel closes every connection."""
+        """Kill the process and close its connections."""
         self.node = None
         self._inbox.clear()
         self.world.machines.pop(self.place.peer, None)
@@ -156,15 +155,15 @@ class Machine:
         self.paused = True
 
     def resume(self) -> None:
-        """Goes on: what lies in its sockets first, then the time."""
+        """Resume the process. It reads its sockets before it runs its timers."""
         self.paused = False
         self._wake()
         if self.node is not None:
             self._tick(self._timer)
 
-    def call(self, what: Callable[[], object]) -> None:
-        """Has something done in a turn of the process's loop."""
-        self._inbox.append(what)
+    def call(self, callback: Callable[[], object]) -> None:
+        """Run a function inside an iteration of the node."""
+        self._inbox.append(callback)
         if not self._waking and not self.paused:
             self._waking = True
             self.world.at(self.world.now_ns, self._wake)
@@ -174,13 +173,13 @@ class Machine:
         if self.paused or self.node is None:
             return
         inbox, self._inbox = self._inbox, []
-        for what in inbox:
+        for callback in inbox:
             if self.node is not None:
-                what()
+                callback()
         self.end_turn()
 
     def end_turn(self) -> None:
-        """The flush that was asked for, and the one timer."""
+        """Run the requested flush and set the timer."""
         node = self.node
         if node is None:
             return
@@ -300,10 +299,10 @@ class Machine:
         target.call(down)
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
-        life = self.node
+        process = self.node
 
         def written() -> None:
-            if self.node is life:
+            if self.node is process:
                 self.disk[name] = content
                 self.call(done)
 
@@ -323,8 +322,8 @@ class Machine:
         if self.stopped is None:
             self.stopped = (status, reason)
 
-    def log(self, level: str, event: str, **facts: object) -> None:
-        self.lines.append((level, event, facts))
+    def log(self, level: str, event: str, **fields: object) -> None:
+        self.lines.append((level, event, fields))
 
     def logged(self, event: str) -> int:
         return sum(line[1] == event for line in self.lines)
@@ -332,7 +331,7 @@ class Machine:
     # --- clients
 
     def connect(self, source: str = "10.0.0.9") -> Client:
-        """A client connection to this machine."""
+        """Open a client connection without waiting for the handshake."""
         client = Client(self, source)
 
         def open_session() -> None:
@@ -346,7 +345,7 @@ class Machine:
 
 
 class Client:
-    """One client connection: authenticates by itself, keeps every reply."""
+    """A client connection that authenticates and records every reply."""
 
     def __init__(self, machine: Machine, source: str) -> None:
         self.machine = machine
@@ -376,7 +375,6 @@ class Client:
         assert self._decoder.problem is None, self._decoder.detail
 
     def closed_by_server(self) -> None:
-        """The server has closed: so do we."""
         if not self.closed:
             self.close()
 
@@ -389,7 +387,7 @@ class Client:
         machine.call(lambda: machine.up.session_ended(session, by_timeout=by_timeout))
 
     def send(self, data: bytes) -> None:
-        """Bytes for the server; they arrive in one piece."""
+        """Send bytes, which arrive in one piece."""
         session = self.session
         assert session is not None
         machine = self.machine
@@ -400,7 +398,7 @@ class Client:
 
         machine.world.after(LATENCY_NS, arrives)
 
-    # --- what was said
+    # --- replies
 
     def said(self, opcode: int) -> list[Reply]:
         """The replies with this opcode."""
@@ -411,13 +409,13 @@ class Client:
         return "".join(chr(reply[0]) for reply in self.replies)
 
     def token(self) -> int:
-        """The token of the only grant."""
+        """The fencing token of the only grant."""
         (grant,) = self.said(frames.GRANTED) + self.said(frames.GRANTED_WAITED)
         return grant[1]
 
 
 class Cluster:
-    """Places `a`, `b`, `c` (or more) with one permit and configuration."""
+    """Nodes `a`, `b`, `c` and so on, with the same permit and configuration."""
 
     def __init__(
         self,
@@ -461,7 +459,7 @@ class Cluster:
             machine.start()
 
     def serving(self) -> list[Machine]:
-        """Those that think that they lead and serve."""
+        """Return the machines that consider themselves the serving leader."""
         return [
             machine
             for machine in self.machines
@@ -479,7 +477,7 @@ class Cluster:
         return [machine for machine in self.machines if machine is not leader and machine.node is not None]
 
     def settle(self) -> None:
-        """Until one leader serves, the gate is open and everybody knows the leader."""
+        """Run until one leader serves with an open clock gate and all nodes know it."""
 
         def settled() -> bool:
             if len(self.serving()) != 1:
@@ -495,13 +493,13 @@ class Cluster:
         self.world.until(settled)
 
     def connect(self, machine: Machine, source: str = "10.0.0.9") -> Client:
-        """An open session."""
+        """Return an authenticated session."""
         client = machine.connect(source)
         self.world.until(lambda: client.ready)
         return client
 
     def ask(self, client: Client, data: bytes, opcodes: bytes) -> Reply:
-        """Sends and waits for one reply with one of these opcodes."""
+        """Send a request and return the next reply with one of these opcodes."""
         before = len(client.replies)
         client.send(data)
         self.world.until(lambda: any(reply[0] in opcodes for reply in client.replies[before:]))
@@ -509,7 +507,7 @@ class Cluster:
 
 
 def formed(count: int = 3, **options: object) -> Cluster:
-    """A cluster that serves."""
+    """Return a serving cluster."""
     cluster = Cluster(count, **options)  # type: ignore[arg-type]
     cluster.start()
     cluster.settle()

@@ -1,8 +1,7 @@
-"""A few machines that form domains in virtual time: disks, links, clocks, deaths, and what must hold after
-every step.
+"""A model cluster for the bootstrap protocol, with disks, links, clocks and invariant checks.
 
-Raft is stood for by one sentence: a domain has a leader where a process that knows it formed is linked with
-enough others that act in it. Links carry frames in order; cut, they lose what was under way.
+There is no Raft. A domain has a leader if a majority of its processes are linked and one knows that it has formed.
+Links deliver in order, and a cut loses the frames in flight.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ LEASE_MAX_NS = 250 * SECOND
 
 
 class Machine:
-    """A place with its disk, which outlives its processes."""
+    """A node's host and disk, which outlive its processes."""
 
     def __init__(self, name: str, permit: str, made_ms: int) -> None:
         self.name = name
@@ -40,7 +39,7 @@ class Machine:
 
 
 class Process:
-    """One process life: what a node does around `Bootstrap`."""
+    """One process: a `Bootstrap` and its host."""
 
     def __init__(self, cluster: Cluster, machine: Machine, incarnation: int) -> None:
         self.cluster = cluster
@@ -50,7 +49,7 @@ class Process:
         self.to_store: deque[InitialState] = deque()
         self.notes: list[str] = []
         record = machine.record
-        self.forming = Bootstrap(
+        self.bootstrap = Bootstrap(
             NodeSettings(
                 place=machine.name,
                 places=cluster.places,
@@ -66,7 +65,7 @@ class Process:
             cluster.now_ns,
         )
 
-    # --- FormingHost
+    # --- BootstrapHost
 
     def random_bytes(self, count: int) -> bytes:
         return self.cluster.rng.randbytes(count)
@@ -92,7 +91,7 @@ class Process:
     @property
     def acts_in(self) -> str:
         """The domain that this process votes in."""
-        recorded = self.forming.recorded
+        recorded = self.bootstrap.recorded
         if self.joined or recorded is None or self.to_store:
             return self.joined
         return recorded.domain_id
@@ -104,14 +103,14 @@ class Process:
             self.incarnation,
             self.joined,
             self.machine.cluster,
-            self.forming.permit,
+            self.bootstrap.permit,
             "1",
         )
         return LinkPeer(facts=facts, purpose="peer", format=1, shows=Shows())
 
-    def act(self) -> None:
-        """Carries out what the forming wants."""
-        output: BootstrapOutput = self.forming.take_output()
+    def execute(self) -> None:
+        """Execute the protocol's output."""
+        output: BootstrapOutput = self.bootstrap.take_output()
         self.notes += output.notes
         before = self.joined
         if output.store is not None:
@@ -130,13 +129,11 @@ class Process:
         state = self.to_store.popleft()
         self.machine.record = state
         self.machine.history.append(state)
-        self.forming.stored(self.cluster.now_ns)
-        self.act()
+        self.bootstrap.stored(self.cluster.now_ns)
+        self.execute()
 
 
 class Cluster:
-    """All machines, the links between their processes, and the time."""
-
     def __init__(
         self, count: int, rng: Random | None = None, *, permit: str = "permit", age_s: int = 60
     ) -> None:
@@ -149,15 +146,15 @@ class Cluster:
         made_ms = START_WALL_MS + self.now_ns // MS - age_s * 1000
         self.machines = {place.name: Machine(place.name, permit, made_ms) for place in self.places}
         self.links: dict[tuple[str, str], deque[tuple[int, bytes]]] = {}
-        """By (sender, receiver), both ends living and linked: what is under way."""
+        """The frames in flight, by sender and receiver."""
         self.clocks_unknown: set[frozenset[str]] = set()
         self.incarnations = 0
         self.formed: dict[str, InitialState] = {}
         self.formed_ns: dict[str, int] = {}
         self.served_ns: dict[str, int] = {}
         self.first_asked = False
-        self.taken_in: list[str] = []
-        """The domains that took a process in."""
+        self.rejoins: list[str] = []
+        """The domain of each rejoin."""
 
     @property
     def majority(self) -> int:
@@ -171,7 +168,7 @@ class Cluster:
         assert process is not None
         return process
 
-    # --- life and links
+    # --- processes and links
 
     def start(self, *names: str) -> None:
         for name in names or list(self.machines):
@@ -179,7 +176,7 @@ class Cluster:
             assert machine.process is None
             self.incarnations += 1
             machine.process = Process(self, machine, self.incarnations)
-            machine.process.act()
+            machine.process.execute()
 
     def kill(self, name: str) -> None:
         for other in self.machines:
@@ -192,10 +189,10 @@ class Cluster:
             return
         self.links[left, right] = deque()
         self.links[right, left] = deque()
-        near.forming.peer_up(far.peer(), self.now_ns)
-        far.forming.peer_up(near.peer(), self.now_ns)
-        near.act()
-        far.act()
+        near.bootstrap.peer_up(far.peer(), self.now_ns)
+        far.bootstrap.peer_up(near.peer(), self.now_ns)
+        near.execute()
+        far.execute()
 
     def cut(self, left: str, right: str) -> None:
         if self.links.pop((left, right), None) is None:
@@ -204,10 +201,10 @@ class Cluster:
         near, far = self.machines[left].process, self.machines[right].process
         assert near is not None
         assert far is not None
-        near.forming.peer_down(far.peer(), self.now_ns)
-        far.forming.peer_down(near.peer(), self.now_ns)
-        near.act()
-        far.act()
+        near.bootstrap.peer_down(far.peer(), self.now_ns)
+        far.bootstrap.peer_down(near.peer(), self.now_ns)
+        near.execute()
+        far.execute()
 
     def connect_all(self) -> None:
         for left in self.machines:
@@ -215,7 +212,7 @@ class Cluster:
                 self.connect(left, right)
 
     def relink(self, process: Process) -> None:
-        """A process that became somebody else dials anew: what was under way is lost."""
+        """Redial after a change of membership, losing the frames in flight."""
         name = process.machine.name
         linked = [other for other in self.machines if (name, other) in self.links]
         for other in linked:
@@ -237,8 +234,8 @@ class Cluster:
         source, target = self.machines[sender].process, self.machines[receiver].process
         assert source is not None
         assert target is not None
-        target.forming.receive(source.peer(), decode_bootstrap(payload), self.now_ns, target.wall_ms)
-        target.act()
+        target.bootstrap.receive(source.peer(), decode_bootstrap(payload), self.now_ns, target.wall_ms)
+        target.execute()
 
     def busy_links(self) -> list[tuple[str, str]]:
         return [pair for pair, link in self.links.items() if link]
@@ -247,7 +244,7 @@ class Cluster:
         return [process for process in self.processes() if process.to_store]
 
     def settle(self) -> None:
-        """Delivers and stores until nothing is under way. Ends: nothing repeats itself without time passing."""
+        """Deliver and store until idle. This ends, because messages repeat only when time passes."""
         for _ in range(10_000):
             pairs, storing = self.busy_links(), self.storing()
             if not pairs and not storing:
@@ -256,13 +253,13 @@ class Cluster:
                 self.deliver(*pairs[0])
             else:
                 storing[0].finish_store()
-        raise AssertionError("talks without end")
+        raise AssertionError("the messages never stop")
 
     def tick(self, step_ns: int = SECOND // 2) -> None:
         self.now_ns += step_ns
         for process in self.processes():
-            process.forming.tick(self.now_ns, process.wall_ms)
-            process.act()
+            process.bootstrap.tick(self.now_ns, process.wall_ms)
+            process.execute()
         self.check()
 
     def run(self, seconds: float) -> None:
@@ -273,19 +270,17 @@ class Cluster:
             self.check()
 
     def raft_message(self, sender: str, receiver: str) -> None:
-        """A member campaigns or leads: whoever it is linked with hears of its domain."""
+        """Deliver a Raft message, which tells the receiver that the sender's domain exists."""
         source, target = self.machines[sender].process, self.machines[receiver].process
         if source is None or target is None or not source.joined or (sender, receiver) not in self.links:
             return
-        target.forming.domain_heard(source.joined, self.now_ns)
-        target.act()
+        target.bootstrap.domain_heard(source.joined, self.now_ns)
+        target.execute()
 
-    # --- what a domain is worth
+    # --- leadership
 
     def has_leader(self, process: Process) -> bool:
-        """Whether `process` is linked with a majority of its domain, itself counted, one of whom knows it
-        formed.
-        """
+        """Return whether the process is linked to a majority of a formed domain."""
         domain = process.acts_in
         if not domain:
             return False
@@ -302,28 +297,26 @@ class Cluster:
             dict.fromkeys(process.acts_in for process in self.processes() if self.has_leader(process))
         )
 
-    def take_in(self, name: str) -> bool:
-        """A domain's leader gives an asking process its place."""
+    def admit(self, name: str) -> bool:
+        """Let a running domain accept a process that wants to join."""
         process = self.machines[name].process
-        if process is None or not process.forming.should_join:
+        if process is None or not process.bootstrap.should_join:
             return False
         for other in self.processes():
             linked = (name, other.machine.name) in self.links
             if linked and other.joined and other.joined != process.acts_in and self.has_leader(other):
-                self.taken_in.append(other.joined)
+                self.rejoins.append(other.joined)
                 process.joined = other.joined
-                process.forming.rejoined(self.formed[other.joined].first_token, self.now_ns)
-                process.act()
+                process.bootstrap.rejoined(self.formed[other.joined].first_token, self.now_ns)
+                process.execute()
                 self.relink(process)
                 return True
         return False
 
-    # --- what must hold
+    # --- invariants
 
     def check_formed(self, state: InitialState) -> None:
-        """Nobody believes in a domain that one of its places has not on disk, and an id means one first
-        state.
-        """
+        """Check that every node has a formed domain on disk, and that its id has only one initial state."""
         for member in state.members:
             assert state in self.machines[member.place].history, (member, state)
         if state.domain_id not in self.formed:
@@ -334,7 +327,7 @@ class Cluster:
         assert self.formed[state.domain_id] == state
 
     def check(self) -> None:
-        """One domain leads at a time, and a later one grants only when every lease of an earlier one is over."""
+        """Check that one domain leads at a time, and that it grants only after all earlier leases have expired."""
         leading = self.leading_domains()
         assert len(leading) <= 1, leading
         for domain in leading:

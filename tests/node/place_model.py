@@ -1,8 +1,7 @@
-"""A small model of a cluster for the membership machines: configuration entries, processes, links, virtual
-time.
+"""A model cluster for the membership decisions, without Raft.
 
-Raft itself is not here. The newest configuration entry commits at the next tick while both majorities live,
-a joint one is followed by its final one, and a learner's log grows as long as it lives.
+A configuration commits on the next tick if both majorities are alive. A joint configuration is followed by its final
+one, and a live learner catches up after a fixed delay.
 """
 
 from __future__ import annotations
@@ -28,17 +27,17 @@ TICK = 50 * MS
 TIMEOUT = 800 * MS
 
 
-def record(place: int, node_id: int, command_id: str = "") -> MemberRecord:
-    name = f"node-{place}"
+def record(number: int, node_id: int, command_id: str = "") -> MemberRecord:
+    name = f"node-{number}"
     return MemberRecord(
         name, node_id, node_id * 1000, f"{name}:5225", f"{name}:6225", f"{name}:7225", command_id
     )
 
 
-def ask_for(place: int, incarnation: int, command_id: str = "", host: str = "") -> JoinRequest:
-    name = host or f"node-{place}"
+def join_request(number: int, incarnation: int, command_id: str = "", host: str = "") -> JoinRequest:
+    name = host or f"node-{number}"
     return JoinRequest(
-        f"node-{place}",
+        f"node-{number}",
         incarnation,
         f"{name}:5225",
         f"{name}:6225",
@@ -50,7 +49,7 @@ def ask_for(place: int, incarnation: int, command_id: str = "", host: str = "") 
 
 
 class Process:
-    """One process life as the others see it."""
+    """One process as the leader sees it."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -61,48 +60,48 @@ class Process:
         self.match = 0
         self.given_up = False
         self.hangs = False
-        """Its links are up and it says nothing."""
+        """The process is linked but silent."""
         self.applies = True
-        """Whether it applies what it is sent (a new voter may take its time)."""
+        """Whether the process applies the entries that it receives."""
         self.report = AppliedReport()
 
 
-class Places:
-    """Places node-1.. with one voter each, and whoever asks for one of them."""
+class ModelCluster:
+    """Nodes with one voter each, and the processes that ask to join."""
 
     def __init__(self, count: int = 3) -> None:
-        founders = [record(n, n) for n in range(1, count + 1)]
+        voters = [record(n, n) for n in range(1, count + 1)]
         self.now = 10 * S
-        self.names = tuple(r.place for r in founders)
-        self.members = Members(founders)
-        self.configuration = Configuration(tuple(r.member for r in founders))
+        self.names = tuple(r.place for r in voters)
+        self.members = Members(voters)
+        self.configuration = Configuration(tuple(r.member for r in voters))
         self.configuration_index = 1
         self.committed = True
         self.commit_index = 100
-        self.processes = {r.member: Process(r.member) for r in founders}
+        self.processes = {r.member: Process(r.member) for r in voters}
         for process in self.processes.values():
             process.match = 100
             process.heard_ns = self.now
-        self.asking: list[JoinRequest] = []
+        self.joining: list[JoinRequest] = []
         self.log: list[ProposeChange] = []
         self.actions: list[Action] = []
-        self.answers: list[JoinResponse | JoinAccepted] = []
-        self.taken: dict[int, int] = {}
-        self.ended: list[MemberRecord] = []
+        self.responses: list[JoinResponse | JoinAccepted] = []
+        self.accepted: dict[int, int] = {}
+        self.removed: list[MemberRecord] = []
         self.leaving: tuple[Member, ...] = ()
         self.ready = True
         self.refuse_proposals = False
         self.catch_up = 300 * MS
-        """How long a learner lags behind once it was told."""
-        self._told_ns: dict[Member, int] = {}
-        self.leader = founders[0].member
-        self.begin_lead(founders[0].member)
+        """How long a learner lags after it is accepted."""
+        self._accepted_ns: dict[Member, int] = {}
+        self.leader = voters[0].member
+        self.make_leader(voters[0].member)
         for process in self.processes.values():
             process.answered_ns = self.now
 
     # --- the leader
 
-    def begin_lead(self, leader: Member) -> None:
+    def make_leader(self, leader: Member) -> None:
         self.leader = leader
         self.since_ns = self.now
         for process in self.processes.values():
@@ -111,13 +110,13 @@ class Places:
         self.replacement = Replacement("0123456789abcdef", 1 << 40, 500 * MS, self.names, TIMEOUT)
 
     def elect(self) -> bool:
-        """The lead goes to the living voter with the lowest NodeId; False where no majority lives."""
+        """Elect the first other live voter. Return False if there is no majority."""
         if not self.majority():
             return False
         voters = [m for m in self.configuration.voters if self.processes[m].alive and m != self.leader]
         if not voters:
             return False
-        self.begin_lead(voters[0])
+        self.make_leader(voters[0])
         return True
 
     def majority(self) -> bool:
@@ -125,7 +124,7 @@ class Places:
         alive = [sum(self.processes[m].alive for m in half) > len(half) // 2 for half in halves if half]
         return all(alive)
 
-    def facts(self) -> ClusterView:
+    def view(self) -> ClusterView:
         peers = {}
         for member in self.configuration.members():
             if member == self.leader:
@@ -148,17 +147,17 @@ class Places:
     # --- time
 
     def tick(self) -> Action | None:
-        """One tick of the leader; what it did."""
+        """Run one tick and return the leader's action."""
         self.now += TICK
         self.commit_index += 1
         self._commit()
         self._follow()
         if self.now % S == 0:
-            for ask in self.asking:
-                self.ask(ask)
-        action = self.replacement.step(self.facts(), self.now)
+            for request in self.joining:
+                self.request(request)
+        action = self.replacement.step(self.view(), self.now)
         if action is not None:
-            self._carry_out(action)
+            self.execute(action)
         return action
 
     def run(self, seconds: float) -> list[Action]:
@@ -181,7 +180,7 @@ class Places:
         change = ConfigurationChange(self.configuration)
         if self.log and self.log[-1].change.configuration == self.configuration:
             change = self.log[-1].change
-        self.ended += self.members.apply(change)
+        self.removed += self.members.apply(change)
         if self.configuration.joint:
             self._append(leaving_joint(self.configuration))
 
@@ -197,8 +196,8 @@ class Places:
                 continue
             p.heard_ns = p.answered_ns = self.now
             learner = member in self.configuration.learners
-            told = self._told_ns.get(member)
-            if not learner or (told is not None and self.now - told >= self.catch_up):
+            accepted_ns = self._accepted_ns.get(member)
+            if not learner or (accepted_ns is not None and self.now - accepted_ns >= self.catch_up):
                 p.match = self.commit_index
             if not p.applies or not self.committed:
                 continue
@@ -213,22 +212,22 @@ class Places:
             if report is not None:
                 self.replacement.applied(report.node_id, report.applied_index)
 
-    def ask(self, ask: JoinRequest) -> JoinResponse | JoinAccepted:
-        answer = self.replacement.join_requested(ask, self.facts(), self.now)
-        self.answers.append(answer)
-        if isinstance(answer, JoinAccepted):
-            self._tell(answer)
-        return answer
+    def request(self, request: JoinRequest) -> JoinResponse | JoinAccepted:
+        response = self.replacement.join_requested(request, self.view(), self.now)
+        self.responses.append(response)
+        if isinstance(response, JoinAccepted):
+            self._accept(response)
+        return response
 
-    def _tell(self, taken: JoinAccepted) -> None:
-        if taken.incarnation not in [ask.incarnation for ask in self.asking]:
+    def _accept(self, accepted: JoinAccepted) -> None:
+        if accepted.incarnation not in [request.incarnation for request in self.joining]:
             return
-        member = Member(taken.node_id, taken.incarnation)
-        self.taken[taken.incarnation] = taken.node_id
-        self._told_ns.setdefault(member, self.now)
-        self.asking = [ask for ask in self.asking if ask.incarnation != taken.incarnation]
+        member = Member(accepted.node_id, accepted.incarnation)
+        self.accepted[accepted.incarnation] = accepted.node_id
+        self._accepted_ns.setdefault(member, self.now)
+        self.joining = [request for request in self.joining if request.incarnation != accepted.incarnation]
 
-    def _carry_out(self, action: Action) -> None:
+    def execute(self, action: Action) -> None:
         self.actions.append(action)
         match action:
             case ProposeChange():
@@ -241,23 +240,25 @@ class Places:
                     if member not in self.processes:
                         process = self.processes[member] = Process(member)
                         process.heard_ns = self.now
-                        process.alive = member.incarnation in [ask.incarnation for ask in self.asking]
+                        process.alive = member.incarnation in [
+                            request.incarnation for request in self.joining
+                        ]
                 self._append(action.change.configuration)
             case SendAccepted():
-                self._tell(action.message)
+                self._accept(action.message)
             case Transfer():
-                self.begin_lead(action.target)
+                self.make_leader(action.target)
 
     # --- faults
 
-    def kill(self, place: int) -> Member:
-        """The voter of a place dies."""
-        member = self.voter(place)
+    def kill(self, number: int) -> Member:
+        """Kill a node's voter."""
+        member = self.voter(number)
         self.processes[member].alive = False
         return member
 
-    def voter(self, place: int) -> Member:
-        found = self.members.voter_of(f"node-{place}", self.configuration)
+    def voter(self, number: int) -> Member:
+        found = self.members.voter_of(f"node-{number}", self.configuration)
         assert found is not None
         return found.member
 

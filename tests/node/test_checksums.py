@@ -1,4 +1,4 @@
-"""Checksums of whole states at one index, on nodes that go on applying (spec 6, table equality)."""
+"""State checksums at a requested index."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from ticketing.node.state.checksums import REACH_NS, REQUESTS_MAX, StateChecksum
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
-Told = dict[str, StateChecksum | None]
+Results = dict[str, StateChecksum | None]
 
 
-def ask(cluster: Cluster, index: int) -> Told:
-    told: Told = {}
+def request_all(cluster: Cluster, index: int) -> Results:
+    results: Results = {}
 
-    def ask_one(machine: Machine) -> None:
+    def request(machine: Machine) -> None:
         machine.call(
             lambda: machine.up.operations.checksum(
-                index, lambda found: told.__setitem__(machine.place.name, found)
+                index, lambda found: results.__setitem__(machine.place.name, found)
             )
         )
 
     for machine in cluster.machines:
-        ask_one(machine)
-    return told
+        request(machine)
+    return results
 
 
 def state_of(machine: Machine) -> tuple[int, int]:
@@ -35,51 +35,53 @@ def state_of(machine: Machine) -> tuple[int, int]:
 
 
 def grants(cluster: Cluster, count: int) -> None:
-    """So many locks, each an entry of its own."""
+    """Acquire locks with one log entry each."""
     client = cluster.connect(cluster.leader)
     for number in range(count):
         client.send(frames.encode_acquire(0, 60, OWNER | number + 1, b"key-%d" % number))
         cluster.world.run(3 * MS)
 
 
-def test_idle_nodes_tell_of_where_they_stand() -> None:
+def test_idle_nodes_use_their_current_index() -> None:
     cluster = formed()
     grants(cluster, 5)
     cluster.world.run(SECOND)
-    told = ask(cluster, 0)
-    cluster.world.until(lambda: len(told) == 3)
+    results = request_all(cluster, 0)
+    cluster.world.until(lambda: len(results) == 3)
     ((index, checksum),) = {state_of(machine) for machine in cluster.machines}
-    assert set(told.values()) == {StateChecksum(index, checksum, 5)}
+    assert set(results.values()) == {StateChecksum(index, checksum, 5)}
 
 
-def test_nodes_that_go_on_tell_of_the_index_that_was_asked_for() -> None:
+def test_busy_nodes_use_the_requested_index() -> None:
     cluster = formed()
     grants(cluster, 3)
     before = max(state_of(machine)[0] for machine in cluster.machines)
-    told = ask(cluster, before + 5)
+    results = request_all(cluster, before + 5)
     cluster.world.run(2 * MS)
-    assert told == {}
+    assert results == {}
     grants(cluster, 20)
-    cluster.world.until(lambda: len(told) == 3)
-    (found,) = set(told.values())
+    cluster.world.until(lambda: len(results) == 3)
+    (found,) = set(results.values())
     assert found is not None
     assert found.applied_index == before + 5
-    assert all(state_of(machine)[1] != found.checksum for machine in cluster.machines), "they are further now"
+    assert all(state_of(machine)[1] != found.checksum for machine in cluster.machines), (
+        "the nodes have advanced"
+    )
 
 
-def test_an_index_that_does_not_come_is_waited_for_for_a_while_only() -> None:
+def test_request_for_a_distant_index_times_out() -> None:
     cluster = formed()
     index, checksum = state_of(cluster.leader)
-    told = ask(cluster, index + 1000)
+    results = request_all(cluster, index + 1000)
     cluster.world.run(REACH_NS - 100 * MS)
-    assert told == {}
+    assert results == {}
     seen_ns = cluster.world.now_ns
-    assert cluster.leader.up.next_deadline_ns() > seen_ns + MS, "who only waits for an index costs nothing"
+    assert cluster.leader.up.next_deadline_ns() > seen_ns + MS, "waiting must not poll"
     cluster.world.run(SECOND)
-    assert set(told.values()) == {StateChecksum(index, checksum, 0)}
+    assert set(results.values()) == {StateChecksum(index, checksum, 0)}
 
 
-def test_a_state_that_is_another_has_another_checksum() -> None:
+def test_diverged_state_has_a_different_checksum() -> None:
     cluster = formed()
     grants(cluster, 3)
     cluster.world.run(SECOND)
@@ -87,23 +89,23 @@ def test_a_state_that_is_another_has_another_checksum() -> None:
     state = odd.up.state
     assert state is not None
     next(iter(state.table.held.values())).granted_wall_ms += 1
-    told = ask(cluster, 0)
-    cluster.world.until(lambda: len(told) == 3)
-    assert len({found.applied_index for found in told.values() if found is not None}) == 1
-    sums = {place: found.checksum for place, found in told.items() if found is not None}
+    results = request_all(cluster, 0)
+    cluster.world.until(lambda: len(results) == 3)
+    assert len({found.applied_index for found in results.values() if found is not None}) == 1
+    sums = {place: found.checksum for place, found in results.items() if found is not None}
     assert sums.pop(odd.place.name) not in sums.values()
     assert len(set(sums.values())) == 1
 
 
-def test_a_few_at_a_time_and_without_a_state_none() -> None:
+def test_requests_are_bounded_and_fail_without_membership() -> None:
     cluster = formed()
     operations = cluster.leader.up.operations
-    told: list[StateChecksum | None] = []
+    results: list[StateChecksum | None] = []
     for _ in range(REQUESTS_MAX):
-        operations.checksum(1 << 60, told.append)
+        operations.checksum(1 << 60, results.append)
     with pytest.raises(CannotError, check=lambda error: error.code == "busy"):
-        operations.checksum(0, told.append)
+        operations.checksum(0, results.append)
     cluster.leader.up._leave_for(cluster.leader.up.bootstrap.protocol.recorded)
-    assert told == [None] * REQUESTS_MAX
+    assert results == [None] * REQUESTS_MAX
     with pytest.raises(CannotError, check=lambda error: error.code == "no_leader"):
-        operations.checksum(0, told.append)
+        operations.checksum(0, results.append)

@@ -1,4 +1,4 @@
-"""The list of events that all readers share, and what a node says in it."""
+"""The event log, and the events that a node emits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def log() -> EventLog:
     return EventLog(lambda: 7_000_000)
 
 
-def test_a_reader_gets_what_came_after_its_number_oldest_first() -> None:
+def test_reader_gets_later_events_in_order() -> None:
     events = log()
     for place in "abc":
         events.add("member", place=place)
@@ -27,7 +27,7 @@ def test_a_reader_gets_what_came_after_its_number_oldest_first() -> None:
     assert events.read(3, 10) == ([], 0)
 
 
-def test_a_reader_that_falls_behind_is_told_how_much_it_has_missed() -> None:
+def test_slow_reader_learns_how_many_it_lost() -> None:
     events = log()
     for _ in range(EVENTS_MAX + 5):
         events.add("lock")
@@ -36,24 +36,24 @@ def test_a_reader_that_falls_behind_is_told_how_much_it_has_missed() -> None:
     assert read.events[0]["number"] == 6
 
 
-def test_a_number_of_another_process_life_is_known_as_such() -> None:
+def test_position_from_another_process_is_detected() -> None:
     events = log()
     events.add("lock")
     assert events.read(9, 10) == ([], None)
 
 
-def test_listeners_are_told_until_they_leave() -> None:
+def test_listeners_are_notified_until_removed() -> None:
     events = log()
-    told: list[int] = []
+    notified: list[int] = []
 
-    def tell() -> None:
-        told.append(events.newest)
+    def notify() -> None:
+        notified.append(events.newest)
 
-    events.listen(tell)
+    events.listen(notify)
     events.add("gate")
-    events.unlisten(tell)
+    events.unlisten(notify)
     events.add("gate")
-    assert told == [1]
+    assert notified == [1]
 
 
 def formed() -> Cluster:
@@ -68,7 +68,7 @@ def events_of(machine: Machine, kind: str, after: int = 0) -> list[dict[str, Any
     return [event for event in machine.up.events.read(after, EVENTS_MAX).events if event["kind"] == kind]
 
 
-def test_a_new_leader_is_an_event_on_every_node() -> None:
+def test_every_node_reports_a_new_leader() -> None:
     cluster = formed()
     old = cluster.leader
     marks = {machine: machine.up.events.newest for machine in cluster.followers}
@@ -83,7 +83,7 @@ def test_a_new_leader_is_an_event_on_every_node() -> None:
         assert machine.up.event_source.leader_changes == 2
 
 
-def test_a_closed_gate_says_which_node_is_off_and_an_opened_one_that_it_is() -> None:
+def test_gate_events_name_the_wrong_clocks() -> None:
     cluster = formed()
     leader = cluster.leader
     mark = leader.up.events.newest
@@ -101,7 +101,7 @@ def test_a_closed_gate_says_which_node_is_off_and_an_opened_one_that_it_is() -> 
     assert odd.up.clock.steps == 1
 
 
-def test_a_lost_voter_shows_in_the_redundancy_and_its_successor_in_the_stages_of_its_coming() -> None:
+def test_rejoin_emits_redundancy_and_stage_events() -> None:
     cluster = formed()
     leader, lost = cluster.leader, cluster.followers[0]
     mark = leader.up.events.newest
@@ -109,7 +109,7 @@ def test_a_lost_voter_shows_in_the_redundancy_and_its_successor_in_the_stages_of
     cluster.world.run(4 * SECOND)
     lost.start()
     cluster.world.until(lambda: lost.up.raft is not None)
-    lost.pause()  # otherwise it has caught up before anybody looks
+    lost.pause()  # Otherwise it catches up between two polls.
     cluster.world.run(SECOND)
     lost.resume()
     cluster.world.until(
@@ -117,15 +117,15 @@ def test_a_lost_voter_shows_in_the_redundancy_and_its_successor_in_the_stages_of
     )
     cluster.world.run(3 * SECOND)
     member = events_of(leader, "member", mark)
-    figures = [event["redundancy"] for event in member if event["what"] == "redundancy"]
-    assert figures[0] == 0
-    assert figures[-1] == 1
+    values = [event["redundancy"] for event in member if event["what"] == "redundancy"]
+    assert values[0] == 0
+    assert values[-1] == 1
     assert {"voter", "removed", "change"} <= {event["what"] for event in member}
     stages = [event["stage"] for event in member if event["what"] == "change"]
     assert "catching_up" in stages
 
 
-def test_what_comes_in_numbers_is_summed_up_once_a_second() -> None:
+def test_counters_are_summed_every_second() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -137,7 +137,7 @@ def test_what_comes_in_numbers_is_summed_up_once_a_second() -> None:
     assert events_of(leader, "session", mark)[-1]["open"] == 1
 
 
-def test_a_node_that_nothing_happens_to_says_nothing() -> None:
+def test_idle_node_emits_nothing() -> None:
     cluster = formed()
     cluster.world.run(5 * SECOND)
     marks = [machine.up.events.newest for machine in cluster.machines]
@@ -145,7 +145,7 @@ def test_a_node_that_nothing_happens_to_says_nothing() -> None:
     assert [machine.up.events.newest for machine in cluster.machines] == marks
 
 
-def test_refusals_by_a_bound_are_an_overload_with_their_reasons() -> None:
+def test_capacity_refusals_emit_overload() -> None:
     cluster = Cluster(limits=Limits(waiters=1))
     cluster.start()
     cluster.settle()
@@ -158,7 +158,7 @@ def test_refusals_by_a_bound_are_an_overload_with_their_reasons() -> None:
     assert event["counts"] == {"busy_waiters": 3}
 
 
-def test_a_loop_that_stood_still_is_an_overload() -> None:
+def test_stall_emits_overload() -> None:
     cluster = formed()
     machine = cluster.followers[0]
     mark = machine.up.events.newest

@@ -1,4 +1,4 @@
-"""First tokens, permits' age, and the domain of a standalone node."""
+"""First fencing tokens, permit age and standalone domains."""
 
 import pytest
 
@@ -74,15 +74,15 @@ def test_standalone_forms_alone_and_serves_at_once() -> None:
 
 
 @pytest.mark.parametrize("wall_ms", [0, WALL_MS - 86_400_000, WALL_MS])
-def test_standalone_tokens_rise_from_start_to_start_whatever_the_clock_does(wall_ms: int) -> None:
+def test_standalone_tokens_rise_across_restarts_with_any_clock(wall_ms: int) -> None:
     first = standalone(WALL_MS).first_token
     second = standalone(wall_ms, earlier=first).first_token
     assert second > first + 2**20
 
 
-def test_standalone_takes_the_operators_number() -> None:
+def test_standalone_respects_the_token_floor() -> None:
     assert standalone(WALL_MS, floor=2**60).first_token == 2**60
 
 
-def test_a_domain_id_is_random_in_full() -> None:
+def test_domain_id_uses_all_random_bytes() -> None:
     assert new_domain_id(lambda count: bytes(range(count))) == "0001020304050607"

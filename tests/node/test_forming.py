@@ -1,4 +1,4 @@
-"""Each rule of forming, one by one."""
+"""The rules of the bootstrap protocol."""
 
 from collections.abc import Callable
 
@@ -43,16 +43,16 @@ def only(cluster: Cluster) -> InitialState:
 
 def form(cluster: Cluster, *, first: bool = False, first_token: int = 0) -> str | None:
     process = cluster.process(1)
-    reason = process.forming.operator_form(first=first, first_token=first_token, now_ns=cluster.now_ns)
-    process.act()
+    reason = process.bootstrap.operator_form(first=first, first_token=first_token, now_ns=cluster.now_ns)
+    process.execute()
     return reason
 
 
-# --- by a permit
+# --- permits
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_with_permits_all_form_one_domain_that_serves_at_once(count: int) -> None:
+def test_permits_form_one_domain_without_quarantine(count: int) -> None:
     cluster = started(count)
     cluster.run(2)
     state = only(cluster)
@@ -73,10 +73,10 @@ def test_with_permits_all_form_one_domain_that_serves_at_once(count: int) -> Non
     assert state.domain == f"{state.first_token}.{state.domain_id}"
     for process in cluster.processes():
         assert process.machine.record == state
-        assert process.forming.formed
-        assert process.forming.permit == ""
-        assert process.forming.waiting_for == []
-        assert process.forming.state_text == "formed"
+        assert process.bootstrap.formed
+        assert process.bootstrap.permit == ""
+        assert process.bootstrap.waiting_for == []
+        assert process.bootstrap.state_text == "formed"
 
 
 def test_without_permit_nothing_forms() -> None:
@@ -84,9 +84,9 @@ def test_without_permit_nothing_forms() -> None:
     cluster.run(100)
     assert not cluster.formed
     for process in cluster.processes():
-        assert "operator" in process.forming.state_text
-        assert process.forming.should_join
-    assert "node-2: has no valid permit" in cluster.process(1).forming.waiting_for
+        assert "operator" in process.bootstrap.state_text
+        assert process.bootstrap.should_join
+    assert "node-2: has no valid permit" in cluster.process(1).bootstrap.waiting_for
 
 
 def _one_down(cluster: Cluster) -> None:
@@ -145,30 +145,30 @@ def _before_release(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hinder", "told"),
+    ("obstruct", "reason"),
     [
         (_one_down, "node-3: is not connected"),
-        (_one_link_missing, "node-3: is not connected with node-2"),
-        (_another_permit, "node-3: has another permit"),
+        (_one_link_missing, "node-3: is not connected to node-2"),
+        (_another_permit, "node-3: has a different permit"),
         (_no_permit, "node-3: has no valid permit"),
-        (_another_configuration, "node-3: has another configuration"),
-        (_another_delta, "has a Δ of 200 ms, node-1 one of 500 ms"),
-        (_clock_off, "node-3: its clock and that of node-1 are not within Δ"),
-        (_clocks_off_between_others, "are not within Δ"),
+        (_another_configuration, "node-3: has a different configuration"),
+        (_another_delta, "200 ms"),
+        (_clock_off, "node-3: its clock and that of node-1 are too far apart"),
+        (_clocks_off_between_others, "are too far apart"),
         (_clock_unknown, "not yet compared"),
-        (_before_release, "node-1: its clock stands before the release"),
+        (_before_release, "node-1: its clock shows a date"),
     ],
 )
-def test_what_hinders_forming_is_told(hinder: Callable[[Cluster], None], told: str) -> None:
+def test_obstacle_is_reported(obstruct: Callable[[Cluster], None], reason: str) -> None:
     cluster = started()
-    hinder(cluster)
+    obstruct(cluster)
     cluster.run(5)
     assert not cluster.formed
     assert not any(machine.history for machine in cluster.machines.values())
-    assert told in "; ".join(cluster.process(1).forming.waiting_for)
+    assert reason in "; ".join(cluster.process(1).bootstrap.waiting_for)
 
 
-def test_what_hindered_and_is_mended_hinders_no_more() -> None:
+def test_bootstrap_continues_when_obstacles_clear() -> None:
     cluster = started()
     _clock_unknown(cluster)
     _one_link_missing(cluster)
@@ -179,13 +179,13 @@ def test_what_hindered_and_is_mended_hinders_no_more() -> None:
     only(cluster)
 
 
-def test_every_place_tells_what_it_waits_for() -> None:
+def test_acceptor_reports_its_obstacles() -> None:
     cluster = started()
-    assert cluster.process(2).forming.waiting_for != []
-    cluster.process(2).forming.tick(cluster.now_ns, cluster.process(2).wall_ms)
-    assert cluster.process(2).forming.waiting_for == ["node-1: proposes the first state"]
+    assert cluster.process(2).bootstrap.waiting_for != []
+    cluster.process(2).bootstrap.tick(cluster.now_ns, cluster.process(2).wall_ms)
+    assert cluster.process(2).bootstrap.waiting_for == ["node-1: has not proposed a domain yet"]
     cluster.cut("node-2", "node-3")
-    assert cluster.process(2).forming.waiting_for == ["node-3: is not connected with node-2"]
+    assert cluster.process(2).bootstrap.waiting_for == ["node-3: is not connected to node-2"]
 
 
 @pytest.mark.parametrize(
@@ -197,7 +197,7 @@ def test_a_permit_serves_at_once_within_an_hour_of_init(age_s: int, quarantine_s
     assert only(cluster).quarantine_s == quarantine_s
 
 
-def test_one_place_that_finds_the_permit_too_old_is_enough() -> None:
+def test_one_stale_permit_causes_quarantine() -> None:
     cluster = Cluster(3)
     cluster.machines["node-3"].made_ms -= 3_600_000
     cluster.start()
@@ -206,15 +206,15 @@ def test_one_place_that_finds_the_permit_too_old_is_enough() -> None:
     assert only(cluster).quarantine_s == QUARANTINE_S
 
 
-def test_two_processes_of_one_place_form_nothing() -> None:
+def test_two_processes_for_one_node_block_bootstrap() -> None:
     cluster = started()
     stray = cluster.process(3).peer()
     stray = msgspec.structs.replace(stray, facts=msgspec.structs.replace(stray.facts, incarnation=999))
-    cluster.process(1).forming.peer_up(stray, cluster.now_ns)
+    cluster.process(1).bootstrap.peer_up(stray, cluster.now_ns)
     cluster.run(3)
     assert not cluster.formed
-    assert "node-3: more than one process is up" in cluster.process(1).forming.waiting_for
-    cluster.process(1).forming.peer_down(stray, cluster.now_ns)
+    assert "node-3: more than one process is up" in cluster.process(1).bootstrap.waiting_for
+    cluster.process(1).bootstrap.peer_down(stray, cluster.now_ns)
     cluster.run(2)
     only(cluster)
 
@@ -248,7 +248,7 @@ def _up_to_own_record(cluster: Cluster) -> None:
         step(cluster, name, "node-1")
 
 
-def test_the_proposer_asks_nobody_to_write_what_it_has_not_written_itself() -> None:
+def test_proposer_records_first() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     assert cluster.busy_links() == []
@@ -256,7 +256,7 @@ def test_the_proposer_asks_nobody_to_write_what_it_has_not_written_itself() -> N
     assert isinstance(step(cluster, "node-1", "node-2"), Record)
 
 
-def test_a_record_is_answered_once_it_is_on_disk_and_all_answers_form_the_domain() -> None:
+def test_domain_forms_after_all_records_are_on_disk() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -264,16 +264,16 @@ def test_a_record_is_answered_once_it_is_on_disk_and_all_answers_form_the_domain
     assert ("node-2", "node-1") not in cluster.busy_links()
     cluster.process(2).finish_store()
     assert isinstance(step(cluster, "node-2", "node-1"), Recorded)
-    assert not cluster.process(1).forming.formed
-    assert "node-3: has not recorded" in "; ".join(cluster.process(1).forming.waiting_for)
+    assert not cluster.process(1).bootstrap.formed
+    assert "node-3: has not recorded" in "; ".join(cluster.process(1).bootstrap.waiting_for)
     step(cluster, "node-1", "node-3")
     cluster.process(3).finish_store()
     assert isinstance(step(cluster, "node-3", "node-1"), Recorded)
-    assert cluster.process(1).forming.formed
-    assert not cluster.process(2).forming.formed
+    assert cluster.process(1).bootstrap.formed
+    assert not cluster.process(2).bootstrap.formed
 
 
-def test_a_promise_lapses_with_its_link() -> None:
+def test_promise_ends_with_its_link() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -282,13 +282,13 @@ def test_a_promise_lapses_with_its_link() -> None:
     cluster.connect("node-1", "node-2")
     cluster.links["node-1", "node-2"].clear()
     process = cluster.process(2)
-    process.forming.receive(cluster.process(1).peer(), record, cluster.now_ns, process.wall_ms)
-    (answer,) = process.forming.take_output().messages
+    process.bootstrap.receive(cluster.process(1).peer(), record, cluster.now_ns, process.wall_ms)
+    (answer,) = process.bootstrap.take_output().messages
     assert isinstance(answer[1], Decline)
-    assert "lapsed" in answer[1].reason
+    assert "expired" in answer[1].reason
 
 
-def test_a_promise_holds_for_one_life_of_the_proposer() -> None:
+def test_promise_is_for_one_proposer_process() -> None:
     cluster = started()
     cluster.tick()
     step(cluster, "node-1", "node-2")
@@ -317,22 +317,22 @@ def test_a_promise_holds_for_one_life_of_the_proposer() -> None:
         {"members": ()},
     ],
 )
-def test_an_unfit_first_state_is_not_recorded(change: dict[str, object]) -> None:
+def test_invalid_initial_state_is_declined(change: dict[str, object]) -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
     record = decode_bootstrap(cluster.links["node-1", "node-2"].pop()[1])
     assert isinstance(record, Record)
-    unfit = Record(msgspec.structs.replace(record.state, **change))
-    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(unfit)))
+    invalid = Record(msgspec.structs.replace(record.state, **change))
+    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(invalid)))
     step(cluster, "node-1", "node-2")
     assert isinstance(step(cluster, "node-2", "node-1"), Decline)
     assert not cluster.process(2).to_store
-    assert cluster.process(2).forming.recorded is None
+    assert cluster.process(2).bootstrap.recorded is None
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_first_state_of_earlier_lives_is_not_recorded(number: int) -> None:
+def test_initial_state_with_old_incarnations_is_declined(number: int) -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -340,12 +340,12 @@ def test_a_first_state_of_earlier_lives_is_not_recorded(number: int) -> None:
     assert isinstance(record, Record)
     members = list(record.state.members)
     members[number] = members[number]._replace(incarnation=77)
-    unfit = Record(msgspec.structs.replace(record.state, members=tuple(members)))
-    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(unfit)))
+    invalid = Record(msgspec.structs.replace(record.state, members=tuple(members)))
+    cluster.links["node-1", "node-2"].append((0, encode_bootstrap(invalid)))
     step(cluster, "node-1", "node-2")
     answer = step(cluster, "node-2", "node-1")
     assert isinstance(answer, Decline)
-    assert "earlier life" in answer.reason
+    assert "restarted" in answer.reason
 
 
 def test_a_promise_is_for_one_proposal() -> None:
@@ -358,10 +358,10 @@ def test_a_promise_is_for_one_proposal() -> None:
     cluster.links["node-1", "node-2"].append((0, encode_bootstrap(other)))
     step(cluster, "node-1", "node-2")
     assert isinstance(step(cluster, "node-2", "node-1"), Decline)
-    assert cluster.process(2).forming.recorded is None
+    assert cluster.process(2).bootstrap.recorded is None
 
 
-def test_a_record_of_another_life_of_a_place_does_not_count() -> None:
+def test_record_from_another_incarnation_does_not_count() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     proposer = cluster.process(1)
@@ -373,35 +373,35 @@ def test_a_record_of_another_life_of_a_place_does_not_count() -> None:
     step(cluster, "node-2", "node-1")
     proposer.finish_store()
     cluster.settle()
-    assert not proposer.forming.formed
+    assert not proposer.bootstrap.formed
 
 
-def test_others_than_the_lowest_place_are_not_obeyed() -> None:
+def test_only_the_first_node_may_propose() -> None:
     cluster = started()
     process = cluster.process(3)
     proposal = Propose("0" * 16, False, "permit", "digest", 500 * MS)
-    process.forming.receive(cluster.process(2).peer(), proposal, cluster.now_ns, process.wall_ms)
-    assert process.forming.take_output().messages == []
-    lowest = cluster.process(1)
-    lowest.forming.receive(cluster.process(2).peer(), proposal, cluster.now_ns, lowest.wall_ms)
-    sent = lowest.forming.take_output().messages
+    process.bootstrap.receive(cluster.process(2).peer(), proposal, cluster.now_ns, process.wall_ms)
+    assert process.bootstrap.take_output().messages == []
+    proposer = cluster.process(1)
+    proposer.bootstrap.receive(cluster.process(2).peer(), proposal, cluster.now_ns, proposer.wall_ms)
+    sent = proposer.bootstrap.take_output().messages
     assert not any(isinstance(message, Promise | Decline) for _, message in sent)
 
 
-def test_a_process_that_is_not_up_is_not_heard() -> None:
+def test_unlinked_sender_is_ignored() -> None:
     cluster = started()
     process = cluster.process(2)
     stray = cluster.process(1).peer()
     stray = msgspec.structs.replace(stray, facts=msgspec.structs.replace(stray.facts, incarnation=999))
     proposal = Propose("0" * 16, False, "permit", "digest", 500 * MS)
-    process.forming.receive(stray, proposal, cluster.now_ns, process.wall_ms)
-    assert process.forming.take_output().messages == []
+    process.bootstrap.receive(stray, proposal, cluster.now_ns, process.wall_ms)
+    assert process.bootstrap.take_output().messages == []
 
 
-# --- broken in the middle
+# --- interruptions
 
 
-def test_links_that_break_while_recording_delay_and_do_not_prevent() -> None:
+def test_broken_link_only_delays_recording() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -414,7 +414,7 @@ def test_links_that_break_while_recording_delay_and_do_not_prevent() -> None:
     assert all(process.joined == state.domain_id for process in cluster.processes())
 
 
-def test_a_place_that_dies_after_its_answer_does_not_prevent() -> None:
+def test_crash_after_recording_does_not_block_the_domain() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -428,10 +428,10 @@ def test_a_place_that_dies_after_its_answer_does_not_prevent() -> None:
     cluster.run(2)
     state = only(cluster)
     assert cluster.process(1).joined == cluster.process(3).joined == state.domain_id
-    assert cluster.process(2).forming.should_join
+    assert cluster.process(2).bootstrap.should_join
 
 
-def test_a_place_that_starts_anew_before_it_recorded_ends_the_proposal() -> None:
+def test_restart_before_recording_fails_the_proposal() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -443,7 +443,7 @@ def test_a_place_that_starts_anew_before_it_recorded_ends_the_proposal() -> None
     assert "cannot be completed: node-2" in "; ".join(cluster.process(1).notes)
 
 
-def test_a_proposer_that_dies_between_the_rounds_leaves_the_permits() -> None:
+def test_proposer_crash_before_recording_keeps_the_permits() -> None:
     cluster = started()
     cluster.tick()
     for name in ("node-2", "node-3"):
@@ -455,7 +455,7 @@ def test_a_proposer_that_dies_between_the_rounds_leaves_the_permits() -> None:
     only(cluster)
 
 
-def test_a_proposer_that_dies_while_recording_has_used_its_permit() -> None:
+def test_proposer_crash_after_recording_uses_its_permit() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -464,14 +464,14 @@ def test_a_proposer_that_dies_while_recording_has_used_its_permit() -> None:
     cluster.connect_all()
     cluster.run(20)
     assert not cluster.formed
-    assert cluster.process(1).forming.permit == ""
-    assert "node-1: has no valid permit" in cluster.process(2).forming.waiting_for
+    assert cluster.process(1).bootstrap.permit == ""
+    assert "node-1: has no valid permit" in cluster.process(2).bootstrap.waiting_for
     assert form(cluster) is None
     cluster.run(2)
     assert only(cluster).quarantine_s == QUARANTINE_S
 
 
-def test_who_missed_formed_asks_again_and_is_told() -> None:
+def test_lost_formed_message_is_repeated() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -480,15 +480,15 @@ def test_who_missed_formed_asks_again_and_is_told() -> None:
         cluster.process(number).finish_store()
     step(cluster, "node-2", "node-1")
     step(cluster, "node-3", "node-1")
-    assert cluster.process(1).forming.formed
+    assert cluster.process(1).bootstrap.formed
     for link in cluster.links.values():
         link.clear()
     cluster.run(1)
-    assert cluster.process(2).forming.formed
-    assert cluster.process(3).forming.formed
+    assert cluster.process(2).bootstrap.formed
+    assert cluster.process(3).bootstrap.formed
 
 
-def test_a_raft_message_of_the_domain_shows_that_it_formed() -> None:
+def test_raft_message_proves_that_the_domain_formed() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -500,22 +500,22 @@ def test_a_raft_message_of_the_domain_shows_that_it_formed() -> None:
     for link in cluster.links.values():
         link.clear()
     process = cluster.process(2)
-    process.forming.domain_heard("f" * 16, cluster.now_ns)
-    assert not process.forming.formed
+    process.bootstrap.domain_heard("f" * 16, cluster.now_ns)
+    assert not process.bootstrap.formed
     cluster.raft_message("node-1", "node-2")
-    assert process.forming.formed
+    assert process.bootstrap.formed
 
 
-def test_a_raft_message_shows_nothing_to_whom_has_not_recorded_that_domain() -> None:
+def test_raft_message_of_an_unrecorded_domain_is_ignored() -> None:
     cluster = started()
-    cluster.process(2).forming.domain_heard("f" * 16, cluster.now_ns)
-    assert not cluster.process(2).forming.formed
+    cluster.process(2).bootstrap.domain_heard("f" * 16, cluster.now_ns)
+    assert not cluster.process(2).bootstrap.formed
 
 
-# --- after a domain
+# --- successor domains
 
 
-def test_processes_that_all_start_anew_wait_for_the_operator() -> None:
+def test_restarted_cluster_waits_for_the_operator() -> None:
     cluster = formed()
     for name in cluster.machines:
         cluster.kill(name)
@@ -523,10 +523,10 @@ def test_processes_that_all_start_anew_wait_for_the_operator() -> None:
     cluster.connect_all()
     cluster.run(60)
     assert len(cluster.formed) == 1
-    assert all(process.forming.should_join for process in cluster.processes())
+    assert all(process.bootstrap.should_join for process in cluster.processes())
 
 
-def test_forms_first_token_rises_above_every_recorded_one() -> None:
+def test_first_token_exceeds_every_recorded_one() -> None:
     cluster = formed()
     before = only(cluster)
     for name in cluster.machines:
@@ -546,7 +546,7 @@ def test_forms_first_token_rises_above_every_recorded_one() -> None:
     assert after.permit == ""
 
 
-def test_the_operators_first_token_counts_if_it_is_the_greatest() -> None:
+def test_high_token_floor_is_used() -> None:
     cluster = started(permit="")
     cluster.run(1)
     assert form(cluster, first_token=2**60) is None
@@ -554,7 +554,7 @@ def test_the_operators_first_token_counts_if_it_is_the_greatest() -> None:
     assert only(cluster).first_token == 2**60
 
 
-def test_a_smaller_number_of_the_operator_lowers_nothing() -> None:
+def test_low_token_floor_is_ignored() -> None:
     cluster = started(permit="")
     cluster.run(1)
     assert form(cluster, first_token=5) is None
@@ -583,8 +583,8 @@ def test_a_domain_that_would_leave_no_tokens_is_not_formed() -> None:
 
 
 @pytest.mark.parametrize(("first", "quarantine_s"), [(False, QUARANTINE_S), (True, 0)])
-def test_only_the_operators_first_skips_the_quarantine(first: bool, quarantine_s: int) -> None:
-    # No record anywhere: that alone skips nothing.
+def test_only_form_first_skips_the_quarantine(first: bool, quarantine_s: int) -> None:
+    # Missing records alone do not skip the quarantine.
     cluster = started(permit="")
     cluster.run(1)
     form(cluster, first=first)
@@ -592,7 +592,7 @@ def test_only_the_operators_first_skips_the_quarantine(first: bool, quarantine_s
     assert only(cluster).quarantine_s == quarantine_s
 
 
-def test_a_form_makes_a_fresh_permit_beside_it_worthless() -> None:
+def test_form_voids_an_unused_permit() -> None:
     cluster = Cluster(3)
     cluster.machines["node-3"].permit = ""
     cluster.start()
@@ -610,19 +610,19 @@ def test_a_form_makes_a_fresh_permit_beside_it_worthless() -> None:
     assert len(cluster.formed) == 1
 
 
-def test_form_is_for_the_lowest_place() -> None:
+def test_only_the_first_node_accepts_form() -> None:
     cluster = started(permit="")
     process = cluster.process(2)
-    answer = process.forming.operator_form(first=False, first_token=0, now_ns=cluster.now_ns)
+    answer = process.bootstrap.operator_form(first=False, first_token=0, now_ns=cluster.now_ns)
     assert "node-1" in (answer or "")
 
 
-def test_form_under_a_living_leader_is_refused() -> None:
+def test_form_is_refused_under_a_live_leader() -> None:
     cluster = formed()
-    assert "living leader" in (form(cluster) or "")
+    assert "live leader" in (form(cluster) or "")
 
 
-def test_a_place_under_a_living_leader_does_not_take_part() -> None:
+def test_node_with_a_live_leader_declines() -> None:
     cluster = formed()
     cluster.kill("node-1")
     cluster.start("node-1")
@@ -630,10 +630,10 @@ def test_a_place_under_a_living_leader_does_not_take_part() -> None:
     assert form(cluster) is None
     cluster.run(LEADERLESS_NS // SECOND + 5)
     assert len(cluster.formed) == 1
-    assert "node-2: has a living leader" in "; ".join(cluster.process(1).forming.waiting_for)
+    assert "node-2: has a live leader" in "; ".join(cluster.process(1).bootstrap.waiting_for)
 
 
-def test_survivors_drop_their_membership_once_they_had_no_leader_for_30_s() -> None:
+def test_survivor_takes_part_after_30_s_without_a_leader() -> None:
     cluster = formed()
     old = only(cluster).domain_id
     for name in ("node-1", "node-2"):
@@ -650,7 +650,7 @@ def test_survivors_drop_their_membership_once_they_had_no_leader_for_30_s() -> N
     assert all(process.joined == new for process in cluster.processes())
 
 
-def test_a_domain_without_leader_says_so_after_30_s() -> None:
+def test_missing_leader_is_logged_after_30_s() -> None:
     cluster = formed()
     for name in ("node-1", "node-2"):
         cluster.kill(name)
@@ -658,10 +658,10 @@ def test_a_domain_without_leader_says_so_after_30_s() -> None:
     assert not any("no leader" in note for note in cluster.process(3).notes)
     cluster.run(8)
     assert sum("no leader for 30 s" in note for note in cluster.process(3).notes) == 1
-    assert "ticketing form" in cluster.process(3).forming.state_text
+    assert "ticketing form" in cluster.process(3).bootstrap.state_text
 
 
-def test_a_half_formed_domain_says_so_and_form_starts_over() -> None:
+def test_form_replaces_a_half_formed_domain() -> None:
     cluster = started()
     _up_to_own_record(cluster)
     cluster.process(1).finish_store()
@@ -672,7 +672,7 @@ def test_a_half_formed_domain_says_so_and_form_starts_over() -> None:
     cluster.connect_all()
     cluster.run(32)
     for number in (1, 2):
-        assert "recorded domain" in cluster.process(number).forming.state_text
+        assert "recorded domain" in cluster.process(number).bootstrap.state_text
     assert form(cluster) is None
     cluster.run(2)
     state = only(cluster)
@@ -681,7 +681,7 @@ def test_a_half_formed_domain_says_so_and_form_starts_over() -> None:
     assert state.first_token == half.first_token + 2**40
 
 
-def test_a_pause_of_the_process_is_no_time_without_leader() -> None:
+def test_stall_does_not_count_as_leaderless_time() -> None:
     cluster = formed()
     for name in ("node-1", "node-2"):
         cluster.kill(name)
@@ -689,21 +689,21 @@ def test_a_pause_of_the_process_is_no_time_without_leader() -> None:
     assert not any("no leader" in note for note in cluster.process(3).notes)
 
 
-def test_an_ask_that_cannot_be_followed_lapses() -> None:
+def test_blocked_form_request_expires() -> None:
     cluster = started(permit="")
     cluster.cut("node-1", "node-3")
     cluster.run(1)
     assert form(cluster) is None
-    assert "operator" in cluster.process(1).forming.state_text
+    assert "operator" in cluster.process(1).bootstrap.state_text
     cluster.run(REQUEST_NS // SECOND + 2)
-    assert "lapsed" in "; ".join(cluster.process(1).notes)
+    assert "expired" in "; ".join(cluster.process(1).notes)
     assert "node-3: is not connected" in "; ".join(cluster.process(1).notes)
     cluster.connect_all()
     cluster.run(5)
     assert not cluster.formed
 
 
-def test_an_operators_half_formed_domain_is_not_completed_when_the_word_is_too_old() -> None:
+def test_expired_request_does_not_complete_a_half_formed_domain() -> None:
     cluster = started(permit="")
     cluster.run(1)
     form(cluster)
@@ -716,26 +716,26 @@ def test_an_operators_half_formed_domain_is_not_completed_when_the_word_is_too_o
     cluster.connect_all()
     cluster.run(5)
     assert not cluster.formed
-    assert "given up" in "; ".join(cluster.process(1).notes)
+    assert "abandoned" in "; ".join(cluster.process(1).notes)
 
 
-# --- who asks for its place
+# --- joining instead
 
 
-def test_a_folder_that_lost_its_record_asks_the_domain_that_used_its_permit() -> None:
+def test_node_that_lost_its_record_joins_the_running_domain() -> None:
     cluster = formed()
     cluster.kill("node-3")
     cluster.machines["node-3"].record = None
     cluster.start("node-3")
-    assert not cluster.process(3).forming.should_join
+    assert not cluster.process(3).bootstrap.should_join
     cluster.connect_all()
-    assert cluster.process(3).forming.should_join
-    assert cluster.take_in("node-3")
-    assert not cluster.process(3).forming.should_join
+    assert cluster.process(3).bootstrap.should_join
+    assert cluster.admit("node-3")
+    assert not cluster.process(3).bootstrap.should_join
 
 
-def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None:
-    # An operator's `form` reached one place when the old domain's leader came back.
+def test_half_formed_process_joins_the_surviving_domain() -> None:
+    # The old domain's leader returns after one node has recorded the new domain.
     cluster = started(permit="")
     cluster.run(1)
     form(cluster)
@@ -743,7 +743,7 @@ def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None
         step(cluster, "node-1", name)
         step(cluster, name, "node-1")
     cluster.process(1).finish_store()
-    assert not cluster.process(1).forming.should_join
+    assert not cluster.process(1).bootstrap.should_join
     cluster.process(2).joined = cluster.process(3).joined = "a" * 16
     cluster.relink(cluster.process(2))
     cluster.relink(cluster.process(3))
@@ -751,17 +751,17 @@ def test_a_half_formed_process_is_taken_in_by_the_domain_that_lived_on() -> None
         link.clear()
     for _ in range(62):
         cluster.now_ns += SECOND // 2
-        cluster.process(1).forming.tick(cluster.now_ns, cluster.process(1).wall_ms)
-    assert cluster.process(1).forming.should_join
-    cluster.process(1).forming.rejoined(1, cluster.now_ns)
-    assert cluster.process(1).forming.recorded is None
-    assert cluster.process(1).forming.permit == ""
+        cluster.process(1).bootstrap.tick(cluster.now_ns, cluster.process(1).wall_ms)
+    assert cluster.process(1).bootstrap.should_join
+    cluster.process(1).bootstrap.rejoined(1, cluster.now_ns)
+    assert cluster.process(1).bootstrap.recorded is None
+    assert cluster.process(1).bootstrap.permit == ""
 
 
 # --- on the wire and on disk
 
 
-def test_messages_travel() -> None:
+def test_messages_round_trip() -> None:
     state = only(formed())
     for message in (
         Propose("a" * 16, True, "p", "c", 1),
@@ -774,12 +774,12 @@ def test_messages_travel() -> None:
         assert decode_bootstrap(encode_bootstrap(message)) == message
 
 
-def test_a_first_state_is_kept_as_json_exactly() -> None:
+def test_initial_state_round_trips_as_json() -> None:
     state = only(formed())
     assert msgspec.json.decode(msgspec.json.encode(state), type=InitialState) == state
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc0", b"\x92\x01\xa1x", b"\x92\x63\xa1x"])
-def test_what_is_no_message_is_refused(payload: bytes) -> None:
+def test_malformed_message_is_refused(payload: bytes) -> None:
     with pytest.raises(msgspec.DecodeError):
         decode_bootstrap(payload)

@@ -1,8 +1,7 @@
-"""Seeded disorder: links drop, processes die and start anew at every step, disks are slow, clocks drift
-apart.
+"""Bootstrap under random crashes, broken links, slow disks and clock drift.
 
-After every step the cluster checks what must hold (`Cluster.check`, `check_formed`); at the end everything is
-mended and a domain with everybody in it is demanded.
+The model checks its invariants after every step. At the end all faults are healed, and every node must be in one
+domain.
 """
 
 from collections.abc import Callable
@@ -27,8 +26,8 @@ def store(cluster: Cluster, rng: Random) -> None:
 
 
 def kill(cluster: Cluster, rng: Random) -> None:
-    if living := cluster.processes():
-        cluster.kill(rng.choice(living).machine.name)
+    if running := cluster.processes():
+        cluster.kill(rng.choice(running).machine.name)
 
 
 def start(cluster: Cluster, rng: Random) -> None:
@@ -50,8 +49,8 @@ def wait_long(cluster: Cluster, rng: Random) -> None:
         cluster.tick()
 
 
-def calm_form(cluster: Cluster, rng: Random) -> None:
-    mend(cluster)
+def heal_and_form(cluster: Cluster, rng: Random) -> None:
+    heal(cluster)
     form(cluster)
     wait_long(cluster, rng)
 
@@ -68,12 +67,12 @@ EVENTS: dict[Event, int] = {
     lambda cluster, rng: cluster.connect_all(): 5,
     lambda cluster, rng: cluster.cut(*any_two(cluster, rng)): 5,
     lambda cluster, rng: cluster.raft_message(*any_two(cluster, rng)): 3,
-    lambda cluster, rng: cluster.take_in(any_two(cluster, rng)[0]): 4,
+    lambda cluster, rng: cluster.admit(any_two(cluster, rng)[0]): 4,
 }
 OPERATOR_EVENTS: dict[Event, int] = {
     **EVENTS,
     wait_long: 4,
-    calm_form: 2,
+    heal_and_form: 2,
     lambda cluster, rng: form(cluster): 5,
     lambda cluster, rng: cluster.tick(260 * SECOND): 1,
 }
@@ -86,13 +85,13 @@ def disturb(cluster: Cluster, rng: Random, events: dict[Event, int]) -> None:
 
 
 def form(cluster: Cluster) -> None:
-    lowest = next(iter(cluster.machines.values())).process
-    if lowest is not None:
-        lowest.forming.operator_form(first=False, first_token=0, now_ns=cluster.now_ns)
-        lowest.act()
+    proposer = next(iter(cluster.machines.values())).process
+    if proposer is not None:
+        proposer.bootstrap.operator_form(first=False, first_token=0, now_ns=cluster.now_ns)
+        proposer.execute()
 
 
-def mend(cluster: Cluster) -> None:
+def heal(cluster: Cluster) -> None:
     for name, machine in cluster.machines.items():
         machine.wall_offset_ms = 0
         if machine.process is None:
@@ -103,13 +102,13 @@ def mend(cluster: Cluster) -> None:
 
 
 def recover(cluster: Cluster) -> None:
-    """What an operator does, and what rejoining does."""
+    """Run `form` and rejoins until the cluster is whole."""
     for _ in range(4):
         if not cluster.leading_domains():
             form(cluster)
         cluster.run(33)
         for name in cluster.machines:
-            cluster.take_in(name)
+            cluster.admit(name)
         for left in cluster.machines:
             for right in cluster.machines:
                 cluster.raft_message(left, right)
@@ -125,10 +124,10 @@ def test_permits_form_one_domain_at_most(count: int, seed: int) -> None:
     for _ in range(rng.randrange(20, 150)):
         disturb(cluster, rng, EVENTS)
         assert len(cluster.formed) <= 1
-    mend(cluster)
+    heal(cluster)
     assert len(cluster.formed) <= 1
     if not any(machine.history for machine in cluster.machines.values()):
-        raise AssertionError("all is well and nothing was begun")
+        raise AssertionError("a healthy cluster did not start bootstrap")
     recover(cluster)
     (domain,) = {process.joined for process in cluster.processes()}
     assert domain in cluster.formed
@@ -136,21 +135,21 @@ def test_permits_form_one_domain_at_most(count: int, seed: int) -> None:
 
 @pytest.mark.parametrize("count", [3, 5])
 @pytest.mark.parametrize("seed", range(50))
-def test_operators_forms_follow_one_another(count: int, seed: int) -> None:
+def test_operator_domains_never_overlap(count: int, seed: int) -> None:
     rng = Random(f"operator {count} {seed}")
     cluster = Cluster(count, rng, permit=rng.choice(("permit", "")), age_s=rng.choice((60, 4000)))
     cluster.start()
     for _ in range(rng.randrange(50, 300)):
         disturb(cluster, rng, OPERATOR_EVENTS)
-    mend(cluster)
+    heal(cluster)
     recover(cluster)
     (domain,) = {process.joined for process in cluster.processes()}
     assert domain in cluster.formed
 
 
-def test_the_disorder_reaches_what_it_is_about() -> None:
-    """Marks: over the seeds there are half-formed domains, chains of several, and places taken in."""
-    half = chains = served = taken_in = 0
+def test_seeds_cover_the_interesting_cases() -> None:
+    """The seeds must produce half-formed domains, successive domains and rejoins."""
+    half = chains = served = rejoins = 0
     for seed in range(60):
         rng = Random(f"operator 3 {seed}")
         cluster = Cluster(3, rng, permit=rng.choice(("permit", "")), age_s=rng.choice((60, 4000)))
@@ -162,8 +161,8 @@ def test_the_disorder_reaches_what_it_is_about() -> None:
         half += any(domain not in cluster.formed for domain in recorded)
         chains += len(cluster.formed) > 1
         served += len(cluster.served_ns) > 1
-        taken_in += len(cluster.taken_in) > 0
+        rejoins += len(cluster.rejoins) > 0
     assert half > 5
     assert chains > 5
     assert served > 1
-    assert taken_in > 5
+    assert rejoins > 5

@@ -1,4 +1,4 @@
-"""Processes that stop, start again, are replaced, and are told so (spec 9)."""
+"""Stop, restart and replace whole nodes."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ def voter(machine: Machine) -> bool:
     return raft is not None and raft.configuration.is_voter(raft.me) and not raft.configuration.joint
 
 
-def ended(machine: Machine) -> bool:
+def exited(machine: Machine) -> bool:
     return machine.node is None
 
 
-def status(machine: Machine) -> int:
+def exit_status(machine: Machine) -> int:
     assert machine.stopped is not None
     return machine.stopped[0]
 
 
-def why(machine: Machine) -> str:
+def exit_reason(machine: Machine) -> str:
     assert machine.stopped is not None
     return machine.stopped[1]
 
 
-def stopping(cluster: Cluster, *machines: Machine) -> None:
+def send_sigterm(cluster: Cluster, *machines: Machine) -> None:
     for machine in machines:
         machine.call(machine.up.begin_stop)
     cluster.world.run(0)
@@ -47,8 +47,8 @@ def stopping(cluster: Cluster, *machines: Machine) -> None:
 # --- stopping
 
 
-def test_an_answer_that_lay_unread_while_the_leader_stood_still_is_no_sign_of_life() -> None:
-    """Its sender has died since: with leave for the other follower the leader would be alone."""
+def test_response_buffered_during_a_stall_does_not_prove_liveness() -> None:
+    """The responder has failed since, so approving the other follower would leave the leader alone."""
     cluster = formed()
     leader, (leaving, dying) = cluster.leader, cluster.followers
     client = cluster.connect(leader)
@@ -56,16 +56,16 @@ def test_an_answer_that_lay_unread_while_the_leader_stood_still_is_no_sign_of_li
     cluster.world.run(MS + MS // 2)
     leader.pause()
     cluster.world.run(3 * MS)
-    dying.cut = True  # its machine loses power: connections stand
-    stopping(cluster, leaving)
+    dying.cut = True  # Power loss: the connections stay open.
+    send_sigterm(cluster, leaving)
     cluster.world.run(1_500 * MS)
     leader.resume()
     cluster.world.run(5 * SECOND)
-    assert not ended(leaving)
+    assert not exited(leaving)
     assert not leader.logged(f"leave to stop given to {leaving.place.name}")
 
 
-def test_a_leader_that_stops_gives_its_lead_away_asks_for_leave_and_ends_with_status_0() -> None:
+def test_stopping_leader_transfers_gets_approval_and_exits_0() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -73,57 +73,57 @@ def test_a_leader_that_stops_gives_its_lead_away_asks_for_leave_and_ends_with_st
     cluster.ask(holder, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")
     client.send(frames.encode_q(99, 5, OWNER + 2, b"k"))
     cluster.world.run(5 * MS)
-    stopping(cluster, leader)
+    send_sigterm(cluster, leader)
     cluster.world.until(lambda: leader.node is None, 5 * SECOND)
     cluster.world.run(5 * MS)
-    assert status(leader) == 0
-    assert "leave was given" in why(leader)
+    assert exit_status(leader) == 0
+    assert "stop approved" in exit_reason(leader)
     assert client.word()[0] == "V"
     assert client.word()[-1] == "E"
     assert cluster.serving() != []
 
 
-def test_a_node_that_stops_accepts_no_new_session() -> None:
+def test_stopping_node_accepts_no_session() -> None:
     cluster = formed()
     follower = cluster.followers[0]
     halfway = follower.connect()
     cluster.world.run(0)
-    stopping(cluster, follower)
+    send_sigterm(cluster, follower)
     late = follower.connect()
     cluster.world.run(20 * MS)
     assert late.handshake.outcome == "shutting_down"
     assert halfway.handshake.outcome == "shutting_down"
 
 
-def test_two_voters_that_stop_at_once_do_not_hand_the_lead_to_each_other() -> None:
+def test_stopping_voters_do_not_pass_leadership_to_each_other() -> None:
     cluster = formed()
     leader, (other, stays) = cluster.leader, cluster.followers
-    stopping(cluster, leader, other)
+    send_sigterm(cluster, leader, other)
     cluster.world.run(5 * SECOND)
     assert cluster.serving() == [stays]
     left = [machine for machine in (leader, other) if machine.node is None]
-    assert len(left) == 1  # the second one waits until the place of the first is filled
+    assert len(left) == 1  # The second waits until the first has rejoined.
     left[0].start()
     cluster.world.until(lambda: voter(left[0]), 20 * SECOND)
     second = other if left[0] is leader else leader
     cluster.world.until(lambda: second.node is None, 10 * SECOND)
-    assert "leave was given" in why(second)
+    assert "stop approved" in exit_reason(second)
 
 
 @pytest.mark.parametrize("apart_ns", [0, 300 * MS])
-def test_all_voters_that_are_told_to_start_anew_at_once_go_one_after_the_other(apart_ns: int) -> None:
-    """Whoever leads finds nobody to give the lead to: it lets another one go first."""
+def test_simultaneous_restarts_are_serialized(apart_ns: int) -> None:
+    """The leader has no successor, so it lets another voter go first."""
     cluster = formed()
     client = cluster.connect(cluster.leader)
     token = cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     former = [machine.up.incarnation for machine in cluster.machines]
     for machine in (cluster.leader, *cluster.followers):
-        stopping(cluster, machine)
+        send_sigterm(cluster, machine)
         cluster.world.run(apart_ns)
     for _ in range(20):
         cluster.world.run(SECOND)
-        for machine in filter(ended, cluster.machines):
-            assert "leave was given" in why(machine)
+        for machine in filter(exited, cluster.machines):
+            assert "stop approved" in exit_reason(machine)
             machine.start()
     assert all(machine.up.incarnation not in former for machine in cluster.machines)
     cluster.settle()
@@ -131,38 +131,38 @@ def test_all_voters_that_are_told_to_start_anew_at_once_go_one_after_the_other(a
     assert cluster.leader.up.state.table.held[b"k"].token == token
 
 
-def test_the_last_majority_gets_no_leave_and_says_what_stopping_may_have_done() -> None:
+def test_stop_of_a_needed_voter_times_out_with_a_warning() -> None:
     cluster = formed()
     leader, (follower, dead) = cluster.leader, cluster.followers
     dead.kill()
     cluster.world.run(2 * SECOND)
-    stopping(cluster, follower)
+    send_sigterm(cluster, follower)
     cluster.world.run(24 * SECOND)
-    assert not ended(follower)
+    assert not exited(follower)
     cluster.world.run(2 * SECOND)
-    assert ended(follower)
-    assert "may have ended the domain" in why(follower)
-    assert not ended(leader)
+    assert exited(follower)
+    assert "ticketing status" in exit_reason(follower)
+    assert not exited(leader)
 
 
-def test_a_leave_that_comes_when_its_voter_has_decided_to_stay_is_void() -> None:
-    """An operator's word waits for some seconds; the last ask for leave was under way for longer."""
+def test_late_approval_expires() -> None:
+    """The last stop request is delayed beyond the operator's timeout."""
     cluster = formed()
     leader, (stays, third) = cluster.leader, cluster.followers
     third.kill()
     cluster.world.run(2 * SECOND)
     late: list[bytes] = []
 
-    def under_way(place: str, kind: int, payload: bytes) -> bool:
+    def delayed(place: str, kind: int, payload: bytes) -> bool:
         if place == stays.place.name and kind == PeerKind.LEAVE:
             late.append(payload)
         return bool(late)
 
-    told: list[bool] = []
-    stays.call(lambda: stays.up.operations.leave(None, lambda given, _why: told.append(given)))
-    leader.drops = lambda *frame: frame[1] == PeerKind.LEAVE and under_way(*frame)
-    cluster.world.until(lambda: told)
-    assert told == [False]
+    results: list[bool] = []
+    stays.call(lambda: stays.up.operations.leave(None, lambda given, _why: results.append(given)))
+    leader.drops = lambda *frame: frame[1] == PeerKind.LEAVE and delayed(*frame)
+    cluster.world.until(lambda: results)
+    assert results == [False]
     third.start()
     cluster.world.until(lambda: voter(third))
     cluster.world.run(2 * SECOND)
@@ -175,21 +175,21 @@ def test_a_leave_that_comes_when_its_voter_has_decided_to_stay_is_void() -> None
     assert leader.up.operations.can_stop(third.place.name)["can_stop"]
     third.kill()
     cluster.world.run(2 * SECOND)
-    stopping(cluster, stays)
+    send_sigterm(cluster, stays)
     cluster.world.run(2 * SECOND)
-    assert not ended(stays)
+    assert not exited(stays)
 
 
-def test_a_second_word_stops_at_once() -> None:
+def test_second_signal_stops_at_once() -> None:
     cluster = formed()
     follower = cluster.followers[0]
-    stopping(cluster, follower)
-    stopping(cluster, follower)
-    assert ended(follower)
-    assert status(follower) == 0
+    send_sigterm(cluster, follower)
+    send_sigterm(cluster, follower)
+    assert exited(follower)
+    assert exit_status(follower) == 0
 
 
-def test_answers_that_may_not_leave_do_not_leave_because_the_process_stops() -> None:
+def test_unconfirmed_leader_sends_no_grant_when_it_stops() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -207,10 +207,10 @@ def test_answers_that_may_not_leave_do_not_leave_because_the_process_stops() -> 
     assert client.word() == "E"
 
 
-# --- coming back
+# --- restarting
 
 
-def test_a_machine_that_lost_its_power_takes_its_place_again_soon_after_it_is_back() -> None:
+def test_node_rejoins_after_power_loss() -> None:
     cluster = formed()
     follower = cluster.followers[0]
     follower.cut = True
@@ -221,14 +221,14 @@ def test_a_machine_that_lost_its_power_takes_its_place_again_soon_after_it_is_ba
     cluster.world.until(lambda: voter(follower), 8 * SECOND)
 
 
-def test_every_place_can_be_restarted_one_after_the_other_and_locks_outlive_it() -> None:
+def test_rolling_restart_keeps_the_locks() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
     token = cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     for machine in cluster.machines:
-        stopping(cluster, machine)
+        send_sigterm(cluster, machine)
         cluster.world.until(lambda machine=machine: machine.node is None, 10 * SECOND)  # type: ignore[misc]
-        assert "leave was given" in why(machine)
+        assert "stop approved" in exit_reason(machine)
         machine.start()
         cluster.world.until(lambda machine=machine: voter(machine), 20 * SECOND)  # type: ignore[misc]
         cluster.settle()
@@ -239,38 +239,38 @@ def test_every_place_can_be_restarted_one_after_the_other_and_locks_outlive_it()
     assert cluster.ask(late, frames.encode_release(token, b"k"), b"RN")[0] == frames.RELEASED
 
 
-def test_a_process_that_is_told_not_to_rejoin_takes_part_in_nothing() -> None:
+def test_no_rejoin_exits_without_dialing() -> None:
     cluster = formed()
     follower = cluster.followers[0]
     follower.kill()
     follower.settings = msgspec.structs.replace(follower.settings, rejoin=False)
     node = follower.start()
     cluster.world.run(0)
-    assert status(follower) == 2
+    assert exit_status(follower) == 2
     assert not node.peers.missing()
 
 
-def test_a_process_that_was_replaced_while_it_stood_still_stops_with_status_12() -> None:
+def test_process_replaced_while_paused_exits_with_12() -> None:
     cluster = formed()
     old = cluster.followers[0]
     old.pause()
     old.cut = True
     cluster.world.run(5 * SECOND)
-    # Another process of the same place, somewhere else on the same addresses.
+    # A second process for the same node takes over its addresses.
     new = Machine(cluster.world, msgspec.structs.replace(old.settings, permit=""), 77)
     new.start()
     cluster.world.until(lambda: voter(new), 30 * SECOND)
-    assert not ended(old)
+    assert not exited(old)
     old.cut = False
     old.resume()
     cluster.world.run(10 * SECOND)
-    assert ended(old)
-    assert status(old) == 12
+    assert exited(old)
+    assert exit_status(old) == 12
     assert voter(new)
 
 
 @pytest.mark.parametrize("times", [1, 2])
-def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> None:
+def test_joining_process_records_the_domain_first(times: int) -> None:
     cluster = formed()
     follower = cluster.followers[0]
     follower.kill()
@@ -301,7 +301,7 @@ def test_a_process_that_is_taken_in_records_it_before_it_acts(times: int) -> Non
 # --- clocks
 
 
-def test_a_leader_whose_own_clock_is_outside_gives_its_lead_to_a_voter_inside() -> None:
+def test_leader_with_a_wrong_clock_transfers_leadership() -> None:
     cluster = formed()
     leader = cluster.leader
     cluster.world.run(2 * SECOND)
@@ -312,7 +312,7 @@ def test_a_leader_whose_own_clock_is_outside_gives_its_lead_to_a_voter_inside() 
     assert cluster.ask(client, frames.encode_q(0, 5, OWNER + 1, b"k"), b"GB")[0] == frames.GRANTED_WAITED
 
 
-def test_while_the_gate_is_closed_nothing_is_granted_and_releases_go_on() -> None:
+def test_closed_gate_blocks_grants_but_not_releases() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -335,7 +335,7 @@ def test_while_the_gate_is_closed_nothing_is_granted_and_releases_go_on() -> Non
 
 
 def replacement_of(cluster: Cluster, old: Machine) -> Machine:
-    """A process for the place of `old` at other addresses, prepared by an operator's command."""
+    """Return an operator's replacement for `old`, at new addresses."""
     name = old.place.name
     places = tuple(
         NodeSpec(name, f"{name}2:5225", f"{name}2:6225", f"{name}2:7225") if place.name == name else place
@@ -347,7 +347,7 @@ def replacement_of(cluster: Cluster, old: Machine) -> Machine:
     return Machine(cluster.world, settings, 99)
 
 
-def test_a_leader_that_is_to_be_replaced_gives_its_lead_away_first_and_its_process_ends_with_12() -> None:
+def test_replaced_leader_transfers_and_exits_with_12() -> None:
     cluster = formed()
     old = cluster.leader
     client = cluster.connect(old)
@@ -356,8 +356,8 @@ def test_a_leader_that_is_to_be_replaced_gives_its_lead_away_first_and_its_proce
     new.start()
     cluster.world.until(lambda: voter(new), 20 * SECOND)
     cluster.world.run(SECOND)
-    assert ended(old)
-    assert status(old) == 12
+    assert exited(old)
+    assert exit_status(old) == 12
     cluster.machines[cluster.machines.index(old)] = new
     cluster.settle()
     assert new.up.state is not None
@@ -367,7 +367,7 @@ def test_a_leader_that_is_to_be_replaced_gives_its_lead_away_first_and_its_proce
     assert all(machine.up.peers.missing() == [] for machine in cluster.machines if machine is new)
 
 
-def test_a_member_that_did_not_hear_of_its_removal_is_told_when_it_speaks() -> None:
+def test_removed_member_is_notified_when_it_sends() -> None:
     cluster = formed()
     old = cluster.followers[0]
     new = replacement_of(cluster, old)
@@ -377,11 +377,11 @@ def test_a_member_that_did_not_hear_of_its_removal_is_told_when_it_speaks() -> N
     )
     new.start()
     cluster.world.until(lambda: voter(new), 9 * SECOND)
-    cluster.world.until(lambda: ended(old), 20 * SECOND)
-    assert status(old) == 12
+    cluster.world.until(lambda: exited(old), 20 * SECOND)
+    assert exit_status(old) == 12
 
 
-def test_a_learner_that_is_given_up_ends_with_a_failure_and_its_next_process_is_taken() -> None:
+def test_abandoned_learner_exits_with_1_and_can_rejoin() -> None:
     cluster = formed()
     follower = cluster.followers[0]
     follower.kill()
@@ -396,14 +396,14 @@ def test_a_learner_that_is_given_up_ends_with_a_failure_and_its_next_process_is_
     assert leader_raft.configuration.learners == ()
     follower.cut = False
     follower.resume()
-    cluster.world.until(lambda: ended(follower), 10 * SECOND)
-    assert status(follower) == 1
+    cluster.world.until(lambda: exited(follower), 10 * SECOND)
+    assert exit_status(follower) == 1
     follower.start()
     cluster.world.until(lambda: voter(follower), 20 * SECOND)
 
 
-def test_a_learner_whose_swap_was_never_committed_is_started_again_with_the_operators_command() -> None:
-    """Only it has the configuration in which it is a voter when the leader dies."""
+def test_uncommitted_promotion_keeps_the_operator_command() -> None:
+    """When the leader dies, only the learner has the configuration that promotes it."""
     cluster = formed()
     leader, (old, other) = cluster.leader, cluster.followers
     new = replacement_of(cluster, old)
@@ -418,16 +418,14 @@ def test_a_learner_whose_swap_was_never_committed_is_started_again_with_the_oper
     old.drops = other.drops = lambda *_: False
     cluster.world.run(2 * SECOND)
     leader.start()
-    cluster.world.until(lambda: ended(new))
-    assert status(new) == 1
+    cluster.world.until(lambda: exited(new))
+    assert exit_status(new) == 1
     assert REPLACE in new.disk
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_a_voter_that_is_being_replaced_is_let_go_once_that_is_committed_and_not_before(
-    *, leads: bool
-) -> None:
-    """The final configuration has reached nobody when its leader is lost: the others need the former majority."""
+def test_outgoing_voter_stays_until_its_removal_commits(*, leads: bool) -> None:
+    """The leader fails before the final configuration reaches anyone, so the old majority is still needed."""
     cluster = formed()
     leader, (old, other) = cluster.leader, cluster.followers
     new = replacement_of(cluster, old)
@@ -452,31 +450,31 @@ def test_a_voter_that_is_being_replaced_is_let_go_once_that_is_committed_and_not
         assert old.up.raft is not None
         old.call(partial(old.up.raft.campaign, cluster.world.now_ns))
     cluster.world.until(is_final)
-    stopping(cluster, old)
+    send_sigterm(cluster, old)
     cluster.world.run(100 * MS)
     if not leads:
         leader.kill()
     new.drops = other.drops = lambda *_: False
     cluster.world.until(lambda: cluster.serving() in ([new], [other]), 10 * SECOND)
-    cluster.world.until(lambda: ended(old), 10 * SECOND)
+    cluster.world.until(lambda: exited(old), 10 * SECOND)
 
 
-def test_the_lead_of_a_place_that_is_to_be_filled_anew_goes_to_nobody_who_wants_to_stop() -> None:
-    """It came back at once, again and again: no leader led for long enough to give leave, or to begin the change."""
+def test_replaced_leader_does_not_transfer_to_a_stopping_voter() -> None:
+    """Otherwise leadership bounces, and no term lasts long enough to approve the stop or start the change."""
     cluster = formed()
     old = cluster.leader
     leaving = cluster.followers[0]
     new = replacement_of(cluster, old)
-    stopping(cluster, leaving)
+    send_sigterm(cluster, leaving)
     new.start()
     cluster.world.run(10 * SECOND)
-    assert ended(leaving)
-    assert "leave was given" in why(leaving)
+    assert exited(leaving)
+    assert "stop approved" in exit_reason(leaving)
     assert sum(machine.logged("leading") for machine in cluster.machines) < 5
 
 
-def leads_beside_its_learner(cluster: Cluster, old: Machine, new: Machine) -> None:
-    """`new` is taken in for the place of `old`, which gets its lead back before the swap."""
+def reelect_during_replacement(cluster: Cluster, old: Machine, new: Machine) -> None:
+    """Add `new` as a learner, then make `old` the leader again before the swap."""
     new.start()
     cluster.world.until(lambda: cluster.serving() not in ([], [old]))
     leader = cluster.leader
@@ -485,69 +483,69 @@ def leads_beside_its_learner(cluster: Cluster, old: Machine, new: Machine) -> No
     cluster.world.until(lambda: cluster.serving() == [old])
 
 
-def test_a_leader_that_is_to_be_replaced_lets_others_go_where_they_want_to_stop() -> None:
-    """None of them can take the lead, which the change waits for: and they waited for the end of the change."""
+def test_leader_awaiting_replacement_approves_stops() -> None:
+    """Otherwise the replacement waits for a successor while the stops wait for the replacement."""
     cluster = formed()
     old = cluster.leader
     new = replacement_of(cluster, old)
-    leads_beside_its_learner(cluster, old, new)
-    stopping(cluster, *cluster.followers)
-    cluster.world.until(lambda: any(ended(machine) for machine in cluster.machines), 5 * SECOND)
-    (gone,) = filter(ended, cluster.machines)
-    assert "leave was given" in why(gone)
+    reelect_during_replacement(cluster, old, new)
+    send_sigterm(cluster, *cluster.followers)
+    cluster.world.until(lambda: any(exited(machine) for machine in cluster.machines), 5 * SECOND)
+    (gone,) = filter(exited, cluster.machines)
+    assert "stop approved" in exit_reason(gone)
 
 
-def test_who_may_stay_takes_no_leave_from_a_leader_that_has_to_stop() -> None:
-    """That leader counts itself as living where all others want to stop. It stops all the same."""
+def test_optional_stop_takes_no_approval_from_a_stopping_leader() -> None:
+    """The leader counts itself as alive when all others want to stop, but it will stop anyway."""
     cluster = formed()
     former, leader = cluster.leader, cluster.followers[0]
     former.call(lambda: former.up.transfer(leader.place.name))
     cluster.world.until(lambda: cluster.serving() == [leader])
-    told: list[tuple[bool, str]] = []
+    results: list[tuple[bool, str]] = []
     for follower in cluster.followers:
-        follower.call(partial(follower.up.operations.leave, None, lambda *outcome: told.append(outcome)))
+        follower.call(partial(follower.up.operations.leave, None, lambda *outcome: results.append(outcome)))
     cluster.world.run(100 * MS)
-    stopping(cluster, leader)
+    send_sigterm(cluster, leader)
     cluster.world.run(30 * SECOND)
-    assert [given for given, _ in told] == [False, False]
-    assert any("the leader is stopping" in reason for _, reason in told)
-    assert "leave was given" in why(leader)
+    assert [given for given, _ in results] == [False, False]
+    assert any("the leader is stopping" in reason for _, reason in results)
+    assert "stop approved" in exit_reason(leader)
     assert cluster.serving()
 
 
-def test_who_may_stay_keeps_nobody_waiting_who_has_to_stop_together_with_the_leader() -> None:
-    """A leave that it asked for and did not take would count it as lost for ten seconds."""
+def test_optional_stop_does_not_delay_mandatory_stops() -> None:
+    """An unused approval would count that voter as lost for ten seconds."""
     cluster = formed()
-    leader, (asked, told_to) = cluster.leader, cluster.followers
+    leader, (asked, signalled) = cluster.leader, cluster.followers
     asked.call(lambda: asked.up.operations.leave(None, lambda *_: None))
     cluster.world.run(50 * MS)
-    stopping(cluster, told_to)
+    send_sigterm(cluster, signalled)
     cluster.world.run(50 * MS)
-    stopping(cluster, leader)
-    cluster.world.until(lambda: ended(told_to), 2 * SECOND)
-    assert "leave was given" in why(told_to)
-    assert not ended(asked)
+    send_sigterm(cluster, leader)
+    cluster.world.until(lambda: exited(signalled), 2 * SECOND)
+    assert "stop approved" in exit_reason(signalled)
+    assert not exited(asked)
 
 
-@pytest.mark.parametrize("taken_in", [False, True], ids=["asking", "learner"])
-def test_a_replacement_of_a_leader_that_nobody_can_follow_lets_a_lost_place_be_filled_first(
-    taken_in: bool,
+@pytest.mark.parametrize("is_learner", [False, True], ids=["asking", "learner"])
+def test_lost_node_rejoins_before_a_leader_without_successor_is_replaced(
+    is_learner: bool,
 ) -> None:
-    """Only whoever fills the lost place can take the lead, which that replacement waits for."""
+    """Only the lost node's new process can become the successor."""
     cluster = formed()
     old, (lost, other) = cluster.leader, cluster.followers
     new = replacement_of(cluster, old)
-    if taken_in:
-        leads_beside_its_learner(cluster, old, new)
+    if is_learner:
+        reelect_during_replacement(cluster, old, new)
     lost.kill()
-    stopping(cluster, other)
-    if not taken_in:
+    send_sigterm(cluster, other)
+    if not is_learner:
         new.start()
     cluster.world.run(2 * SECOND)
-    stopping(cluster, old)
+    send_sigterm(cluster, old)
     cluster.world.run(old.up.settings.stop_wait_ns - REJOIN_NS + 500 * MS)
     lost.start()
-    cluster.world.until(lambda: ended(old) or ended(other), 10 * SECOND)
-    assert all("without leave" not in why(machine) for machine in (old, other) if ended(machine))
+    cluster.world.until(lambda: exited(old) or exited(other), 10 * SECOND)
+    assert all("stop approved" in exit_reason(machine) for machine in (old, other) if exited(machine))
     assert lost.up.raft is not None
     assert lost.up.raft.committed_configuration.is_voter(lost.up.raft.me)

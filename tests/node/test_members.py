@@ -1,4 +1,4 @@
-"""The members as replicated state."""
+"""The replicated member records."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def record(place: int, node_id: int, command_id: str = "") -> MemberRecord:
     )
 
 
-def founded() -> tuple[Members, Configuration]:
+def initial() -> tuple[Members, Configuration]:
     members = Members([record(1, 1), record(2, 2), record(3, 3)])
     return members, Configuration(tuple(r.member for r in members.records))
 
@@ -35,23 +35,23 @@ def swap(configuration: Configuration, old: MemberRecord, new: MemberRecord) -> 
     return ConfigurationChange(swapping(configuration, old.member, new.member), change.encode())
 
 
-def test_the_founders_are_known_with_their_addresses() -> None:
-    founders = [InitialMember(f"node-{n}", n, n * 1000, f"c{n}:1", f"p{n}:2", f"a{n}:3") for n in (2, 1, 3)]
-    members = Members(founders)
+def test_initial_voters_have_records() -> None:
+    voters = [InitialMember(f"node-{n}", n, n * 1000, f"c{n}:1", f"p{n}:2", f"a{n}:3") for n in (2, 1, 3)]
+    members = Members(voters)
     assert [r.node_id for r in members.records] == [1, 2, 3]
     assert members.by_node_id(2) == MemberRecord("node-2", 2, 2000, "c2:1", "p2:2", "a2:3")
     assert members.highest == 3
 
 
-def test_a_record_comes_with_its_learner_and_goes_with_the_final_configuration() -> None:
-    members, configuration = founded()
+def test_record_lasts_from_learner_to_final_configuration() -> None:
+    members, configuration = initial()
     new, old = record(2, 4), record(2, 2)
     added = adding(configuration, new)
     assert members.apply(added) == []
     assert members.by_node_id(4) == new
     joint = swap(added.configuration, old, new)
     assert members.apply(joint) == []
-    # While the joint configuration is in force the old voter is half of a majority, so it is no stranger yet.
+    # The old voter still counts in the joint configuration.
     assert not members.removed(2)
     assert members.newest_swap == 4
     assert members.apply(ConfigurationChange(leaving_joint(joint.configuration))) == [old]
@@ -59,8 +59,8 @@ def test_a_record_comes_with_its_learner_and_goes_with_the_final_configuration()
     assert [r.node_id for r in members.records] == [1, 3, 4]
 
 
-def test_a_learner_given_up_is_removed_and_its_number_is_never_used_again() -> None:
-    members, configuration = founded()
+def test_removed_learner_id_is_not_reused() -> None:
+    members, configuration = initial()
     added = adding(configuration, record(2, 4))
     members.apply(added)
     without = without_learner(added.configuration, Member(4, 4000))
@@ -69,27 +69,27 @@ def test_a_learner_given_up_is_removed_and_its_number_is_never_used_again() -> N
     assert members.next_node_id(without) == 5
 
 
-def test_the_next_number_is_above_those_of_a_configuration_not_yet_committed() -> None:
-    members, configuration = founded()
+def test_next_id_exceeds_uncommitted_ids() -> None:
+    members, configuration = initial()
     assert members.next_node_id(with_learner(configuration, Member(9, 1))) == 10
 
 
 @pytest.mark.parametrize(
     ("node_id", "removed"), [(0, False), (1, False), (3, False), (4, False), (100, False)]
 )
-def test_what_was_never_a_member_was_not_removed(node_id: int, removed: bool) -> None:
-    members, _ = founded()
+def test_unused_id_is_not_removed(node_id: int, removed: bool) -> None:
+    members, _ = initial()
     assert members.removed(node_id) is removed
 
 
-def test_a_number_is_never_given_twice() -> None:
-    members, configuration = founded()
+def test_reused_id_is_an_error() -> None:
+    members, configuration = initial()
     with pytest.raises(AssertionError, match="used again"):
         members.apply(adding(configuration, record(2, 3)))
 
 
-def test_members_are_found_by_number_life_and_place() -> None:
-    members, configuration = founded()
+def test_lookup_by_id_incarnation_and_name() -> None:
+    members, configuration = initial()
     added = adding(configuration, record(2, 4))
     members.apply(added)
     joint = swap(added.configuration, record(2, 2), record(2, 4))
@@ -102,8 +102,8 @@ def test_members_are_found_by_number_life_and_place() -> None:
     assert members.voter_of("node-9", configuration) is None
 
 
-def test_commands_that_were_undone_are_remembered_within_a_bound() -> None:
-    members, configuration = founded()
+def test_undone_commands_are_bounded() -> None:
+    members, configuration = initial()
     for number in range(COMMANDS_MAX + 3):
         change = MembersChange("undo", "node-2", 4, command_id=f"c{number}")
         members.apply(ConfigurationChange(configuration, change.encode()))
@@ -111,8 +111,8 @@ def test_commands_that_were_undone_are_remembered_within_a_bound() -> None:
     assert members.undone[-1] == f"c{COMMANDS_MAX + 2}"
 
 
-def test_a_command_is_used_by_the_swap_and_not_before() -> None:
-    members, configuration = founded()
+def test_command_is_used_up_by_the_swap() -> None:
+    members, configuration = initial()
     added = adding(configuration, record(2, 4, "by-hand"))
     members.apply(added)
     assert "by-hand" not in members.used
@@ -120,15 +120,15 @@ def test_a_command_is_used_by_the_swap_and_not_before() -> None:
     assert members.used == ("by-hand",)
 
 
-def test_a_context_that_cannot_be_read_is_refused() -> None:
-    members, configuration = founded()
+def test_unreadable_context_is_refused() -> None:
+    members, configuration = initial()
     with pytest.raises(msgspec.DecodeError):
         members.apply(ConfigurationChange(configuration, b"\x91\x01"))
 
 
 @given(st.lists(st.sampled_from([1, 2, 3]), max_size=8), st.booleans())
-def test_a_snapshot_holds_all_of_it(places: list[int], undone: bool) -> None:
-    members, configuration = founded()
+def test_snapshot_round_trip(places: list[int], undone: bool) -> None:
+    members, configuration = initial()
     for place in places:
         old = members.voter_of(f"node-{place}", configuration)
         assert old is not None
@@ -152,7 +152,7 @@ def test_a_snapshot_holds_all_of_it(places: list[int], undone: bool) -> None:
     assert restored.removed(2) == members.removed(2)
 
 
-def test_equal_states_have_equal_bytes_however_they_came_about() -> None:
+def test_encoding_is_independent_of_order() -> None:
     forwards = Members([record(1, 1), record(2, 2)])
     backwards = Members([record(2, 2), record(1, 1)])
     assert forwards.encode() == backwards.encode()

@@ -1,4 +1,4 @@
-"""A domain that is over gives way to a new one, with processes that outlived it (spec 9, Forming)."""
+"""A successor domain that includes surviving processes."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from ticketing.raft import messages
 from ticketing.units import MS, SECOND
 
 
-def formed_anew() -> tuple[Cluster, str]:
-    """Three of five lost; two survivors and three new processes form a domain at the operator's word."""
+def successor_domain() -> tuple[Cluster, str]:
+    """Lose three of five nodes, then form a domain from the survivors and three new processes."""
     cluster = formed(5)
     survivor = cluster.machines[0]
     former = survivor.up.state
@@ -40,13 +40,13 @@ def formed_anew() -> tuple[Cluster, str]:
     cluster.world.run(0)
     assert refusal == [None]
     cluster.settle()
-    assert client.closed  # its banner had named the former domain
+    assert client.closed  # Its banner named the old domain.
     assert client.word() == "E"
     return cluster, former.domain.domain_id
 
 
-def test_a_survivor_takes_part_in_a_new_domain_whose_tokens_are_greater() -> None:
-    cluster, former = formed_anew()
+def test_survivor_joins_a_domain_with_higher_tokens() -> None:
+    cluster, former = successor_domain()
     states = [machine.up.state for machine in cluster.machines]
     assert len({state.domain.domain_id for state in states if state is not None}) == 1
     assert states[0] is not None
@@ -56,15 +56,15 @@ def test_a_survivor_takes_part_in_a_new_domain_whose_tokens_are_greater() -> Non
     assert grant[1] >= states[0].domain.first_token
 
 
-def test_links_of_a_survivor_that_break_later_are_made_again() -> None:
-    """Its term is lower in the new domain: it is not rolled back for that."""
-    cluster, _former = formed_anew()
+def test_survivor_can_redial_in_the_new_domain() -> None:
+    """The survivor's lower term in the new domain must not look like a rollback."""
+    cluster, _former = successor_domain()
 
     def cut_and_heal(machine: Machine) -> None:
         machine.cut = True
         cluster.world.run(5 * SECOND)
         machine.cut = False
-        cluster.world.run(8 * SECOND)  # what was dialled in vain is dialled again
+        cluster.world.run(8 * SECOND)  # Wait for the failed dials to be retried.
 
     cut_and_heal(cluster.machines[0])
     cluster.settle()
@@ -73,7 +73,7 @@ def test_links_of_a_survivor_that_break_later_are_made_again() -> None:
         assert len(machine.up.peers.reachable()) == 4
 
 
-def test_a_session_of_the_former_domain_is_told_that_there_is_no_membership_or_leader() -> None:
+def test_survivor_without_a_leader_refuses_requests() -> None:
     cluster = formed()
     survivor = cluster.machines[0]
     client = cluster.connect(survivor)
@@ -89,29 +89,29 @@ def test_a_session_of_the_former_domain_is_told_that_there_is_no_membership_or_l
     assert client.replies[-1][4] == b"no_leader"
 
 
-def test_a_half_formed_process_takes_only_its_own_domain_for_formed() -> None:
+def test_only_the_recorded_domain_completes_bootstrap() -> None:
     cluster = Cluster()
     first, second = cluster.machines[0], cluster.machines[1]
 
-    def no_word(_place: str, kind: int, payload: bytes) -> bool:
-        """All but that the domain exists."""
+    def hides_domain(_place: str, kind: int, payload: bytes) -> bool:
+        """Drop every message that would show that the domain exists."""
         return kind == PeerKind.RAFT or (
             kind == PeerKind.FORMING and isinstance(decode_bootstrap(payload), Formed)
         )
 
-    second.drops = no_word
+    second.drops = hides_domain
     cluster.start()
     cluster.world.until(lambda: first.up.raft is not None)
     cluster.world.run(50 * MS)
     assert second.up.raft is None
     peer = next(peer for peer in second.up.peers.reachable() if peer.place == first.place.name)
-    word = messages.encode(messages.StaleTerm(3))
-    second.call(lambda: second.up.router._raft_message(peer, b"another." + word, cluster.world.now_ns))
+    message = messages.encode(messages.StaleTerm(3))
+    second.call(lambda: second.up.router._raft_message(peer, b"another." + message, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.raft is None
     assert first.up.state is not None
     domain = bytes.fromhex(first.up.state.domain.domain_id)
-    second.call(lambda: second.up.router._raft_message(peer, domain + word, cluster.world.now_ns))
+    second.call(lambda: second.up.router._raft_message(peer, domain + message, cluster.world.now_ns))
     cluster.world.run(0)
     assert second.up.state is not None
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id
@@ -141,7 +141,7 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch)
     stray.send(frames.encode_release(7, b"k"))
     cluster.world.run(20 * MS)
     assert stray.word() == "E"
-    # A process that is taken in meanwhile waits as long as the others.
+    # A process that joins now inherits the remaining wait.
     late = next(machine for machine in cluster.machines if machine is not leader)
     late.kill()
     cluster.world.run(2 * SECOND)
@@ -163,10 +163,8 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch)
 
 
 @pytest.mark.parametrize("redialled", [False, True])
-def test_who_left_a_domain_that_lives_on_comes_back_as_a_new_process(*, redialled: bool) -> None:
-    """An operator's `form` meets the end of the outage: the lowest place has recorded a new domain, and forgotten its
-    votes in the former one, when the others elect a leader there.
-    """
+def test_process_that_left_a_surviving_domain_must_restart(*, redialled: bool) -> None:
+    """The outage ends during `form`: the proposer has left the old domain when the others elect a leader in it."""
     cluster = formed()
     if redialled:
         for machine in cluster.machines:
@@ -192,8 +190,8 @@ def test_who_left_a_domain_that_lives_on_comes_back_as_a_new_process(*, redialle
     assert first.up.member.node_id > former.node_id
 
 
-def test_tokens_rise_above_a_domain_that_nobody_recorded_who_forms_the_next_one() -> None:
-    """Every place was filled anew with an empty folder since: what its process was told is all that is known."""
+def test_tokens_exceed_a_domain_that_the_nodes_only_joined() -> None:
+    """Every node has rejoined with an empty directory, so only `JoinAccepted` told it the first token."""
     cluster = Cluster(permit="")
     cluster.start()
     cluster.world.run(5 * SECOND)
@@ -225,12 +223,12 @@ def test_tokens_rise_above_a_domain_that_nobody_recorded_who_forms_the_next_one(
     assert form(0) > former
 
 
-def test_a_standalone_nodes_tokens_rise_however_many_it_gave_and_though_its_clock_was_set_back() -> None:
+def test_standalone_tokens_rise_after_many_grants_and_a_clock_step() -> None:
     cluster = formed(1)
     (machine,) = cluster.machines
     for _ in range(5):
         assert machine.up.state is not None
-        machine.up.state.table.next_token += 1 << 19  # as many grants
+        machine.up.state.table.next_token += 1 << 19  # Stands for that many grants.
         cluster.world.run(SECOND)
     last = cluster.ask(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 1, b"k"), b"G")[1]
     machine.kill()

@@ -1,4 +1,4 @@
-"""A cluster in memory that forms, serves and hands over."""
+"""Bootstrap, grants and failover on whole nodes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
 
-def test_a_cluster_forms_and_the_lowest_place_leads_without_waiting_for_a_timeout() -> None:
+def test_first_node_leads_without_an_election_timeout() -> None:
     cluster = Cluster()
     cluster.start()
     world = cluster.world
@@ -41,7 +41,7 @@ def test_a_standalone_node_serves() -> None:
     assert cluster.ask(client, frames.encode_acquire(0, 10, OWNER + 1, b"k"), b"A")[2] == OWNER + 1
 
 
-def test_a_standalone_node_names_itself_before_it_serves_and_holds_what_comes() -> None:
+def test_standalone_node_defers_requests_until_it_serves() -> None:
     cluster = Cluster(1)
     cluster.start()
     machine = cluster.machines[0]
@@ -53,7 +53,7 @@ def test_a_standalone_node_names_itself_before_it_serves_and_holds_what_comes() 
     assert client.word() == "G"
 
 
-def test_a_turn_that_proposes_much_makes_several_entries_and_every_request_is_answered() -> None:
+def test_large_batch_is_split_into_entries() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
     count = 4_000
@@ -69,7 +69,7 @@ def test_a_turn_that_proposes_much_makes_several_entries_and_every_request_is_an
     assert [reply[4] for reply in client.replies] == keys
 
 
-def test_a_killed_leader_is_replaced_in_a_fraction_of_the_timeout_and_leases_go_on() -> None:
+def test_killed_leader_is_replaced_quickly_and_leases_continue() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)

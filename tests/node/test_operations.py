@@ -1,4 +1,4 @@
-"""What operators do to a cluster."""
+"""Admin commands on whole nodes."""
 
 from __future__ import annotations
 
@@ -7,38 +7,31 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.node.fake_shell import OWNER, Cluster, Machine
+from tests.node.fake_shell import OWNER, Cluster, Machine, formed
 from ticketing.node.errors import CannotError
 from ticketing.node.settings import OperatorCommand
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
 
-def formed(count: int = 3) -> Cluster:
-    cluster = Cluster(count)
-    cluster.start()
-    cluster.settle()
-    return cluster
-
-
 def audits(machine: Machine, event: str) -> list[dict[str, object]]:
-    return [facts for level, name, facts in machine.lines if (level, name) == ("audit", event)]
+    return [fields for level, name, fields in machine.lines if (level, name) == ("audit", event)]
 
 
-def revoke(cluster: Cluster, key: bytes, token: int, ident: str = "one") -> list[dict[str, Any] | None]:
-    told: list[dict[str, Any] | None] = []
+def revoke(cluster: Cluster, key: bytes, token: int, command_id: str = "one") -> list[dict[str, Any] | None]:
+    results: list[dict[str, Any] | None] = []
     machine = cluster.leader
     machine.call(
         lambda: machine.up.operations.revoke(
-            key, token, command_id=ident, who="ana", why="stuck", told=told.append
+            key, token, command_id=command_id, who="ana", why="stuck", done=results.append
         )
     )
     cluster.world.run(200 * MS)
-    return told
+    return results
 
 
 class TestRevoke:
-    def test_it_ends_the_grant_and_every_node_has_the_audit_line(self) -> None:
+    def test_revokes_the_grant_and_audits_on_every_node(self) -> None:
         cluster = formed()
         client = cluster.connect(cluster.leader)
         client.send(frames.encode_q(9, 60, OWNER, b"k") + frames.encode_q(99, 60, OWNER + 1, b"k"))
@@ -51,12 +44,12 @@ class TestRevoke:
             assert (line["who"], line["why"], line["key"]) == ("ana", "stuck", "k")
             assert (line["token"], line["owner"]) == (str(token), str(OWNER))
 
-    def test_what_is_not_held_by_that_token_any_more_is_told_apart(self) -> None:
+    def test_stale_token_revokes_nothing(self) -> None:
         cluster = formed()
         assert revoke(cluster, b"k", 77) == [{"revoked": False, "next_token": None}]
         assert audits(cluster.leader, "lock revoked") == []
 
-    def test_an_id_acts_once_whoever_leads(self) -> None:
+    def test_id_is_idempotent_across_leaders(self) -> None:
         cluster = formed()
         client = cluster.connect(cluster.leader)
         client.send(frames.encode_q(9, 60, OWNER, b"k"))
@@ -67,7 +60,7 @@ class TestRevoke:
         cluster.world.until(lambda: len(cluster.serving()) == 1)
         assert revoke(cluster, b"k", token) == [{"revoked": None, "repeated": True}]
 
-    def test_an_id_that_another_command_had_is_refused(self) -> None:
+    def test_reused_id_is_refused(self) -> None:
         cluster = formed()
         client = cluster.connect(cluster.leader)
         revoke(cluster, b"other", 5)
@@ -76,12 +69,12 @@ class TestRevoke:
         leader = cluster.leader
         with pytest.raises(CannotError) as refused:
             leader.up.operations.revoke(
-                b"k", client.token(), command_id="one", who="", why="", told=lambda _answer: None
+                b"k", client.token(), command_id="one", who="", why="", done=lambda _answer: None
             )
         leader.end_turn()
         assert refused.value.code == "id_used"
 
-    def test_a_lead_that_is_lost_meanwhile_leaves_it_open(self) -> None:
+    def test_lost_leadership_leaves_the_outcome_unknown(self) -> None:
         cluster = formed()
         client = cluster.connect(cluster.leader)
         client.send(frames.encode_q(9, 60, OWNER, b"k"))
@@ -89,26 +82,26 @@ class TestRevoke:
         leader = cluster.leader
         leader.cut = True
         assert revoke(cluster, b"k", client.token()) == []
-        told: list[dict[str, Any] | None] = []
+        results: list[dict[str, Any] | None] = []
         leader.call(
             lambda: leader.up.operations.revoke(
-                b"k", client.token(), command_id="two", who="", why="", told=told.append
+                b"k", client.token(), command_id="two", who="", why="", done=results.append
             )
         )
         cluster.world.run(2 * SECOND)
-        assert told == [None]
+        assert results == [None]
 
 
-def replace(cluster: Cluster, place: str, ident: str = "r1", **more: Any) -> dict[str, Any]:
+def replace(cluster: Cluster, place: str, command_id: str = "r1", **more: Any) -> dict[str, Any]:
     leader = cluster.leader
     try:
-        return leader.up.operations.replace(place, command_id=ident, who="ana", why="new host", **more)
+        return leader.up.operations.replace(place, command_id=command_id, who="ana", why="new host", **more)
     finally:
         leader.end_turn()
 
 
 class TestReplace:
-    def test_a_living_voter_is_replaced_by_a_process_that_names_the_command(self) -> None:
+    def test_process_with_the_command_replaces_a_live_voter(self) -> None:
         cluster = formed()
         leader, old = cluster.leader, cluster.followers[0]
         change = replace(cluster, old.place.name)["change"]
@@ -130,15 +123,15 @@ class TestReplace:
         return str("abc".index(machine.place.name) + 1)
 
     @staticmethod
-    def newcomer(cluster: Cluster, old: Machine, ident: str) -> Machine:
-        """A process on another host, in a folder that names the command."""
+    def newcomer(cluster: Cluster, old: Machine, command_id: str) -> Machine:
+        """Start a replacement process on another host."""
         place = old.place._replace(client="n:5225", peer="n:6225", admin="n:7225")
         places = tuple(place if known.name == place.name else known for known in old.settings.places)
         settings = msgspec.structs.replace(
             old.settings,
             places=places,
             permit="",
-            operator_command=OperatorCommand(command_id=ident, who="ana", why="new host"),
+            operator_command=OperatorCommand(command_id=command_id, who="ana", why="new host"),
         )
         fresh = Machine(cluster.world, settings, 77)
         fresh.disk["replace.json"] = b"{}"
@@ -146,7 +139,7 @@ class TestReplace:
         fresh.start()
         return fresh
 
-    def test_an_announced_one_can_be_undone_and_its_process_is_not_taken(self) -> None:
+    def test_undone_command_is_refused(self) -> None:
         cluster = formed()
         old = cluster.followers[0]
         replace(cluster, old.place.name)
@@ -165,7 +158,7 @@ class TestReplace:
         with pytest.raises(CannotError, match="undone"):
             replace(cluster, old.place.name)
 
-    def test_a_command_that_another_leader_announced_is_undone_by_its_id(self) -> None:
+    def test_undo_by_id_works_under_another_leader(self) -> None:
         cluster = formed()
         old = cluster.followers[0]
         leader = cluster.leader
@@ -178,17 +171,17 @@ class TestReplace:
         assert leader.up.state is not None
         assert leader.up.state.members.undone == ("r9",)
 
-    def test_what_would_endanger_the_majority_is_refused_with_the_reason(self) -> None:
+    def test_refused_while_another_voter_is_missing(self) -> None:
         cluster = formed()
         lost, other = cluster.followers
         lost.kill()
         cluster.world.run(3 * SECOND)
-        with pytest.raises(CannotError, match=f"{lost.place.name} is not heard from") as refused:
+        with pytest.raises(CannotError, match=f"{lost.place.name} is not responding") as refused:
             replace(cluster, other.place.name)
         assert refused.value.code == "no_replace"
         assert replace(cluster, lost.place.name)["change"]["state"] == "announced"
 
-    def test_unknown_places_and_addresses_of_others_are_refused(self) -> None:
+    def test_unknown_node_and_used_addresses_are_refused(self) -> None:
         cluster = formed()
         first, second = cluster.followers
         with pytest.raises(CannotError) as refused:
@@ -197,7 +190,7 @@ class TestReplace:
         with pytest.raises(CannotError, match=f"^{second.place.name} uses"):
             replace(cluster, first.place.name, addresses=(second.place.client,))
 
-    def test_only_the_leader_takes_it(self) -> None:
+    def test_needs_the_leader(self) -> None:
         cluster = formed()
         follower = cluster.followers[0]
         with pytest.raises(CannotError) as refused:
@@ -212,7 +205,7 @@ class TestReplace:
 
 
 class TestStopping:
-    def test_whether_one_may_stop_is_told_without_its_being_given_leave(self) -> None:
+    def test_can_stop_approves_nothing(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
         operations = cluster.leader.up.operations
@@ -223,7 +216,7 @@ class TestStopping:
                 "redundancy_after": 0,
             }
 
-    def test_the_last_that_must_stay_may_not(self) -> None:
+    def test_needed_voter_cannot_stop(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
         lost, other = cluster.followers
@@ -238,33 +231,35 @@ class TestStopping:
 
     @staticmethod
     def leave(machine: Machine) -> list[tuple[bool, str]]:
-        told: list[tuple[bool, str]] = []
-        machine.call(lambda: machine.up.operations.leave(None, lambda given, why: told.append((given, why))))
-        return told
+        results: list[tuple[bool, str]] = []
+        machine.call(
+            lambda: machine.up.operations.leave(None, lambda approved, why: results.append((approved, why)))
+        )
+        return results
 
     @pytest.mark.parametrize("who", ["leader", "follower"])
     @pytest.mark.parametrize("led_for_ns", [0, 2 * SECOND])
-    def test_a_node_leaves_with_the_leaders_leave(self, who: str, led_for_ns: int) -> None:
+    def test_approved_node_stops(self, who: str, led_for_ns: int) -> None:
         cluster = formed()
         cluster.world.run(led_for_ns)
         machine = cluster.leader if who == "leader" else cluster.followers[0]
-        told = self.leave(machine)
+        results = self.leave(machine)
         cluster.world.until(lambda: machine.stopped is not None)
-        assert [given for given, _ in told] == [True]
+        assert [approved for approved, _ in results] == [True]
         assert machine.stopped is not None
         assert machine.stopped[0] == 0
 
-    def test_a_node_that_is_given_no_leave_stays_and_serves_on(self) -> None:
+    def test_refused_node_keeps_running(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
         lost, stays = cluster.followers
         lost.kill()
         cluster.world.run(3 * SECOND)
-        told = self.leave(stays)
-        cluster.world.until(lambda: bool(told))
-        ((given, why),) = told
-        assert not given
-        assert "voters would be left living" in why
+        results = self.leave(stays)
+        cluster.world.until(lambda: bool(results))
+        ((approved, why),) = results
+        assert not approved
+        assert "voters would remain" in why
         cluster.world.run(30 * SECOND)
         assert stays.stopped is None
         assert not stays.up.shutdown.stopping
@@ -272,24 +267,24 @@ class TestStopping:
         client = cluster.connect(stays)
         assert client.ready
 
-    def test_a_leader_that_would_be_given_no_leave_keeps_its_lead(self) -> None:
+    def test_refused_leader_keeps_leadership(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
         leader = cluster.leader
         cluster.followers[0].kill()
         cluster.world.run(3 * SECOND)
         term = leader.up.raft.term if leader.up.raft is not None else 0
-        told = self.leave(leader)
+        results = self.leave(leader)
         cluster.world.run(100 * MS)
-        ((given, why),) = told
-        assert not given
-        assert "voters would be left living" in why
+        ((approved, why),) = results
+        assert not approved
+        assert "voters would remain" in why
         cluster.world.run(10 * SECOND)
         assert cluster.serving() == [leader]
         assert leader.up.raft is not None
         assert leader.up.raft.term == term
 
-    def test_a_stop_while_it_waits_for_leave_is_no_second_stop(self) -> None:
+    def test_signal_during_a_stop_request_does_not_force_it(self) -> None:
         cluster = formed()
         cluster.world.run(2 * SECOND)
         lost, stops = cluster.followers
@@ -299,10 +294,10 @@ class TestStopping:
         cluster.world.run(SECOND)
         stops.call(stops.up.begin_stop)
         cluster.world.run(10 * SECOND)
-        assert stops.stopped is None, "it asks for leave for as long as a signal has it ask"
+        assert stops.stopped is None, "the signal starts the full stop timeout"
         cluster.world.until(lambda: stops.stopped is not None)
 
-    def test_another_place_is_named_to_whoever_asks_the_wrong_node(self) -> None:
+    def test_wrong_node_redirects(self) -> None:
         cluster = formed()
         with pytest.raises(CannotError) as refused:
             cluster.machines[0].up.operations.leave("b", lambda *_: None)
@@ -310,7 +305,7 @@ class TestStopping:
         assert refused.value.code == "other_place"
         assert refused.value.node == {"place": "b", "client": "b:5225", "admin": "b:7225"}
 
-    def test_an_end_at_once_asks_nobody(self) -> None:
+    def test_forced_stop_needs_no_approval(self) -> None:
         cluster = formed()
         machine = cluster.followers[0]
         machine.call(lambda: machine.up.operations.stop_at_once(None))
@@ -318,7 +313,7 @@ class TestStopping:
         assert machine.stopped == (0, "stopped at once")
 
 
-def test_a_transfer_goes_to_the_named_place_or_says_why_not() -> None:
+def test_transfer_goes_to_the_named_node() -> None:
     cluster = formed()
     leader, target = cluster.leader, cluster.followers[0]
     with pytest.raises(CannotError) as refused:

@@ -1,4 +1,4 @@
-"""Which addresses are dialled, where files, records and what processes say of themselves differ (spec 9)."""
+"""Which addresses are dialed when the configuration, the member records and a peer's claims differ."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Dialled = Callable[[], int]
 
 @pytest.fixture
 def dialled(monkeypatch: pytest.MonkeyPatch) -> Dialled:
-    """Counts the links between nodes that were dialled since it was asked last."""
+    """Return a function that counts the dials since its previous call."""
     count = 0
     dial = Machine.dial
 
@@ -40,7 +40,7 @@ def dialled(monkeypatch: pytest.MonkeyPatch) -> Dialled:
 
 
 def restart_at(cluster: Cluster, machine: Machine, peer: str, **others: str) -> None:
-    """Starts a place anew whose file has another peer address for it, and perhaps for others."""
+    """Restart a node with different peer addresses in its configuration."""
     machine.kill()
     cluster.world.run(2 * SECOND)
     others[machine.place.name] = peer
@@ -50,8 +50,8 @@ def restart_at(cluster: Cluster, machine: Machine, peer: str, **others: str) -> 
     machine.start()
 
 
-def test_a_process_that_is_reached_at_two_addresses_keeps_one_link(dialled: Dialled) -> None:
-    """Its own file spells its address otherwise than the files of the others do."""
+def test_process_with_two_addresses_keeps_one_link(dialled: Dialled) -> None:
+    """The node's configuration spells its address differently from the other configurations."""
     cluster = formed()
     machine = cluster.followers[0]
     former = machine.place.peer
@@ -66,8 +66,8 @@ def test_a_process_that_is_reached_at_two_addresses_keeps_one_link(dialled: Dial
 
 
 @pytest.mark.parametrize("before_ms", [3.5, 4.5, 5.5])
-def test_a_process_whose_other_address_is_taken_away_is_not_taken_for_gone(before_ms: float) -> None:
-    """Its own link breaks for a moment just when the other address refuses."""
+def test_losing_a_second_address_does_not_mean_exit(before_ms: float) -> None:
+    """The working link breaks just as the other address starts to refuse connections."""
     cluster = formed()
     leader, machine = cluster.leader, cluster.followers[0]
     former = machine.place.peer
@@ -93,7 +93,7 @@ def test_a_process_whose_other_address_is_taken_away_is_not_taken_for_gone(befor
     assert incarnation in leader.up.clock._peers
 
 
-def test_a_former_address_that_is_pointed_at_the_new_host_costs_a_few_links(dialled: Dialled) -> None:
+def test_old_address_pointing_at_the_new_host_causes_few_dials(dialled: Dialled) -> None:
     cluster = formed()
     follower = cluster.followers[0]
     new = moved(cluster, follower.place.name, "new")
@@ -106,20 +106,20 @@ def test_a_former_address_that_is_pointed_at_the_new_host_costs_a_few_links(dial
     assert dialled() < 10
 
 
-def test_nobody_is_dialled_as_another_place_where_its_own_process_is() -> None:
-    """A file has the addresses of two places exchanged, and the process that has read it asks for its place."""
+def test_claim_for_a_live_nodes_address_is_ignored() -> None:
+    """The rejoining process has two nodes' addresses swapped in its configuration."""
     cluster = formed()
-    leader, (sound, wrong) = cluster.leader, cluster.followers
-    address = sound.place.peer
-    restart_at(cluster, wrong, address, **{sound.place.name: "nowhere:6225"})
-    cluster.world.machines[address] = sound
+    leader, (healthy, wrong) = cluster.leader, cluster.followers
+    address = healthy.place.peer
+    restart_at(cluster, wrong, address, **{healthy.place.name: "nowhere:6225"})
+    cluster.world.machines[address] = healthy
     for _ in range(100):
         cluster.world.run(SECOND // 10)
         assert cluster.serving() == [leader]
-    assert leader.up.peers.is_up(sound.up.incarnation)
+    assert leader.up.peers.is_up(healthy.up.incarnation)
 
 
-def test_an_address_is_dialled_as_a_place_that_has_come_there_though_another_asked_from_it_before() -> None:
+def test_owner_of_an_address_overrides_an_earlier_claim() -> None:
     cluster = formed(5)
     leader, (gone, wrong, *_) = cluster.leader, cluster.followers
     address = gone.place.peer
@@ -134,19 +134,17 @@ def test_an_address_is_dialled_as_a_place_that_has_come_there_though_another_ask
 
 
 @pytest.mark.parametrize("reused", [False, True])
-def test_who_asked_to_be_dialled_is_for_as_long_as_nothing_else_tells_where_it_is(
-    monkeypatch: pytest.MonkeyPatch, *, reused: bool
-) -> None:
-    """The snapshot that would tell takes longer than an asker is dialled in vain, and a majority waits for it. Its host
-    may once have been another place's, as an old file still has it.
+def test_claim_lasts_while_a_link_depends_on_it(monkeypatch: pytest.MonkeyPatch, *, reused: bool) -> None:
+    """The snapshot with the address takes longer than `CLAIM_NS`. With `reused`, an old configuration assigns that
+    address to another node.
     """
     monkeypatch.setattr(Replacement, "_other_voter_missing", lambda *_: None)
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
     cluster = formed(raft=SMALL_LOG)
-    teller, (moving, asleep) = cluster.leader, cluster.followers
+    leader, (moving, asleep) = cluster.leader, cluster.followers
     if reused:
         known = asleep.settings.places
-        former = [p._replace(peer="new:6225") if p.name == teller.place.name else p for p in known]
+        former = [p._replace(peer="new:6225") if p.name == leader.place.name else p for p in known]
         asleep.up.local.settings = msgspec.structs.replace(asleep.settings, places=tuple(former))
         asleep.call(asleep.up.addresses.set_targets)
     asleep.cut = True
@@ -155,7 +153,7 @@ def test_who_asked_to_be_dialled_is_for_as_long_as_nothing_else_tells_where_it_i
     new.start()
     cluster.world.until(lambda: moving.stopped is not None)
     new.up.local.settings = msgspec.structs.replace(new.settings, snapshot_bytes_per_s=1_000)
-    teller.kill()
+    leader.kill()
     asleep.cut = False
     cluster.world.until(lambda: new.logged("sending a snapshot"))
     began_ns = cluster.world.now_ns

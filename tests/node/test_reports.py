@@ -1,4 +1,4 @@
-"""What operators read of a node."""
+"""Admin queries on whole nodes."""
 
 from __future__ import annotations
 
@@ -7,17 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.node.fake_shell import OWNER, START_WALL_NS, Cluster, Machine
+from tests.node.fake_shell import OWNER, START_WALL_NS, Cluster, Machine, formed
 from ticketing.node.errors import CannotError
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
-
-
-def formed(count: int = 3) -> Cluster:
-    cluster = Cluster(count)
-    cluster.start()
-    cluster.settle()
-    return cluster
 
 
 def hold(cluster: Cluster, keys: list[bytes], lease: int = 60) -> None:
@@ -38,11 +31,11 @@ def listed(machine: Machine, prefix: str = "", after: str = "", limit: int = 100
     return listing.answer
 
 
-def keys_of(answer: dict[str, Any]) -> list[str]:
-    return [lock["key"] for lock in answer["locks"]]
+def keys_of(response: dict[str, Any]) -> list[str]:
+    return [lock["key"] for lock in response["locks"]]
 
 
-def test_a_held_lock_is_listed_with_its_facts_on_every_node() -> None:
+def test_every_node_lists_a_held_lock() -> None:
     cluster = formed()
     hold(cluster, ["좌석/1".encode()])
     cluster.world.run(5 * SECOND)
@@ -60,22 +53,22 @@ def test_a_held_lock_is_listed_with_its_facts_on_every_node() -> None:
         assert lock["waiting"] == (0 if leads else None)
 
 
-def test_pages_by_key_follow_each_other_and_hold_every_key_of_the_prefix_once() -> None:
+def test_pages_cover_each_matching_key_once() -> None:
     cluster = formed()
     hold(cluster, [b"a%02d" % n for n in range(25)] + [b"b"])
     pages: list[list[str]] = []
     after = ""
     while True:
-        answer = listed(cluster.leader, "a", after, 10)
-        pages.append(keys_of(answer))
-        if answer["next"] is None:
+        response = listed(cluster.leader, "a", after, 10)
+        pages.append(keys_of(response))
+        if response["next"] is None:
             break
-        after = answer["next"]
+        after = response["next"]
     assert [len(page) for page in pages] == [10, 10, 5]
     assert [key for page in pages for key in page] == [f"a{n:02}" for n in range(25)]
 
 
-def test_a_page_under_way_goes_on_in_the_table_that_a_snapshot_has_put_in_place() -> None:
+def test_listing_restarts_after_a_snapshot() -> None:
     cluster = formed()
     hold(cluster, [b"k"])
     node = cluster.leader.up
@@ -90,7 +83,7 @@ def test_a_page_under_way_goes_on_in_the_table_that_a_snapshot_has_put_in_place(
     assert old.held.cursors == node.state.table.held.cursors == []
 
 
-def test_the_first_page_comes_by_age_by_lease_left_and_by_queue() -> None:
+def test_first_page_in_each_order() -> None:
     cluster = formed()
     hold(cluster, [b"old"], lease=90)
     hold(cluster, [b"new"], lease=30)
@@ -101,13 +94,14 @@ def test_the_first_page_comes_by_age_by_lease_left_and_by_queue() -> None:
     assert keys_of(reports.first("age", b"", 10)) == ["old", "new"]
     assert keys_of(reports.first("lease_left", b"", 10)) == ["new", "old"]
     assert keys_of(reports.first("lease_left", b"o", 10)) == ["old"]
+    assert keys_of(reports.first("age", b"", 1, lambda key: b"ew" in key)) == ["new"]
     assert keys_of(reports.first("age", b"", 1)) == ["old"]
     (lock,) = reports.first("queue", b"", 10)["locks"]
     assert (lock["key"], lock["waiting"]) == ("new", 1)
     assert reports.first("queue", b"old", 10)["locks"] == []
 
 
-def test_one_key_is_told_with_its_holders_connections_and_its_queue_in_order() -> None:
+def test_key_detail_has_holder_and_queue() -> None:
     cluster = formed()
     hold(cluster, [b"k"])
     client = cluster.connect(cluster.leader, "10.0.0.7")
@@ -129,7 +123,7 @@ def test_one_key_is_told_with_its_holders_connections_and_its_queue_in_order() -
     assert rest["next"] is None
 
 
-def test_a_key_that_nobody_holds_or_waits_for_is_told_as_such() -> None:
+def test_unused_key_has_an_empty_detail() -> None:
     cluster = formed()
     assert cluster.leader.up.reports.key(b"free", None, 3) == {
         "lock": None,
@@ -139,23 +133,23 @@ def test_a_key_that_nobody_holds_or_waits_for_is_told_as_such() -> None:
     }
 
 
-def test_a_node_that_does_not_lead_sends_the_caller_on() -> None:
+def test_follower_redirects_leader_queries() -> None:
     cluster = formed()
     reports = cluster.followers[0].up.reports
-    asks: tuple[Callable[[], object], ...] = (
+    queries: tuple[Callable[[], object], ...] = (
         lambda: reports.key(b"k", None, 3),
         lambda: reports.first("queue", b"", 3),
         reports.members,
     )
-    for ask in asks:
+    for query in queries:
         with pytest.raises(CannotError) as refused:
-            ask()
+            query()
         assert refused.value.code == "not_leader"
         assert refused.value.node is not None
         assert refused.value.node["admin"] == cluster.leader.place.admin
 
 
-def test_without_a_leader_or_without_membership_that_is_said() -> None:
+def test_queries_fail_without_a_leader_or_membership() -> None:
     cluster = formed()
     follower = cluster.followers[0]
     for machine in cluster.machines:
@@ -172,13 +166,13 @@ def test_without_a_leader_or_without_membership_that_is_said() -> None:
         listed(lone.machines[0])
 
 
-def test_members_are_told_with_the_changes_under_way() -> None:
+def test_members_include_running_changes() -> None:
     cluster = formed()
     leader, lost = cluster.leader, cluster.followers[0]
-    answer = leader.up.reports.members()
-    assert [member["role"] for member in answer["members"]] == ["voter"] * 3
-    assert answer["changes"] == []
-    assert answer["highest_node_id"] == "3"
+    response = leader.up.reports.members()
+    assert [member["role"] for member in response["members"]] == ["voter"] * 3
+    assert response["changes"] == []
+    assert response["highest_node_id"] == "3"
     lost.kill()
     cluster.world.run(3 * SECOND)
     lost.start()
@@ -195,19 +189,19 @@ def test_members_are_told_with_the_changes_under_way() -> None:
     assert change["operator"] is False
 
 
-def test_clocks_are_told_as_this_node_sees_them_and_of_the_others_what_they_say() -> None:
+def test_clock_report_includes_peer_verdicts() -> None:
     cluster = formed()
     cluster.world.run(3 * SECOND)
     follower = cluster.followers[0]
-    answer = follower.up.reports.clock()
-    assert answer["gate"] == "open"
-    own, *others = answer["nodes"]
+    response = follower.up.reports.clock()
+    assert response["gate"] == "open"
+    own, *others = response["nodes"]
     assert own["place"] == follower.place.name
     assert len(own["peers"]) == 2
     assert [(node["inside"], node["peers"]) for node in others] == [(True, None)] * 2
 
 
-def test_a_standalone_node_has_reports_too() -> None:
+def test_standalone_node_responds_to_queries() -> None:
     cluster = formed(1)
     hold(cluster, [b"k"])
     reports = cluster.leader.up.reports
@@ -216,7 +210,7 @@ def test_a_standalone_node_has_reports_too() -> None:
     assert reports.clock()["gate"] == "open"
 
 
-def test_lists_tell_where_the_holder_is_and_how_long_the_head_of_its_queue_has_waited() -> None:
+def test_lists_include_holder_address_and_longest_wait() -> None:
     cluster = formed()
     hold(cluster, [b"a"])
     waiter = cluster.connect(cluster.leader)
@@ -228,7 +222,7 @@ def test_lists_tell_where_the_holder_is_and_how_long_the_head_of_its_queue_has_w
         assert lock["remote"] in cluster.leader.up.reports.key(b"a", None, 1)["lock"]["remotes"]
 
 
-def test_the_leader_counts_waits_by_their_length() -> None:
+def test_leader_reports_the_wait_histogram() -> None:
     cluster = formed()
     hold(cluster, [b"a", b"b", b"c"])
     waits = cluster.leader.up.status()["locks"]["waits"]
@@ -236,7 +230,7 @@ def test_the_leader_counts_waits_by_their_length() -> None:
     assert sum(waits["counts"]) == 3
 
 
-def test_a_leader_is_known_to_serve_only_once_it_does() -> None:
+def test_leader_serves_is_false_during_an_election() -> None:
     cluster = formed()
     assert [machine.up.status()["leader_serves"] for machine in cluster.machines] == [True] * 3
     followers = cluster.followers

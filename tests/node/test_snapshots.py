@@ -1,4 +1,4 @@
-"""Snapshots from one whole node to another (spec 6, 7, 9)."""
+"""Snapshots between whole nodes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SMALL_LOG = RaftSettings(log_keep_bytes=2_000)
 
 
 def hold(cluster: Cluster, keys: range, lease: int = 100) -> None:
-    """Has these keys held by a client of the leader."""
+    """Acquire these keys."""
     client = cluster.connect(cluster.leader)
     for n in keys:
         client.send(frames.encode_q(0, lease, OWNER + 1 + n, b"k%d" % n))
@@ -36,7 +36,7 @@ def rejoined(machine: Machine) -> bool:
 
 
 def restarted(cluster: Cluster, machine: Machine) -> None:
-    """Kills a process and starts the next one of its place; until it is a voter."""
+    """Restart a node and wait until it is a voter."""
     machine.kill()
     cluster.world.run(2 * SECOND)
     machine.start()
@@ -48,7 +48,7 @@ def same_state(cluster: Cluster) -> bool:
     return len(sums) == 1
 
 
-def test_a_process_that_starts_again_is_a_voter_within_seconds_and_holds_the_same_state() -> None:
+def test_restarted_node_rejoins_with_equal_state() -> None:
     cluster = formed(raft=SMALL_LOG)
     hold(cluster, range(100))
     follower = cluster.followers[0]
@@ -60,7 +60,7 @@ def test_a_process_that_starts_again_is_a_voter_within_seconds_and_holds_the_sam
     assert same_state(cluster)
 
 
-def test_stamps_that_came_by_snapshot_are_never_before_the_grant_and_hardly_after_it() -> None:
+def test_restored_timestamps_are_never_early() -> None:
     cluster = formed(raft=SMALL_LOG)
     hold(cluster, range(100))
     leader, follower = cluster.leader, cluster.followers[0]
@@ -73,7 +73,7 @@ def test_stamps_that_came_by_snapshot_are_never_before_the_grant_and_hardly_afte
         assert 0 <= late_ns <= (now_ns - held.stamp_ns) * 2 // 1000 + 100 * MS
 
 
-def test_a_snapshot_whose_link_leads_to_another_process_is_begun_again() -> None:
+def test_snapshot_to_the_wrong_process_is_retried() -> None:
     cluster = formed(raft=SMALL_LOG)
     hold(cluster, range(100))
     leader, (follower, other) = cluster.leader, cluster.followers
@@ -93,7 +93,7 @@ def test_a_snapshot_whose_link_leads_to_another_process_is_begun_again() -> None
     cluster.world.until(lambda: rejoined(follower), 20 * SECOND)
 
 
-def test_a_snapshot_that_does_not_move_is_given_up_and_its_link_closed() -> None:
+def test_stalled_snapshot_is_abandoned() -> None:
     cluster = formed(raft=SMALL_LOG)
     hold(cluster, range(100))
     leader, follower = cluster.leader, cluster.followers[0]
@@ -109,7 +109,7 @@ def test_a_snapshot_that_does_not_move_is_given_up_and_its_link_closed() -> None
 
 
 def sent_to(leader: Machine) -> str:
-    """The place that is being sent a snapshot, or empty."""
+    """Return the name of the node that is receiving a snapshot, or ""."""
     sender, state = leader.up.snapshots.sender, leader.up.state
     if sender is None or state is None:
         return ""
@@ -117,8 +117,8 @@ def sent_to(leader: Machine) -> str:
     return record.place if record is not None else ""
 
 
-def both_want_one(cluster: Cluster, *, first: Machine, second: Machine) -> None:
-    """Has two followers lag behind the log; the first one is being sent its snapshot, and its answers end then."""
+def make_both_lag(cluster: Cluster, *, first: Machine, second: Machine) -> None:
+    """Make two followers need a snapshot, and block the first one's transfer."""
     leader = cluster.leader
     first.cut = second.cut = True
     hold(cluster, range(300), lease=250)
@@ -129,17 +129,17 @@ def both_want_one(cluster: Cluster, *, first: Machine, second: Machine) -> None:
     cluster.world.until(lambda: leader.up.peers.is_up(second.up.incarnation))
 
 
-def test_a_snapshot_to_a_member_that_has_fallen_silent_is_given_up_for_another_that_waits() -> None:
+def test_snapshot_to_a_silent_member_yields() -> None:
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers
-    both_want_one(cluster, first=first, second=second)
+    make_both_lag(cluster, first=first, second=second)
     cluster.world.run(2 * SECOND)
     assert sent_to(leader) == first.place.name
     first.cut = True
     cluster.world.until(lambda: sent_to(leader) == second.place.name, 4 * SECOND)
 
 
-def test_a_member_that_stands_still_now_and_then_gets_its_snapshot_where_nobody_else_waits(
+def test_pausing_member_keeps_its_snapshot_if_none_waits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
@@ -157,8 +157,8 @@ def test_a_member_that_stands_still_now_and_then_gets_its_snapshot_where_nobody_
     assert leader.logged("sending a snapshot") == 1
 
 
-def test_a_member_that_stands_still_amid_a_snapshots_first_message_counts_leases_from_their_grants() -> None:
-    """Which tells the ages of all that follows, and comes in pieces where it is large."""
+def test_pause_during_the_header_does_not_extend_leases() -> None:
+    """The header determines all lease ages, and a large one arrives in pieces."""
     cluster = formed(raft=SMALL_LOG)
     leader, follower = cluster.leader, cluster.followers[0]
     follower.cut = True
@@ -188,7 +188,7 @@ def test_a_member_that_stands_still_amid_a_snapshots_first_message_counts_leases
         assert follower.up.state.table.held[key].stamp_ns - held.stamp_ns < 1 * SECOND
 
 
-def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
+def test_learner_yields_to_a_needed_voter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
@@ -202,7 +202,7 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     lagging.cut = False
     cluster.world.until(lambda: leader.up.peers.is_up(lagging.up.incarnation))
     cluster.world.run(2 * SECOND)
-    assert sent_to(leader) == dead.place.name, "three voters live without it"
+    assert sent_to(leader) == dead.place.name, "a majority is up to date without the lagging voter"
     leader.up.local.settings = msgspec.structs.replace(leader.up.settings, snapshot_bytes_per_s=64 << 20)
     dying.kill()
     cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * SECOND)
@@ -211,8 +211,8 @@ def test_a_learner_waits_for_a_voter_that_a_majority_cannot_do_without(
     assert living.node is not None
 
 
-def told_to_stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Cluster, Machine, Machine]:
-    """Three voters; the one that was told to stop, and the one that is being sent a snapshot for some seconds more."""
+def stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Cluster, Machine, Machine]:
+    """Return a cluster, a stopping voter, and a voter that is receiving a slow snapshot."""
     monkeypatch.setattr(snapshots, "SLICE_RECORDS", 10)
     cluster = formed(raft=SMALL_LOG, snapshot_bytes_per_s=4_000)
     leader, (leaving, lagging) = cluster.leader, cluster.followers
@@ -225,11 +225,11 @@ def told_to_stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Clu
     return cluster, leaving, lagging
 
 
-def test_a_voter_that_waits_for_a_snapshot_in_order_to_stop_keeps_its_turn(
+def test_delayed_stop_keeps_its_queue_position(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It will stop in any case, so the other one must not; and with a second one waiting there is no time to lose."""
-    cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
+    """The first voter will stop anyway, so the second must not. Once both wait, the delay ends."""
+    cluster, leaving, lagging = stop_during_a_snapshot(monkeypatch)
     assert not cluster.leader.up.operations.can_stop(lagging.place.name)["can_stop"]
     lagging.call(lagging.up.begin_stop)
     cluster.world.run(SECOND)
@@ -237,11 +237,11 @@ def test_a_voter_that_waits_for_a_snapshot_in_order_to_stop_keeps_its_turn(
     assert leaving.stopped is not None
 
 
-def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_majority_would_need(
+def test_stop_waits_for_a_needed_voters_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That one answers, and so lives; but nothing could be committed until it has its snapshot."""
-    cluster, leaving, lagging = told_to_stop_during_a_snapshot(monkeypatch)
+    """The lagging voter is alive, but cannot help to commit until it has the snapshot."""
+    cluster, leaving, lagging = stop_during_a_snapshot(monkeypatch)
     leader = cluster.leader
     hold(cluster, range(300, 303))
     assert f"{lagging.place.name} needs a snapshot" in leaving.up.shutdown.waiting_for
@@ -250,17 +250,17 @@ def test_a_voter_that_is_told_to_stop_waits_for_the_snapshot_of_one_that_a_major
     assert leader.logged(f"leave to stop given to {leaving.place.name}")
 
 
-def test_a_snapshot_is_over_when_the_member_follows_though_its_word_of_that_was_lost() -> None:
+def test_lost_installed_message_does_not_block_the_next_snapshot() -> None:
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers
     leader.drops = lambda place, kind, _payload: place == first.place.name and kind == PeerKind.SNAPSHOT
-    both_want_one(cluster, first=first, second=second)
+    make_both_lag(cluster, first=first, second=second)
     del leader.buffered
     cluster.world.until(lambda: first.logged("snapshot installed"))
     cluster.world.until(lambda: sent_to(leader) == second.place.name, SECOND)
 
 
-def test_a_snapshot_in_slices_of_a_slow_link_is_not_disturbed_by_grants() -> None:
+def test_grants_during_a_slow_snapshot_are_replicated() -> None:
     cluster = formed(raft=SMALL_LOG, snapshot_bytes_per_s=100_000)
     hold(cluster, range(600))
     leader, follower = cluster.leader, cluster.followers[0]
@@ -274,20 +274,20 @@ def test_a_snapshot_in_slices_of_a_slow_link_is_not_disturbed_by_grants() -> Non
     assert same_state(cluster)
 
 
-def test_word_of_an_earlier_snapshot_does_not_end_the_present_one() -> None:
+def test_stale_installed_message_is_ignored() -> None:
     cluster = formed(raft=SMALL_LOG, snapshot_bytes_per_s=100_000)
     hold(cluster, range(600))
     leader, follower = cluster.leader, cluster.followers[0]
     follower.kill()
     cluster.world.run(2 * SECOND)
     follower.start()
-    traffic = leader.up.snapshots
-    cluster.world.until(lambda: traffic.sender is not None and traffic.sender.sent_records > 0, 10 * SECOND)
-    sender = traffic.sender
-    word = snapshots.encode(snapshots.Installed(1))
-    follower.call(lambda: follower.up.peers.send(leader.up.incarnation, PeerKind.SNAPSHOT, word))
+    manager = leader.up.snapshots
+    cluster.world.until(lambda: manager.sender is not None and manager.sender.sent_records > 0, 10 * SECOND)
+    sender = manager.sender
+    installed = snapshots.encode(snapshots.Installed(1))
+    follower.call(lambda: follower.up.peers.send(leader.up.incarnation, PeerKind.SNAPSHOT, installed))
     cluster.world.run(5 * MS)
-    assert traffic.sender is sender
+    assert manager.sender is sender
     cluster.world.until(lambda: rejoined(follower), 20 * SECOND)
 
 
@@ -305,14 +305,14 @@ def begin(domain_id: str, members: bytes) -> snapshots.Begin:
     )
 
 
-def test_a_snapshot_of_another_domain_is_not_taken() -> None:
+def test_snapshot_of_another_domain_is_refused() -> None:
     receiver = snapshots.SnapshotReceiver("00000000000000aa")
     with pytest.raises(BadSnapshot):
         receiver.receive(begin("00000000000000bb", Members().encode()), 0)
 
 
 def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> None:
-    """A whole snapshot without keys, on a link of its own from `sender`."""
+    """Send an empty snapshot on a new link."""
     link = sender.dial(to.place.peer, "snapshot")
     node = sender.up
     node.iteration.begin()
@@ -331,7 +331,7 @@ def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> Non
     node.router.snapshot_link_up = host  # type: ignore[method-assign]
 
 
-def test_a_snapshot_with_members_that_cannot_be_read_closes_its_link_and_nothing_more() -> None:
+def test_unreadable_members_close_only_the_link() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     assert leader.up.state is not None
@@ -340,8 +340,8 @@ def test_a_snapshot_with_members_that_cannot_be_read_closes_its_link_and_nothing
     assert follower.up.snapshots.receivers == {}
 
 
-def test_a_leader_takes_no_snapshot() -> None:
-    """Its log holds everything; its desk stands on the table that it has."""
+def test_leader_discards_a_snapshot() -> None:
+    """Its log is complete, and its lock manager refers to the current table."""
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
     state = leader.up.state
@@ -352,10 +352,8 @@ def test_a_leader_takes_no_snapshot() -> None:
 
 
 @pytest.mark.parametrize("takes_s", [11, 15])
-def test_a_table_that_takes_long_to_be_put_together_is_taken_up(
-    monkeypatch: pytest.MonkeyPatch, takes_s: int
-) -> None:
-    """Extended keys are merged in slices, behind the last byte: for longer than a link may say nothing."""
+def test_slow_table_build_completes(monkeypatch: pytest.MonkeyPatch, takes_s: int) -> None:
+    """Building the table after the last byte may outlast the link's idle timeout."""
     finish, began_ns = SnapshotLoader.finish_slice, 0
 
     def slow(loader: SnapshotLoader) -> LockTable | None:

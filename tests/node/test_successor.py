@@ -3,7 +3,7 @@
 import pytest
 
 from tests.node.fake_shell import formed
-from tests.node.place_model import Places
+from tests.node.place_model import ModelCluster
 from ticketing.node.peers.framing import PeerKind
 from ticketing.units import MS, SECOND
 
@@ -12,16 +12,16 @@ from ticketing.units import MS, SECOND
     "flaw", [{"linked": False}, {"can_lead": False}, {"answered_ns": 0}, "leaving", "stopping"]
 )
 def test_most_up_to_date_eligible_voter_comes_first(flaw):
-    places = Places()
-    behind, ahead = places.voter(2), places.voter(3)
-    places.processes[ahead].match += 1
-    view = places.facts()
-    assert view.successors(places.now) == [ahead, behind]
+    model = ModelCluster()
+    behind, ahead = model.voter(2), model.voter(3)
+    model.processes[ahead].match += 1
+    view = model.view()
+    assert view.successors(model.now) == [ahead, behind]
     if isinstance(flaw, dict):
         view.peers[ahead] = view.peers[ahead]._replace(**flaw)
     else:
         view = view._replace(**{flaw: (ahead,)})
-    assert view.successors(places.now) == [behind]
+    assert view.successors(model.now) == [behind]
 
 
 @pytest.mark.parametrize("cause", ["operator", "shutdown", "clock"])

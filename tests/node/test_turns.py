@@ -1,4 +1,4 @@
-"""The order of a turn's duties, and what a leader does after its own loop stood still (spec 4, 8, 9)."""
+"""The order of work in an iteration, and a leader's behaviour after a stall."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ticketing.units import MS, SECOND
 
 
 def drop_acks(cluster: Cluster) -> None:
-    """The leader hears nothing of its followers' Raft."""
+    """Drop all Raft messages to the leader."""
     cluster.leader.drops = lambda _place, kind, _payload: kind == PeerKind.RAFT
 
 
@@ -23,30 +23,30 @@ def drop_all_to(machine: Machine) -> None:
     machine.drops = lambda _place, _kind, _payload: True
 
 
-def take_all(cluster: Cluster) -> None:
+def drop_nothing(cluster: Cluster) -> None:
     for machine in cluster.machines:
         machine.drops = lambda _place, _kind, _payload: False
 
 
-def test_after_a_gap_a_leader_answers_nothing_before_a_majority_has_confirmed_it() -> None:
+def test_stalled_leader_is_silent_until_confirmed() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
     cluster.ask(client, frames.encode_q(0, 100, OWNER + 1, b"held"), b"G")
     leader.pause()
-    client.send(frames.encode_acquire(0, 10, OWNER + 2, b"held"))  # T by the table as it stands
+    client.send(frames.encode_acquire(0, 10, OWNER + 2, b"held"))  # The table alone would give T.
     cluster.world.run(450 * MS)
     drop_acks(cluster)
     written = client.written
     leader.resume()
     cluster.world.run(100 * MS)
     assert client.written == written
-    take_all(cluster)
+    drop_nothing(cluster)
     cluster.world.run(100 * MS)
     assert client.word()[:2] == "GT"
 
 
-def test_a_lead_that_ends_within_a_turn_decides_nothing_more_in_it() -> None:
+def test_deposed_leader_decides_nothing_more_in_the_iteration() -> None:
     cluster = formed()
     leader, node = cluster.leader, cluster.leader.up
     client = cluster.connect(leader)
@@ -57,13 +57,13 @@ def test_a_lead_that_ends_within_a_turn_decides_nothing_more_in_it() -> None:
     later = node.local.member.domain_tag + messages.encode(messages.StaleTerm(node.raft.term + 1))
     node.link_data(link, encode_frame(PeerKind.RAFT, later))
     node.session_data(session, frames.encode_q(0, 9, OWNER + 1, b"k"))
-    assert node.lead is None  # though the turn goes on
+    assert node.lead is None  # The iteration has not ended yet.
     leader.end_turn()
     cluster.world.run(5 * MS)
     assert client.word()[:1] == "V"
 
 
-def test_a_stop_between_the_reading_and_the_end_of_a_turn_is_a_gap_as_well() -> None:
+def test_stall_before_the_flush_is_detected() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -79,7 +79,7 @@ def test_a_stop_between_the_reading_and_the_end_of_a_turn_is_a_gap_as_well() -> 
     assert client.written == written
 
 
-def test_a_stop_in_a_turn_without_work_is_found_at_its_end() -> None:
+def test_stall_in_an_idle_iteration_is_detected() -> None:
     cluster = formed()
     leader, node = cluster.leader, cluster.leader.up
     raft = node.raft
@@ -97,28 +97,28 @@ def test_a_stop_in_a_turn_without_work_is_found_at_its_end() -> None:
     assert not raft.confirmed
 
 
-def test_a_grant_that_waited_for_confirmation_and_was_never_confirmed_is_not_told() -> None:
+def test_unconfirmed_grant_is_never_sent() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
     client.send(frames.encode_q(0, 1, OWNER + 1, b"k"))
-    cluster.world.run(2 * MS + MS // 2)  # in the followers' logs, their acknowledgements under way
+    cluster.world.run(2 * MS + MS // 2)  # The followers' acks are in flight.
     leader.pause()
     cluster.world.run(MS)
-    # The acknowledgements lie in the socket of the stopped leader; meanwhile others lead, and expire the lease.
+    # The acks wait in the paused leader's socket while a new leader expires the lease.
     drop_all_to(leader)
     others = [machine for machine in cluster.machines if machine is not leader]
     cluster.world.until(lambda: any(m.up.lead is not None and m.up.lead.serving for m in others))
     cluster.world.until(lambda: all(m.up.state is not None and not m.up.state.table.held for m in others))
     leader.resume()
     assert leader.up.state is not None
-    assert leader.up.state.table.held  # granted, as far as is known here
-    take_all(cluster)
+    assert leader.up.state.table.held  # The old leader has applied the grant.
+    drop_nothing(cluster)
     cluster.world.run(300 * MS)
     assert client.word() in ("E", "M")
 
 
-def test_a_grant_ended_before_it_was_written_is_answered_timeout() -> None:
+def test_grant_cancelled_before_its_write_becomes_timeout() -> None:
     cluster = formed(1)
     client = cluster.connect(cluster.leader)
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k") + frames.encode_cancel(OWNER + 1, b"k"))
@@ -126,7 +126,7 @@ def test_a_grant_ended_before_it_was_written_is_answered_timeout() -> None:
     assert client.word() == "TR"
 
 
-def test_no_grant_is_proposed_under_a_gate_that_closed_while_the_leader_was_unconfirmed() -> None:
+def test_gate_is_rechecked_after_confirmation() -> None:
     cluster = formed()
     leader = cluster.leader
     first, second = cluster.connect(leader), cluster.connect(leader)
@@ -138,8 +138,8 @@ def test_no_grant_is_proposed_under_a_gate_that_closed_while_the_leader_was_unco
     cluster.world.run(20 * MS)
     for machine in cluster.machines:
         machine.pause()
-    take_all(cluster)
-    cluster.world.run(5 * SECOND)  # every sample of a clock is too old now
+    drop_nothing(cluster)
+    cluster.world.run(5 * SECOND)  # All clock samples are now too old.
     drop = frames.GRANTED_WAITED
     for machine in cluster.machines:
         machine.drops = lambda _place, kind, _payload: kind == PeerKind.CLOCK
@@ -149,7 +149,7 @@ def test_no_grant_is_proposed_under_a_gate_that_closed_while_the_leader_was_unco
     assert second.said(drop) == []
 
 
-def test_a_session_on_a_leader_that_may_not_answer_is_not_sent_to_that_leader() -> None:
+def test_unconfirmed_leader_does_not_redirect_to_itself() -> None:
     cluster = formed(limits=Limits(held_back=1))
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -159,12 +159,12 @@ def test_a_session_on_a_leader_that_may_not_answer_is_not_sent_to_that_leader() 
     drop_acks(cluster)
     leader.resume()
     cluster.world.run(100 * MS)
-    take_all(cluster)
+    drop_nothing(cluster)
     cluster.world.run(100 * MS)
     assert client.said(frames.MOVED) == []
 
 
-def test_requests_held_by_a_new_leader_are_taken_up_in_slices_and_in_order() -> None:
+def test_deferred_requests_are_handled_in_ordered_slices() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -187,7 +187,7 @@ def test_requests_held_by_a_new_leader_are_taken_up_in_slices_and_in_order() -> 
     ]
 
 
-def test_work_left_over_by_a_tick_goes_on_at_once() -> None:
+def test_leftover_work_continues_promptly() -> None:
     cluster = formed()
     node = cluster.leader.up
     node.iteration.begin()
@@ -197,10 +197,10 @@ def test_work_left_over_by_a_tick_goes_on_at_once() -> None:
 
 
 @pytest.mark.parametrize("late_ms", [0, 10])
-def test_a_transfer_that_is_refused_late_in_a_turn_leaves_the_gate_as_the_clocks_are_now(
+def test_refused_transfer_reads_both_clocks_again(
     late_ms: int,
 ) -> None:
-    """A reading of the elapsed clock from the turn's beginning says nothing about the wall clock of now."""
+    """An old elapsed clock reading must not be paired with a new wall clock reading."""
     cluster = formed()
     leader, node = cluster.leader, cluster.leader.up
     lead = node.lead
@@ -218,7 +218,7 @@ def waiters(cluster: Cluster, client: Client, count: int) -> None:
     cluster.world.run(20 * MS)
 
 
-def test_many_waiters_are_told_in_slices_when_the_lead_is_lost() -> None:
+def test_waiters_are_refused_in_slices_after_step_down() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -234,7 +234,7 @@ def test_many_waiters_are_told_in_slices_when_the_lead_is_lost() -> None:
     assert len(client.said(frames.GRANTED_WAITED)) == 1
 
 
-def test_a_proposal_that_raft_does_not_take_is_kept_and_made_later() -> None:
+def test_refused_proposal_is_retried() -> None:
     settings = RaftSettings(uncommitted_bytes_max=8_192, uncommitted_bytes_reserved=1_024)
     cluster = formed(raft=settings)
     leader = cluster.leader
@@ -245,14 +245,14 @@ def test_a_proposal_that_raft_does_not_take_is_kept_and_made_later() -> None:
     for n in range(1, count + 1):
         client.send(frames.encode_q(60, 60, OWNER + n, b"k%d" % n))
         cluster.world.run(MS)
-    take_all(cluster)
+    drop_nothing(cluster)
     cluster.world.run(2 * SECOND)
     assert len(client.said(frames.GRANTED_WAITED)) == count
 
 
 @pytest.mark.parametrize("less", [500, 1_000, 2_000, 5_000])
-def test_an_entry_larger_than_the_room_that_is_left_does_not_end_the_node(less: int) -> None:
-    """Raft appends entries of its own between the beginning of a turn and its end."""
+def test_batch_above_the_remaining_budget_waits(less: int) -> None:
+    """Raft appends a configuration entry in the middle of the iteration."""
     settings = RaftSettings(uncommitted_bytes_max=8_192, uncommitted_bytes_reserved=1_024)
     cluster = formed(raft=settings)
     leader = cluster.leader
@@ -272,7 +272,7 @@ def test_an_entry_larger_than_the_room_that_is_left_does_not_end_the_node(less: 
     assert len(client.said(frames.GRANTED_WAITED)) == 199
 
 
-def test_a_lead_that_raft_gives_away_by_itself_keeps_what_was_not_proposed() -> None:
+def test_unproposed_request_is_refused_after_a_raft_transfer() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
@@ -287,14 +287,14 @@ def test_a_lead_that_raft_gives_away_by_itself_keeps_what_was_not_proposed() -> 
     assert client.word()[0] == "V"
 
 
-def test_requests_held_by_a_lead_that_is_lost_are_answered_in_slices() -> None:
+def test_deferred_requests_are_refused_in_slices() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
     leader.pause()
     count = 5_000
     client.send(b"".join(frames.encode_q(99, 9, OWNER + n, b"k") for n in range(1, count + 1)))
-    cluster.world.run(1_500 * MS)  # others lead by now
+    cluster.world.run(1_500 * MS)  # Another node leads by now.
     leader.resume()
     cluster.world.until(lambda: leader.up.lead is None)
     cluster.world.run(MS + MS // 2)
@@ -304,8 +304,8 @@ def test_requests_held_by_a_lead_that_is_lost_are_answered_in_slices() -> None:
     assert not client.closed
 
 
-def test_a_follower_that_stood_still_counts_leases_from_their_grants() -> None:
-    """What was sent to it before it was given up lies in its socket, without an age."""
+def test_paused_follower_does_not_extend_leases() -> None:
+    """Entries that waited in its socket would look new."""
     cluster = formed()
     leader, stopped = cluster.leader, cluster.followers[0]
     client = cluster.connect(leader)
@@ -318,6 +318,6 @@ def test_a_follower_that_stood_still_counts_leases_from_their_grants() -> None:
     cluster.world.run(2 * SECOND)
     assert leader.up.state is not None
     assert stopped.up.state is not None
-    counted, shown = leader.up.state.table.held, stopped.up.state.table.held
+    original, replica = leader.up.state.table.held, stopped.up.state.table.held
     for key in (b"early", b"later"):
-        assert abs(shown[key].stamp_ns - counted[key].stamp_ns) < 1 * SECOND
+        assert abs(replica[key].stamp_ns - original[key].stamp_ns) < 1 * SECOND

@@ -1,8 +1,7 @@
-"""What travels between nodes and lies on their disks, one of each: `python -m tests.operations.format_samples`
-writes it as this program encodes it.
+"""One sample of each peer message and stored format.
 
-`formats/link-N.json` is what the program of link format N wrote, so that a later one is tested against it without that
-program. This module therefore uses nothing that not all of them have.
+`python -m tests.operations.format_samples` prints their encodings. `formats/link-N.json` holds that output from the
+version that introduced link format N, so later versions can be tested against it.
 """
 
 from __future__ import annotations
@@ -12,10 +11,12 @@ import json
 import sys
 from typing import Any, cast
 
+import msgspec
+
 from ticketing.locks.codec import encode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.table.table import LockTable
-from ticketing.node.bootstrap import messages as forming_messages
+from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, FORMAT, LinkFacts, PeerHandshake
@@ -28,7 +29,6 @@ from ticketing.node.state.members import MemberRecord, Members, MembersChange
 from ticketing.node.state.replicated import DomainInfo, ReplicatedState
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, ConfigurationChange, Entry, EntryKind, Member
-from ticketing.server.state_dir import command_content
 
 DOMAIN = "0123456789abcdef"
 FIRST_TOKEN = 1 << 50
@@ -87,12 +87,12 @@ MESSAGES: dict[str, dict[str, Any]] = {
         "stale term": raft_messages.StaleTerm(9),
     },
     "forming": {
-        "propose": forming_messages.Propose(DOMAIN, False, "a permit", "a digest", 500_000_000),
-        "promise": forming_messages.Promise(DOMAIN, 11, FIRST_TOKEN, True),
-        "decline": forming_messages.Decline(DOMAIN, "a reason"),
-        "record": forming_messages.Record(FIRST),
-        "recorded": forming_messages.Recorded(DOMAIN),
-        "formed": forming_messages.Formed(DOMAIN),
+        "propose": bootstrap_messages.Propose(DOMAIN, False, "a permit", "a digest", 500_000_000),
+        "promise": bootstrap_messages.Promise(DOMAIN, 11, FIRST_TOKEN, True),
+        "decline": bootstrap_messages.Decline(DOMAIN, "a reason"),
+        "record": bootstrap_messages.Record(FIRST),
+        "recorded": bootstrap_messages.Recorded(DOMAIN),
+        "formed": bootstrap_messages.Formed(DOMAIN),
     },
     "clock": {
         "probe": clock_messages.ClockProbe(1 << 40, None),
@@ -117,11 +117,11 @@ MESSAGES: dict[str, dict[str, Any]] = {
     },
     "entry": {"commands": COMMANDS, "change": CHANGE},
 }
-"""By frame kind (`entry`: the data of a log entry): what is said in it, by name."""
+"""Named samples by frame kind. The names are keys in the golden files. `entry` holds log entry data."""
 
 _ENCODERS: dict[str, Any] = {
     "raft": raft_messages.encode,
-    "forming": forming_messages.encode_bootstrap,
+    "forming": bootstrap_messages.encode_bootstrap,
     "clock": clock_messages.encode,
     "membership": membership_messages.encode,
     "leave": membership_messages.encode,
@@ -129,7 +129,7 @@ _ENCODERS: dict[str, Any] = {
 
 
 def encoded(kind: str, message: Any) -> bytes:
-    """As this program sends it to one of its own kind."""
+    """Encode a sample in the current format."""
     if kind == "entry":
         change = isinstance(message, ConfigurationChange)
         return raft_messages.encode_change(message) if change else encode_commands(message)
@@ -149,8 +149,8 @@ def sample_state() -> ReplicatedState:
     return state
 
 
-class _Sent:
-    """As much of a shell as a snapshot needs."""
+class _RecordingShell:
+    """The part of a shell that a snapshot sender uses."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []
@@ -164,17 +164,15 @@ class _Sent:
     def send(self, _link: object, frame: bytes) -> None:
         self.frames.append(frame)
 
-    def hang_up(self, _link: object) -> None: ...
-
 
 def snapshot_frames(state: ReplicatedState) -> list[bytes]:
-    """The frames by which a state travels to a new member, and its last word."""
-    shell = _Sent()
+    """Return a snapshot's frames and the final `Installed` message."""
+    shell = _RecordingShell()
     base = Base(state.applied_index, state.applied_term, CONFIGURATION)
     sender = snapshots.SnapshotSender(cast("Shell", shell), LEARNER.member, state, base, 64 << 20)
     sender.connected(Link("", inbound=False, purpose="snapshot"))
-    for turn in range(10):
-        sender.step(2_000_000_000 * (turn + 1))
+    for step in range(10):
+        sender.step(2_000_000_000 * (step + 1))
     assert sender.all_sent
     return [*shell.frames, snapshots.encode(snapshots.Installed(base.index))]
 
@@ -201,7 +199,7 @@ class End:
         return None
 
     def handshake(self) -> PeerHandshake:
-        """Its side, with a nonce that is always the same."""
+        """Return this end's handshake, with a fixed nonce."""
         nonce = hashlib.sha256(b"%d" % self.number).digest()
         if self.number == 1:
             return PeerHandshake(DIALLER, self, [SECRET], nonce, purpose="peer", to="node-2")
@@ -211,16 +209,16 @@ class End:
 def handshake_frames() -> list[bytes]:
     """Hello, Welcome, Proof, Verdict."""
     dialler, acceptor = End(1).handshake(), End(2).handshake()
-    said = [dialler.start()]
-    said.append(acceptor.feed(said[-1]))
-    said.append(dialler.feed(said[-1]))
-    said.append(acceptor.feed(said[-1]))
-    assert dialler.feed(said[-1]) == b""
-    return said
+    sent = [dialler.start()]
+    sent.append(acceptor.feed(sent[-1]))
+    sent.append(dialler.feed(sent[-1]))
+    sent.append(acceptor.feed(sent[-1]))
+    assert dialler.feed(sent[-1]) == b""
+    return sent
 
 
 def samples() -> dict[str, Any]:
-    """Everything, binary as hex."""
+    """Return all samples, with bytes as hex."""
     state = sample_state()
     return {
         "link format": FORMAT,
@@ -231,9 +229,10 @@ def samples() -> dict[str, Any]:
         },
         "snapshot": [frame.hex() for frame in snapshot_frames(state)],
         "checksum": state.checksum(),
-        "replace.json": command_content(
+        "replace.json": msgspec.json.encode(
             OperatorCommand(command_id="command-1", who="somebody", why="a reason")
-        ).decode(),
+        ).decode()
+        + "\n",
     }
 
 

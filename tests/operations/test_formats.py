@@ -1,7 +1,6 @@
-"""Versions of what travels between nodes: the newest common one is spoken, any other refused in clear words (spec 6).
+"""Format versions: nodes use the newest common one and refuse the rest.
 
-What the previous program wrote is kept in `formats/`, so that it is read here without that program; `test_upgrade` runs
-both beside each other.
+`formats/` holds the output of earlier versions. `test_upgrade` runs two versions side by side.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
 from ticketing.locks.commands import FORMAT as ENTRY_FORMAT
 from ticketing.locks.table.restore import BadSnapshot
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
-from ticketing.node.bootstrap import messages as forming_messages
+from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
@@ -35,7 +34,7 @@ from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, EntryKind, Member
-from ticketing.server.state_dir import command_content, read_facts
+from ticketing.server.state_dir import read_facts
 from ticketing.units import MS, SECOND
 
 FORMATS = Path(__file__).parent / "formats"
@@ -45,23 +44,23 @@ HELLO = b"TKTPEER\x01"
 MAC_BYTES = 32
 
 
-def test_the_formats_of_today() -> None:
-    """Who raises one of these has the readers take the previous one, too, and keeps what that wrote in `formats/`."""
+def test_current_format_versions() -> None:
+    """When you raise a version, keep reading the previous one and add its samples to `formats/`."""
     assert (LINK_FORMAT, FORMAT_OLDEST) == (2, 1)
     assert (ENTRY_FORMAT, SNAPSHOT_FORMAT, STREAM_FORMAT) == (1, 1, 1)
     assert encode_commands([])[:1] == bytes((ENTRY_FORMAT,))
 
 
-def opening(cluster: Cluster, newest: int, oldest: int) -> tuple[FakeLink, bytes]:
-    """A stranger's link to the leader, with what the leader answers to its opening."""
+def send_hello(cluster: Cluster, newest: int, oldest: int) -> tuple[FakeLink, bytes]:
+    """Send a hello to the leader. Return the link and the response."""
     leader = cluster.leader
     answered: list[bytes] = []
-    stranger = FakeLink(leader, "10.0.0.9:1", inbound=True, purpose="")
-    leader.links[stranger] = None
+    inbound = FakeLink(leader, "10.0.0.9:1", inbound=True, purpose="")
+    leader.links[inbound] = None
     send = leader.send
 
     def noted(link: Link, frame: bytes) -> None:
-        if link is stranger:
+        if link is inbound:
             answered.append(frame)
         else:
             send(link, frame)
@@ -69,12 +68,12 @@ def opening(cluster: Cluster, newest: int, oldest: int) -> tuple[FakeLink, bytes
     leader.send = noted  # type: ignore[method-assign]
     facts = LinkFacts("b", 0, 99, "", "digest", "", "0")
     hello = [1, newest, oldest, "peer", "", facts, b"n" * NONCE_BYTES, "a field of the future"]
-    leader.call(lambda: leader.up.link_up(stranger))
+    leader.call(lambda: leader.up.link_up(inbound))
     frame = encode_frame(PeerKind.HANDSHAKE, HELLO + msgspec.msgpack.encode(hello))
-    leader.call(lambda: leader.up.link_data(stranger, frame))
+    leader.call(lambda: leader.up.link_data(inbound, frame))
     cluster.world.run(100 * MS)
     leader.send = send  # type: ignore[method-assign]
-    return stranger, b"".join(answered)
+    return inbound, b"".join(answered)
 
 
 @pytest.mark.parametrize(
@@ -86,8 +85,8 @@ def opening(cluster: Cluster, newest: int, oldest: int) -> tuple[FakeLink, bytes
         (LINK_FORMAT + 7, 1, LINK_FORMAT),
     ],
 )
-def test_a_link_speaks_the_newest_format_that_both_ends_know(newest: int, oldest: int, common: int) -> None:
-    _, answer = opening(formed(), newest, oldest)
+def test_link_uses_the_newest_common_format(newest: int, oldest: int, common: int) -> None:
+    _, answer = send_hello(formed(), newest, oldest)
     payload = answer[HEADER.size : -MAC_BYTES]
     assert payload.startswith(HELLO)
     _tag, spoken, *_ = msgspec.msgpack.decode(payload[len(HELLO) :])
@@ -95,10 +94,10 @@ def test_a_link_speaks_the_newest_format_that_both_ends_know(newest: int, oldest
 
 
 @pytest.mark.parametrize("other", OTHER_LINK_FORMATS)
-def test_a_link_without_a_common_format_is_refused_and_both_ranges_are_named(other: int) -> None:
+def test_link_without_a_common_format_is_refused(other: int) -> None:
     cluster = formed()
     leader = cluster.leader
-    link, answer = opening(cluster, other, other)
+    link, answer = send_hello(cluster, other, other)
     assert answer == b""
     assert link not in leader.links
     refused = next(facts for _, event, facts in leader.lines if event == "peer link refused")
@@ -107,8 +106,8 @@ def test_a_link_without_a_common_format_is_refused_and_both_ranges_are_named(oth
 
 
 @pytest.mark.parametrize("other", OTHER_FORMATS)
-def test_an_entry_of_another_format_stops_the_node_that_cannot_apply_it(other: int) -> None:
-    """Passing it over would part this node from the others."""
+def test_unknown_entry_format_stops_the_node(other: int) -> None:
+    """Skipping the entry would make the replica diverge."""
     cluster = formed()
     leader = cluster.leader
     raft = leader.up.raft
@@ -122,7 +121,7 @@ def test_an_entry_of_another_format_stops_the_node_that_cannot_apply_it(other: i
     assert f"format {other}, this program reads format 1" in reason
 
 
-def test_the_log_has_the_kinds_of_entries_of_format_1() -> None:
+def test_entry_kinds_match_format_1() -> None:
     assert {kind.value for kind in EntryKind} == {0, 1, 2}, "a new kind is a new format of the log"
 
 
@@ -139,28 +138,28 @@ def begin(stream: int = STREAM_FORMAT, table: int = SNAPSHOT_FORMAT) -> Begin:
 
 
 @pytest.mark.parametrize("other", OTHER_FORMATS)
-def test_a_snapshot_of_another_format_is_refused_before_anything_of_it_is_kept(other: int) -> None:
+def test_unknown_snapshot_format_is_refused(other: int) -> None:
     for header in (begin(stream=other), begin(table=other)):
         with pytest.raises(BadSnapshot, match=rf"format {other}\b.* 1\b"):
             SnapshotReceiver("ab" * 8).receive(header, 0)
     receiver = SnapshotReceiver("ab" * 8)
     receiver.receive(begin(), 0)
-    assert receiver.base is not None
+    assert receiver.base == begin().base
 
 
-# --- what each format wrote
+# --- golden files
 
 DECODERS: dict[str, Any] = {
     "raft": raft_messages.decode,
-    "forming": forming_messages.decode_bootstrap,
+    "forming": bootstrap_messages.decode_bootstrap,
     "clock": clock_messages.decode,
     "membership": membership_messages.decode_membership,
     "leave": membership_messages.decode_stop,
 }
 
 
-def written(link_format: int) -> dict[str, Any]:
-    """What the program of that link format wrote of the samples."""
+def golden(link_format: int) -> dict[str, Any]:
+    """Load the golden samples of a link format."""
     found: dict[str, Any] = json.loads((FORMATS / f"link-{link_format}.json").read_text())
     assert found["link format"] == link_format
     return found
@@ -173,38 +172,38 @@ def decoded(kind: str, name: str, data: bytes) -> Any:
 
 
 NAMES = [(kind, name) for kind, named in MESSAGES.items() for name in named]
-SPOKEN = range(FORMAT_OLDEST, LINK_FORMAT + 1)
+SUPPORTED = range(FORMAT_OLDEST, LINK_FORMAT + 1)
 
 
-def test_what_this_program_writes_is_what_it_wrote_before() -> None:
-    """Anything else is a new format."""
-    assert format_samples.samples() == written(LINK_FORMAT)
+def test_encodings_match_the_golden_file() -> None:
+    """Any difference is a new format."""
+    assert format_samples.samples() == golden(LINK_FORMAT)
 
 
-@pytest.mark.parametrize("link_format", SPOKEN)
+@pytest.mark.parametrize("link_format", SUPPORTED)
 @pytest.mark.parametrize(("kind", "name"), NAMES)
-def test_each_message_of_a_spoken_format_is_read(link_format: int, kind: str, name: str) -> None:
-    data = bytes.fromhex(written(link_format)["messages"][kind][name])
+def test_supported_formats_decode(link_format: int, kind: str, name: str) -> None:
+    data = bytes.fromhex(golden(link_format)["messages"][kind][name])
     assert decoded(kind, name, data) == MESSAGES[kind][name]
 
 
 @pytest.mark.parametrize(("kind", "name"), NAMES)
-def test_a_process_of_the_previous_format_is_sent_what_it_would_have_sent(kind: str, name: str) -> None:
+def test_messages_for_format_1_match_its_golden_file(kind: str, name: str) -> None:
     message = MESSAGES[kind][name]
     speaks_formats = kind in ("membership", "leave")
     sent = membership_messages.encode(message, 1) if speaks_formats else encoded(kind, message)
-    assert sent.hex() == written(1)["messages"][kind][name]
+    assert sent.hex() == golden(1)["messages"][kind][name]
 
 
-def test_an_answer_that_has_more_in_this_format_is_cut_to_the_former() -> None:
+def test_join_response_omits_new_fields_for_format_1() -> None:
     answer = membership_messages.JoinResponse(
         44, membership_messages.Verdict.NOT_LEADING, "node-1 leads", "node-1", "h1:6225"
     )
-    assert membership_messages.encode(answer, 1).hex() == written(1)["messages"]["membership"]["join answer"]
+    assert membership_messages.encode(answer, 1).hex() == golden(1)["messages"]["membership"]["join answer"]
     assert membership_messages.decode_membership(membership_messages.encode(answer)) == answer
 
 
-def test_what_format_2_alone_has_is_said_on_no_link_of_the_former(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dial_me_is_not_sent_on_format_1(monkeypatch: pytest.MonkeyPatch) -> None:
     ask = membership_messages.DialMe("node-2", 44, "new:6225")
     assert membership_messages.encode(ask).hex() == "9406a66e6f64652d322ca86e65773a36323235"
     assert membership_messages.decode_membership(membership_messages.encode(ask)) == ask
@@ -229,9 +228,9 @@ def test_what_format_2_alone_has_is_said_on_no_link_of_the_former(monkeypatch: p
     assert set(asked) == {present.facts.incarnation}
 
 
-@pytest.mark.parametrize("link_format", SPOKEN)
-def test_a_dialler_of_a_spoken_format_is_accepted_and_answered_in_it(link_format: int) -> None:
-    hello, welcome, proof, verdict = (bytes.fromhex(frame) for frame in written(link_format)["handshake"])
+@pytest.mark.parametrize("link_format", SUPPORTED)
+def test_handshake_works_in_each_supported_format(link_format: int) -> None:
+    hello, welcome, proof, verdict = (bytes.fromhex(frame) for frame in golden(link_format)["handshake"])
     acceptor = End(2).handshake()
     assert acceptor.feed(hello) == welcome
     assert acceptor.feed(proof) == verdict
@@ -239,18 +238,18 @@ def test_a_dialler_of_a_spoken_format_is_accepted_and_answered_in_it(link_format
     assert acceptor.outcome.format == link_format
 
 
-@pytest.mark.parametrize("link_format", SPOKEN)
-def test_a_snapshot_of_a_spoken_format_is_the_state_that_was_sent(link_format: int) -> None:
-    *stream, installed = (bytes.fromhex(frame) for frame in written(link_format)["snapshot"])
+@pytest.mark.parametrize("link_format", SUPPORTED)
+def test_snapshot_matches_in_each_supported_format(link_format: int) -> None:
+    *stream, installed = (bytes.fromhex(frame) for frame in golden(link_format)["snapshot"])
     assert isinstance(snapshots.decode(installed), snapshots.Installed)
     receiver = SnapshotReceiver(DOMAIN)
     for frame in stream:
         receiver.receive(snapshots.decode(frame[HEADER.size :]), 0)
     state = receiver.step()
     assert state is not None
-    assert state.checksum() == written(link_format)["checksum"] == sample_state().checksum()
-    assert [frame.hex() for frame in snapshot_frames(sample_state())] == written(link_format)["snapshot"], (
-        "and it is sent as it was"
+    assert state.checksum() == golden(link_format)["checksum"] == sample_state().checksum()
+    assert [frame.hex() for frame in snapshot_frames(sample_state())] == golden(link_format)["snapshot"], (
+        "the encoding must not change either"
     )
 
 
@@ -262,11 +261,11 @@ def test_the_state_files_of_format_1_are_read() -> None:
     assert facts.earlier_first_token == 1883306107863040
     command = OperatorCommand(command_id="command-1", who="somebody", why="a reason")
     assert facts.operator_command == command
-    assert command_content(command) == (FORMATS / "state-1" / "replace.json").read_bytes()
+    assert msgspec.json.encode(command) == (FORMATS / "state-1" / "replace.json").read_bytes().strip()
 
 
-def test_the_state_files_are_written_as_format_1_has_them() -> None:
-    """A node that is taken back to the former version reads them, and passes over what is new."""
+def test_state_files_keep_the_fields_of_format_1() -> None:
+    """After a rollback, the older version must be able to read them."""
     cluster = formed()
     kept = {
         name: json.loads((FORMATS / "state-1" / name).read_text()) for name in ("record.json", "floor.json")

@@ -1,4 +1,4 @@
-"""A node as a process: refusals at the start, the ready line, signals."""
+"""A node process: startup errors, the ready line and signals."""
 
 from __future__ import annotations
 
@@ -69,9 +69,9 @@ class Process:
     def wait_for(self, event: str) -> dict[str, Any]:
         assert self.child.stderr is not None
         for line in self.child.stderr:
-            facts: dict[str, Any] = json.loads(line)
-            if facts["event"] == event:
-                return facts
+            fields: dict[str, Any] = json.loads(line)
+            if fields["event"] == event:
+                return fields
         raise AssertionError(f"{event!r} was never logged")
 
 
@@ -83,7 +83,7 @@ def process(tmp_path: Path) -> Iterator[Process]:
     process.child.communicate(timeout=10)
 
 
-def test_the_ready_line_names_what_was_bound_and_accepts(process: Process, tmp_path: Path) -> None:
+def test_ready_line_has_the_bound_addresses(process: Process, tmp_path: Path) -> None:
     ready = process.ready
     assert ready["place"] == "node-1"
     assert ready["pid"] == process.child.pid == running_pid(tmp_path)
@@ -92,7 +92,7 @@ def test_the_ready_line_names_what_was_bound_and_accepts(process: Process, tmp_p
         socket.create_connection(split_address(ready[what]), timeout=5).close()
 
 
-def test_the_first_signal_asks_and_the_second_forces(process: Process) -> None:
+def test_first_signal_is_graceful_and_second_forces(process: Process) -> None:
     process.wait_for("ready")
     process.child.send_signal(signal.SIGTERM)
     process.wait_for("stopping")
@@ -103,7 +103,7 @@ def test_the_first_signal_asks_and_the_second_forces(process: Process) -> None:
     assert process.child.wait(timeout=5) == 0
 
 
-def test_a_hang_up_signal_reloads(process: Process) -> None:
+def test_sighup_reloads(process: Process) -> None:
     process.wait_for("ready")
     process.child.send_signal(signal.SIGHUP)
     assert process.wait_for("reloaded")["level"] == "audit"
@@ -124,17 +124,15 @@ class Gate:
 sys.meta_path.insert(0, Gate())
 sys.exit(main())
 """
-"""The command, which stands still where it is about to load a module."""
+"""The CLI, paused just before it imports a given module."""
 
 
 @pytest.mark.parametrize("module", ["ticketing.cli.app", "ticketing.server.run"], ids=["first", "files read"])
 @pytest.mark.parametrize("words", [["node", "start"], ["--debug", "node", "start"]], ids=" ".join)
-def test_a_hang_up_signal_in_the_midst_of_the_start_is_a_reload_after_it(
-    tmp_path: Path, module: str, words: list[str]
-) -> None:
+def test_sighup_during_startup_reloads_afterwards(tmp_path: Path, module: str, words: list[str]) -> None:
     client, admin = free_ports(2)
-    place = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
-    write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")
+    spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
+    write_cluster(make_cluster([spec], tls=False, permit=False, now_ms=1), tmp_path / "c")
     child = subprocess.Popen(
         [sys.executable, "-c", GATE.format(module=module), *words, "--config", str(tmp_path / "c/node-1")],
         stdin=subprocess.PIPE,
@@ -166,10 +164,10 @@ FIRST, SECOND = "the-first-token-of-all", "a-token-after-that"
 
 @pytest.fixture
 def node_file(tmp_path: Path) -> Path:
-    """A standalone node's, which says that its client tokens stand in `tokens`, a file that is not there."""
+    """Return a standalone node's configuration, which names the missing token file `tokens`."""
     client, admin = free_ports(2)
-    place = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
-    write_cluster(make_cluster([place], tls=False, permit=False, now_ms=1), tmp_path / "c")
+    spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
+    write_cluster(make_cluster([spec], tls=False, permit=False, now_ms=1), tmp_path / "c")
     file = tmp_path / "c/node-1/node.toml"
     text = re.sub(r"(?m)^client_tokens *=.*$", 'client_tokens_file = "tokens"', file.read_text())
     assert '"tokens"' in text
@@ -201,45 +199,45 @@ async def service_of(
         log.close()
 
 
-async def taken_over(node: ScriptedNode, token: str) -> None:
-    """A reload may meet the former content once more."""
+async def wait_for_reload(node: ScriptedNode, token: str) -> None:
+    """Wait for a reload with this token. An earlier reload may still see the old one."""
     while (await node.next("reload")).client_tokens != (token,):
         pass
 
 
-def test_tokens_that_change_while_a_node_starts_are_taken_over(
+def test_token_change_during_startup_is_loaded(
     on_loop: Callable[[Any], Any], node_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         tokens = node_file.with_name("tokens")
         tokens.write_text(FIRST)
         loaded = load_node(node_file)
         tokens.write_text(SECOND)
         async with service_of(loaded, monkeypatch) as (_service, node):
-            await taken_over(node, SECOND)
+            await wait_for_reload(node, SECOND)
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_files_that_a_reload_names_are_watched_even_where_it_failed_for_them(
+def test_files_named_by_a_failed_reload_are_watched(
     on_loop: Callable[[Any], Any], node_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     naming = node_file.rename(node_file.with_name("next.toml"))
     node_file.write_text(naming.read_text().replace('client_tokens_file = "tokens"', "client_tokens = []"))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with service_of(load_node(node_file), monkeypatch) as (service, node):
             shutil.move(naming, node_file)
             while service.reload_fault is None:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
             for token in (FIRST, SECOND):
                 node_file.with_name("tokens").write_text(token)
-                await taken_over(node, token)
+                await wait_for_reload(node, token)
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_broken_invariant_stops_the_process_and_says_where(process: Process) -> None:
+def test_broken_invariant_exits_with_a_traceback(process: Process) -> None:
     with socket.create_connection(split_address(process.ready["client"]), timeout=5) as client:
         client.sendall(b"break\n")
         fault = process.wait_for("internal fault")
@@ -247,52 +245,50 @@ def test_a_broken_invariant_stops_the_process_and_says_where(process: Process) -
         assert process.child.wait(timeout=5) == 1
 
 
-def test_a_second_process_on_the_folder_is_refused_and_harms_nothing(
+def test_second_process_in_a_directory_is_refused(
     process: Process, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run_node(settings_for(tmp_path)) == 1
-    told = capfd.readouterr().err
-    assert f"process {process.child.pid} runs on this folder" in told
-    assert told.count("\n") == 1
+    message = capfd.readouterr().err
+    assert f"process {process.child.pid}" in message
+    assert message.count("\n") == 1
     assert running_pid(tmp_path) == process.child.pid
 
 
-def test_a_taken_port_ends_the_start_with_one_line_and_leaves_nothing(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_used_port_fails_with_one_line(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         settings = msgspec.structs.replace(settings_for(tmp_path), listen_peer=address)
         assert run_node(settings) == 1
-    told = capfd.readouterr().err
-    assert f"peer address {address}: in use" in told
-    assert told.count("\n") == 1
+    message = capfd.readouterr().err
+    assert f"peer address {address}: in use" in message
+    assert message.count("\n") == 1
     assert running_pid(tmp_path) is None
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "message"),
     [
         ({"listen_client": "0.0.0.0:0", "node": {"client_tokens": ()}}, "configure client tokens"),
         ({"listen_peer": "0.0.0.0:0", "node": {"peer_secrets": ()}}, "configure a peer secret"),
         ({"listen_admin": "[::]:0"}, "configure an admin token"),
-        ({"listen_client": "localhost"}, "no host:port"),
+        ({"listen_client": "localhost"}, "client address"),
         (
             {"tls": TlsFiles(ca=Path("/none/ca"), certificate=Path("/none/c"), key=Path("/none/k"))},
             "/none/c",
         ),
     ],
 )
-def test_what_cannot_be_right_is_a_configuration_error(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], change: dict[str, Any], told: str
+def test_permanent_error_exits_with_2(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], change: dict[str, Any], message: str
 ) -> None:
     settings = settings_for(tmp_path)
     node = msgspec.structs.replace(settings.node, **change.pop("node", {}))
     assert run_node(msgspec.structs.replace(settings, node=node, **change)) == 2
     line = capfd.readouterr().err
-    assert told in line
+    assert message in line
     assert line.count('"error"') == 1
     assert "Traceback" not in line
 
@@ -306,26 +302,26 @@ def full_disk(*_what: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("address", "broken", "told"),
+    ("address", "broken", "message"),
     [
         ("192.0.2.1:5225", None, "not an address of this machine"),
         ("node-1.example:5225", ("socket.getaddrinfo", resolver_without_answer), "Temporary failure"),
         ("127.0.0.1:0", ("os.pwrite", full_disk), "lock: No space left"),
     ],
 )
-def test_what_may_pass_by_itself_is_a_failure_after_which_a_node_is_started_again(
+def test_transient_error_exits_with_1(
     tmp_path: Path,
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     address: str,
     broken: tuple[str, Any] | None,
-    told: str,
+    message: str,
 ) -> None:
     if broken is not None:
         monkeypatch.setattr(*broken)
     assert run_node(msgspec.structs.replace(settings_for(tmp_path), listen_client=address)) == 1
     line = capfd.readouterr().err
-    assert told in line
+    assert message in line
     assert line.count('"error"') == 1
     assert running_pid(tmp_path) is None
 
@@ -336,7 +332,7 @@ def test_a_damaged_record_is_a_configuration_error(tmp_path: Path, capfd: pytest
     assert "record.json" in capfd.readouterr().err
 
 
-def test_without_tls_beyond_loopback_there_is_a_warning_and_no_refusal(tmp_path: Path) -> None:
+def test_missing_tls_warns_and_missing_authentication_fails(tmp_path: Path) -> None:
     output = io.StringIO()
     log = Log(output, form="text")
     settings = msgspec.structs.replace(settings_for(tmp_path), listen_client="0.0.0.0:0")
@@ -351,7 +347,7 @@ def test_without_tls_beyond_loopback_there_is_a_warning_and_no_refusal(tmp_path:
     assert output.getvalue().count("no TLS beyond loopback") == 2
 
 
-def test_the_descriptor_limit_is_told_as_it_is_then() -> None:
+def test_descriptor_limit_is_reported() -> None:
     import resource
 
     limit = raise_descriptor_limit()
@@ -359,7 +355,7 @@ def test_the_descriptor_limit_is_told_as_it_is_then() -> None:
     assert 0 < limit <= soft or soft == resource.RLIM_INFINITY
 
 
-def test_only_faults_of_our_own_code_end_the_process() -> None:
+def test_only_exceptions_from_our_code_are_fatal() -> None:
     output = io.StringIO()
     ended: list[int] = []
     faults = Faults(Log(output, form="text"), ended.append)
@@ -376,7 +372,7 @@ def test_only_faults_of_our_own_code_end_the_process() -> None:
     assert "nonsense" in output.getvalue()
 
 
-def test_a_fault_of_a_report_spoils_an_answer_and_not_the_node() -> None:
+def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
     with pytest.raises(AttributeError) as reading:
         Reports.members(None)
     assert not from_our_code(reading.value)
@@ -385,7 +381,7 @@ def test_a_fault_of_a_report_spoils_an_answer_and_not_the_node() -> None:
     assert from_our_code(acting.value)
 
 
-def test_the_admin_planes_weight_is_not_carried_by_the_start() -> None:
+def test_startup_imports_no_heavy_packages() -> None:
     code = (
         "import sys, ticketing.server.run;"
         "sys.exit(', '.join({'aiohttp', 'cryptography', 'typer'} & set(sys.modules)) or 0)"
@@ -411,7 +407,7 @@ sys.exit(run_node(settings_for(pathlib.Path(sys.argv[1])), make_node=Node))
 """
 
 
-def test_a_node_that_breaks_at_its_start_ends(tmp_path: Path) -> None:
+def test_exception_during_start_exits(tmp_path: Path) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", FAULTY, str(tmp_path)],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Turns, the timer, the disk, and the end, as the node sees them."""
+"""The asyncio shell: iterations, the timer, disk writes and exit."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ Run = Callable[[Any], Any]
 MS = 1_000_000
 
 
-def test_a_turn_has_one_flush_behind_everything_that_had_arrived(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_one_flush_follows_all_pending_input(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             clients = [await dial_client(door) for _ in range(8)]
             for reader, writer in clients:
@@ -38,11 +38,11 @@ def test_a_turn_has_one_flush_behind_everything_that_had_arrived(on_loop: Run, t
             for _, writer in clients:
                 writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 def test_the_timer_ticks_when_due_and_not_before(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             shell, node = door.shell, door.node
             due_ns = shell.elapsed_ns() + 30 * MS
@@ -50,11 +50,11 @@ def test_the_timer_ticks_when_due_and_not_before(on_loop: Run, tmp_path: Path) -
             shell.request_flush()
             assert await node.next("tick") >= due_ns - MS
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_sooner_deadline_moves_the_timer_and_a_later_one_leaves_it(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_only_an_earlier_deadline_moves_the_timer(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             shell, node = door.shell, door.node
             begun_ns = shell.elapsed_ns()
@@ -65,13 +65,11 @@ def test_a_sooner_deadline_moves_the_timer_and_a_later_one_leaves_it(on_loop: Ru
             ticked_ns = await node.next("tick")
             assert 19 * MS <= ticked_ns - begun_ns < 5_000 * MS
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_after_a_gap_what_lies_in_the_sockets_is_read_before_time_is_judged(
-    on_loop: Run, tmp_path: Path
-) -> None:
-    async def scene() -> None:
+def test_sockets_are_read_before_timers_after_a_stall(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             node = door.node
             with socket.create_connection(("127.0.0.1", door.client_port)) as client:
@@ -81,16 +79,16 @@ def test_after_a_gap_what_lies_in_the_sockets_is_read_before_time_is_judged(
                 await node.next("flush")
                 node.log.clear()
                 while door.shell.elapsed_ns() < node.deadline_ns + MS:
-                    pass  # the loop stands still beyond its deadline
+                    pass  # Stall the loop beyond its deadline.
                 client.sendall(b"came in the gap\n")
                 await node.next("tick")
                 assert node.log.index("data") < node.log.index("tick")
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_what_is_stored_is_on_the_disk_before_it_is_told_and_in_order(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_stores_complete_in_order_before_their_callbacks(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             stored = asyncio.Event()
             for number in range(5):
@@ -101,28 +99,24 @@ def test_what_is_stored_is_on_the_disk_before_it_is_told_and_in_order(on_loop: R
             await stored.wait()
             assert (tmp_path / "record.json").read_bytes() == b"last"
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_record_that_cannot_be_kept_stops_the_process_and_is_not_answered_for(
-    on_loop: Run, tmp_path: Path
-) -> None:
-    async def scene() -> None:
+def test_failed_store_stops_the_node_without_a_callback(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
-            answered: list[str] = []
-            door.shell.store("no-such-folder/record.json", b"x", lambda: answered.append("stored"))
+            completed: list[str] = []
+            door.shell.store("no-such-folder/record.json", b"x", lambda: completed.append("stored"))
             outcome = await door.shell.outcome
             assert outcome.status == 1
-            assert "record.json cannot be kept" in outcome.reason
-            assert answered == []
+            assert "record.json" in outcome.reason
+            assert completed == []
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_after_the_end_the_node_is_left_alone_and_the_first_reason_stands(
-    on_loop: Run, tmp_path: Path
-) -> None:
-    async def scene() -> AsyncioShell:
+def test_stop_ends_callbacks_and_keeps_the_first_reason(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> AsyncioShell:
         async with open_door(tmp_path) as door:
             reader, writer = await dial_client(door)
             await reader.readline()
@@ -139,11 +133,11 @@ def test_after_the_end_the_node_is_left_alone_and_the_first_reason_stands(
         assert door.node.data == {}, "every session was ended"
         return shell
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_what_was_written_before_the_end_still_leaves(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_pending_output_is_sent_after_stop(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             reader, writer = await dial_client(door)
             await reader.readline()
@@ -153,11 +147,11 @@ def test_what_was_written_before_the_end_still_leaves(on_loop: Run, tmp_path: Pa
         assert await reader.read() == b"Eshutting_down\n"
         writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_chance_and_clocks_are_the_systems(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_randomness_and_clocks_are_real(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             shell = door.shell
             assert len(shell.random_bytes(32)) == 32
@@ -165,12 +159,12 @@ def test_chance_and_clocks_are_the_systems(on_loop: Run, tmp_path: Path) -> None
             assert shell.elapsed_ns() <= shell.elapsed_ns()
             assert shell.wall_ns() > 1_700_000_000 * 10**9
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 @pytest.mark.parametrize("call", ["write", "finish", "refuse"])
-def test_a_session_that_is_over_swallows_everything(on_loop: Run, tmp_path: Path, call: str) -> None:
-    async def scene() -> None:
+def test_closed_session_discards_writes(on_loop: Run, tmp_path: Path, call: str) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path) as door:
             reader, writer = await dial_client(door)
             await reader.readline()
@@ -180,4 +174,4 @@ def test_a_session_that_is_over_swallows_everything(on_loop: Run, tmp_path: Path
             getattr(door.shell, call)(session, b"too late")
             door.shell.admitted(session)
 
-    on_loop(scene())
+    on_loop(scenario())

@@ -100,7 +100,7 @@ class Operator:
         def act() -> None:
             try:
                 leader.node.operations.revoke(
-                    key, token, command_id=command, who="somebody", why="a reason", told=told
+                    key, token, command_id=command, who="somebody", why="a reason", done=told
                 )
             except CannotError as error:
                 if error.code == "id_used":

@@ -57,7 +57,7 @@ WIDE = KERNEL_BYTES, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX
 NARROW = 300, 1000, 4000
 NARROW_WRITES = 40, 500 * MS
 """Two answers that a client has not read fill a session's write buffer, and it is ended soon."""
-WITH_LEAVE = "leave was given"
+WITH_LEAVE = "stop approved"
 GIVEN_UP = "given up before it became a voter"
 """A learner that was not caught up in time ends as failed, for its supervisor to start it anew."""
 

@@ -1,1 +1,1 @@
-"""The sans-I/O node: sessions, clock gate, forming, identity and replacement around one Raft and one lock table."""
+"""The logic of one node, without I/O. See docs/internals/architecture.md."""

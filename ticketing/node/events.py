@@ -1,8 +1,6 @@
-"""What has happened on this node, for whoever follows it: one bounded list that all readers share
-(docs/reference/admin-api.md).
+"""A bounded log of recent events, shared by all readers of the admin API's event stream.
 
-A reader remembers the number of the event that it read last and asks for what came after it. Nobody is waited for:
-what falls out of the list before a slow reader has come by is lost to that reader, and it is told how much.
+The log never waits for a reader. A slow reader loses events and is told how many.
 """
 
 from __future__ import annotations
@@ -14,20 +12,18 @@ from typing import Any, NamedTuple
 
 KINDS = ("leader", "gate", "member", "overload", "session", "lock", "audit")
 EVENTS_MAX = 2_048
-"""Events kept."""
 
 
 class Read(NamedTuple):
-    """What a reader has not seen yet."""
+    """A reader's unseen events."""
 
     events: list[dict[str, Any]]
     lost: int | None
-    """Events between the reader's last one and the first of these that are not kept any more. None: the reader's
-    number is not one of this process life."""
+    """The number of events dropped before these, or None if the reader's position is from another process."""
 
 
 class EventLog:
-    """The last events. Numbers count from 1 in each process life; facts are ready for JSON."""
+    """Recent events as JSON values, numbered from 1 in each process."""
 
     __slots__ = ("_events", "_listeners", "_wall_ns", "newest")
 
@@ -38,17 +34,17 @@ class EventLog:
         self.newest = 0
         """The number of the last event; 0 before the first."""
 
-    def add(self, kind: str, **facts: object) -> None:
-        """One more event; whoever listens is told that there is something to read."""
+    def add(self, kind: str, **fields: object) -> None:
+        """Append an event and notify the listeners."""
         assert kind in KINDS, kind
         self.newest += 1
-        moment_ms = self._wall_ns() // 1_000_000
-        self._events.append({"number": self.newest, "time_ms": moment_ms, "kind": kind, **facts})
-        for tell in list(self._listeners):
-            tell()
+        time_ms = self._wall_ns() // 1_000_000
+        self._events.append({"number": self.newest, "time_ms": time_ms, "kind": kind, **fields})
+        for notify in list(self._listeners):
+            notify()
 
     def read(self, after: int, limit: int) -> Read:
-        """At most `limit` events behind the one with this number, oldest first."""
+        """Return up to `limit` events after the given number, oldest first."""
         if after > self.newest:
             return Read([], None)
         oldest = self.newest - len(self._events) + 1
@@ -56,10 +52,10 @@ class EventLog:
         start = first - oldest
         return Read(list(islice(self._events, start, start + limit)), first - after - 1)
 
-    def listen(self, tell: Callable[[], None]) -> None:
-        """`tell` is called at every event, from within whatever happens: it must only take note."""
-        self._listeners[tell] = None
+    def listen(self, notify: Callable[[], None]) -> None:
+        """Call `notify` on every event. It runs inside the node's logic, so it must only set a flag."""
+        self._listeners[notify] = None
 
-    def unlisten(self, tell: Callable[[], None]) -> None:
-        """Not any more."""
-        self._listeners.pop(tell, None)
+    def unlisten(self, notify: Callable[[], None]) -> None:
+        """Remove a listener."""
+        self._listeners.pop(notify, None)

@@ -1,4 +1,4 @@
-"""What a node is told when it starts. Loading and checking the files is `ticketing.config`'s work."""
+"""A node's settings. `ticketing.config` loads and validates them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ticketing.units import MS, SECOND
 
 
 class NodeSpec(NamedTuple):
-    """A configured name with its addresses, each `host:port` as others are to dial it."""
+    """A configured node: its name and the `host:port` addresses that others dial."""
 
     name: str
     client: str
@@ -21,7 +21,7 @@ class NodeSpec(NamedTuple):
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Bounds of one node (spec 4). Beyond them an acquire is answered `B`, counted by reason."""
+    """Capacity limits. An acquire that would exceed one gets `B`."""
 
     waiters_per_session: int = 50_000
     waiters_per_key: int = 100_000
@@ -29,33 +29,33 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 1_000_000
     sessions: int = 20_000
     held_back: int = 100_000
-    """Requests that a new leader holds until its own first entry is applied."""
+    """Requests that a new leader defers until its first entry is applied."""
 
 
 class OperatorCommand(msgspec.Struct, frozen=True, kw_only=True):
-    """An operator's command that a process was prepared by, to fill a place whose voter may still live."""
+    """An operator's permission for this process to replace a voter that may still be alive."""
 
     command_id: str
-    """What the leader's `replace` answered; at most 64 characters."""
+    """The id from the leader's `replace` response, at most 64 characters."""
     who: str = ""
     why: str = ""
-    """For the audit, at most 256 characters each."""
+    """`who` and `why` go into the audit log, at most 256 characters each."""
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything the sans-I/O node needs to know."""
+    """The configuration, and what the process found in `state/`. As in TOML, `place` means node name."""
 
     place: str
-    """The name of this process's place, e.g. `node-2`; one of `places`."""
+    """This node's name, such as `node-2`."""
     places: tuple[NodeSpec, ...]
-    """In configured order, lowest first; 1 (standalone), 3 or 5 of them."""
+    """All 1, 3 or 5 nodes in configuration order."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()
-    """Any of them opens a session; none: the empty token."""
+    """The accepted client tokens. If there are none, the empty token is accepted."""
     peer_secrets: tuple[bytes, ...] = ()
-    """The first is used to prove, each is accepted (two while one is rotated)."""
+    """This node authenticates with the first and accepts any, which allows rotation."""
     cluster: str = ""
-    """Digest of the part of the configuration that all places must share; nodes with another one do not form."""
+    """A digest of the configuration that all nodes must share in order to bootstrap."""
     permit: str = ""
     """The one-time permit's random id found in `state/`, or empty."""
     permit_made_ms: int = 0
@@ -63,20 +63,20 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     earlier_first_token: int = 0
     """The greatest first token of any domain recorded in `state/`, 0 for none."""
     earlier_formed_token: int = 0
-    """The same of those that are known to have formed: what was only recorded may never have come about."""
+    """The same, for domains known to have formed. A recorded domain may never have existed."""
     earlier_domain: str = ""
-    """The id of the newest domain recorded in `state/`: this process starts where an earlier one ended."""
+    """The id of the newest domain recorded in `state/`, or ""."""
     lease_bound: LeaseBound | None = None
     """The previous process's lease bound, if `state/` has one that can be trusted."""
     operator_command: OperatorCommand | None = None
-    """By which this process asks for its place, found in `state/`."""
+    """The content of `state/replace.json`."""
     first_token_floor: int = 0
-    """The operator's own number for a new domain's first token."""
+    """The operator's minimum for a new domain's first fencing token."""
     rejoin: bool = True
     legacy_resend: bool = False
     refuse_legacy_clients: bool = False
     delta_ns: int = 500 * MS
-    """Δ: the greatest difference between two nodes' wall clocks that still lets locks be granted (spec 8)."""
+    """Δ: the largest difference between two nodes' wall clocks that still allows grants."""
     stop_wait_ns: int = 25 * SECOND
     raft: RaftSettings = RaftSettings()
     limits: Limits = Limits()

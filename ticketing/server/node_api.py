@@ -1,6 +1,6 @@
-"""What the shell calls on the node: the other direction of `ticketing.node.shell.Shell`.
+"""The calls that the asyncio shell makes on a node. `ticketing.node.shell.Shell` is the other direction.
 
-`ticketing.node.node.Node` is the one implementation; tests put scripted ones in its place.
+`ticketing.node.node.Node` implements them. Server tests use a scripted node instead.
 """
 
 from __future__ import annotations
@@ -16,89 +16,65 @@ from ticketing.node.shell import Link
 
 
 class NodeApi(Protocol):
-    """One node, as asyncio sees it. No call blocks, none raises for anything that came from outside."""
+    """One node. Invalid external input never makes these methods raise."""
 
     def start(self) -> None:
-        """Begins: draws the incarnation, dials the peers."""
-        ...
+        """Form a standalone domain, or start dialing the peers."""
 
     def flush(self) -> None:
-        """Ends a turn."""
-        ...
+        """End the iteration."""
 
     def next_deadline_ns(self) -> int:
-        """When `tick` is due at the latest, on the elapsed clock."""
-        ...
+        """Return the latest time for the next `tick`, on the elapsed clock."""
 
     def tick(self) -> None:
-        """Time has passed."""
-        ...
+        """Run timers."""
 
     def session_opened(self, source: str, remote: str) -> ClientSession:
-        """A client connection stands, TLS included. The banner is written from within this call."""
-        ...
+        """Start a session after any TLS handshake. The node writes the banner during this call."""
 
     def session_data(self, session: ClientSession, data: bytes) -> None:
-        """Bytes of a client."""
-        ...
+        """Handle bytes from a client."""
 
     def session_rest(self, session: ClientSession, data: bytes) -> None:
-        """Bytes of a client that were read before its connection was over, and not handed in until `session_ended`
-        was called: what frees a key stands, all else is void.
-        """
-        ...
+        """Handle bytes that were read but not delivered before `session_ended`. Only releases and cancels count."""
 
     def session_overdue(self, session: ClientSession) -> None:
-        """The deadline for authenticating is over."""
-        ...
+        """Close a session that did not authenticate in time."""
 
     def session_slow(self, session: ClientSession) -> None:
-        """The write buffer was full for too long."""
-        ...
+        """Close a session whose write buffer stayed full."""
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
-        """The connection is over; called once for each session. `session_rest` alone may follow."""
-        ...
+        """Handle a closed connection, once per session. Only `session_rest` may follow."""
 
     def link_up(self, link: Link) -> None:
-        """A link stands, TLS included."""
-        ...
+        """Start the peer handshake, after any TLS handshake."""
 
     def link_data(self, link: Link, data: bytes) -> None:
-        """Bytes of a peer."""
-        ...
+        """Handle bytes from a peer."""
 
     def link_down(self, link: Link, *, refused: bool) -> None:
-        """A link is over, or never came about; `refused`: nobody listens there."""
-        ...
+        """Handle a closed link or a failed dial. `refused` means that nothing listens at the address."""
 
     def link_writable(self, link: Link) -> None:
-        """A full write buffer has drained."""
-        ...
+        """Continue after a full write buffer has drained."""
 
     def begin_stop(self, *, force: bool = False) -> None:
-        """Leaves in good order, or at once; ends in `Shell.stop`."""
-        ...
+        """Stop gracefully, or at once with `force`. The node eventually calls `Shell.stop`."""
 
     def form(self, *, first: bool, first_token: int) -> str | None:
-        """Forms a domain at the operator's word; otherwise why not."""
-        ...
+        """Request a new domain, or end a running quarantine with `first`. Return the reason for a refusal."""
 
     def reload(self, settings: NodeSettings) -> None:
-        """Takes over new tokens and secrets."""
-        ...
+        """Use new client tokens and peer secrets."""
 
     events: EventLog
-    """What has happened, for those who follow it."""
     reports: Reports
-    """What operators read."""
     operations: Operations
-    """What operators do."""
 
     def clock_source(self, *, synchronised: bool, detail: str) -> None:
-        """What a further source says of this machine's wall clock."""
-        ...
+        """Take an external time source's verdict on the wall clock."""
 
     def status(self) -> dict[str, object]:
-        """What `GET /v1/status` shows."""
-        ...
+        """Return the node's part of `GET /v1/status`."""

@@ -1,8 +1,8 @@
-"""One node as a process: everything is taken before anything starts, and given back in the other order.
+"""Run one node as a process. All resources are acquired before it starts, and released in reverse order.
 
-Garbage: what start-up made is frozen, and automatic full collections are off, since one over a million held
-keys stops the loop for longer than an election takes. Requests make no reference cycles; connections cut
-theirs when they end. The young generations are collected as usual.
+Automatic full garbage collection is off, because one pass over a million locks outlasts an election timeout.
+Requests create no reference cycles, and connections break theirs when they close. The young generations are
+collected as usual.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.admin.models import NodeStatus, parse
 from ticketing.inputs.addresses import is_loopback
 from ticketing.native import is_compiled
+from ticketing.node.node import Node
 from ticketing.protocol.fields import split_address
 from ticketing.server.faults import Faults
 from ticketing.server.log import Log
@@ -40,32 +41,32 @@ DESCRIPTORS_WANTED = 65_536
 DIAGNOSE_EVERY_S = 0.5
 DIAGNOSIS_STABLE_POLLS = 3
 GC_THRESHOLDS = (5_000, 10, 1_000_000_000)
-"""The middle generation stays below 50,000 objects, a few milliseconds; the last one is never reached: no
-automatic full collection."""
+"""Keep the middle generation below 50,000 objects (a few milliseconds), and never reach the last threshold."""
 
 
 class StartError(Exception):
-    """The node cannot start: one line, and the exit status."""
-
-    def __init__(self, message: str, status: int) -> None:
-        super().__init__(message)
-        self.status = status
+    """The node's listeners are misconfigured."""
 
 
 def run_node(
     settings: ServerSettings,
     *,
-    make_node: MakeNode | None = None,
+    make_node: MakeNode = Node,
     ready_fd: int | None = None,
     load: LoadSettings | None = None,
 ) -> int:
-    """Runs one node until it ends: its exit status.
+    """Run a node until it stops.
 
-    0 stopped, 1 failure, 2 configuration, 12 removed for good (the node's own).
+    Args:
+        settings: The loaded configuration.
+        make_node: Builds the node. Tests pass a scripted one.
+        ready_fd: Once the ports are open, this descriptor gets one JSON line with `place`, `client`, `peer`,
+            `admin` and `pid`, and is closed. An absent listener is null.
+        load: Reads the configuration again for a reload.
 
-    `ready_fd`: a descriptor that gets one JSON line `{"place", "client", "peer", "admin", "pid"}` and is
-    closed once the listeners accept; addresses hold the ports that were bound, `peer` and `admin` are null
-    where there is none. `load`: how settings are read anew (`Service`), on SIGHUP too.
+    Returns:
+        The exit status: 0 stopped, 1 failure, 2 bad configuration, 12 removed, 13 restart requested.
+
     """
     log = Log(sys.stderr, form=settings.log_format, level=settings.log_level, place=settings.node.place)
     lock: StateLock | None = None
@@ -74,29 +75,26 @@ def run_node(
         descriptors = raise_descriptor_limit()
         check_exposure(settings, log)
         lock = StateLock(settings.state_dir)
-        facts = read_facts(settings.state_dir)
-        settings = msgspec.structs.replace(settings, node=facts.applied_to(settings.node))
+        stored = read_facts(settings.state_dir)
+        settings = msgspec.structs.replace(settings, node=stored.applied_to(settings.node))
         listeners = Listeners(settings)
         make_service = partial(
             Service,
             settings,
             listeners,
             log,
-            make_node or _real_node(),
+            make_node,
             descriptors=descriptors,
             load=load,
         )
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_main(make_service, ready_fd))
-    except (StateError, ListenError) as fault:
-        log("error", "cannot start", reason=str(fault))
-        return CONFIGURATION if fault.configuration else FAILURE
-    except TlsFilesError as fault:
-        log("error", "cannot start", reason=str(fault))
+    except (StateError, ListenError) as error:
+        log("error", "cannot start", reason=str(error))
+        return CONFIGURATION if error.configuration else FAILURE
+    except (TlsFilesError, StartError) as error:
+        log("error", "cannot start", reason=str(error))
         return CONFIGURATION
-    except StartError as fault:
-        log("error", "cannot start", reason=str(fault))
-        return fault.status
     except Exception as error:
         Faults(log).report(error, "the node did not start")
         return FAILURE
@@ -114,24 +112,24 @@ async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> in
     loop.set_exception_handler(Faults(service.log))
     diagnosing = loop.create_task(_log_diagnosis(service))
     try:
-        _take_signals(loop, service)
+        _handle_signals(loop, service)
         service.start()
-        _settle_garbage()
-        facts = service.ready_facts()
+        _configure_gc()
+        addresses = service.ready_facts()
         service.log(
             "info",
             "ready",
             message="Listening. Not serving locks yet.",
             serving=False,
-            **facts,
+            **addresses,
             compiled=is_compiled(),
         )
         if ready_fd is not None:
-            _tell_ready(ready_fd, facts)
+            _report_ready(ready_fd, addresses)
         status, reason = await service.run()
     finally:
         diagnosing.cancel()
-        # A node that goes on ticking would keep uvloop from ever closing.
+        # uvloop cannot close while the node keeps ticking.
         await service.close()
     service.log("info" if status == 0 else "error", "stopped", status=status, reason=reason)
     return status
@@ -145,7 +143,11 @@ async def _log_diagnosis(service: Service) -> None:
     logged = None
     while True:
         await asyncio.sleep(DIAGNOSE_EVERY_S)
-        diagnosis = diagnose([parse(NodeStatus, service.node.status())], local=local)
+        try:
+            diagnosis = diagnose([parse(NodeStatus, service.node.status())], local=local)
+        except Exception as error:  # A bug in a report must not cost the node its state.
+            service.log("error", "internal fault", message=f"Bug: cannot diagnose the cluster: {error!r}")
+            return
         current = (diagnosis.state.value, diagnosis.command)
         recent.append(current)
         serving = diagnosis.state is ClusterState.SERVING
@@ -155,36 +157,36 @@ async def _log_diagnosis(service: Service) -> None:
             service.log(level, "cluster state", message=f"Cluster state: {diagnosis}", state=current[0])
 
 
-def _take_signals(loop: asyncio.AbstractEventLoop, service: Service) -> None:
-    asked = False
+def _handle_signals(loop: asyncio.AbstractEventLoop, service: Service) -> None:
+    signalled = False
 
     def stop(name: str) -> None:
-        nonlocal asked
-        service.log("info", "stopping at once" if asked else "stopping", signal=name)
-        service.node.begin_stop(force=asked)
-        asked = True
+        nonlocal signalled
+        service.log("info", "stopping at once" if signalled else "stopping", signal=name)
+        service.node.begin_stop(force=signalled)
+        signalled = True
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop, number.name)
     loop.add_signal_handler(signal.SIGHUP, service.request_reload)
-    # The command holds it back from its first moment on: one that came meanwhile is a reload now.
+    # The CLI blocks SIGHUP from its start, so a signal sent during startup causes a reload now.
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP})
 
 
-def _tell_ready(descriptor: int, facts: dict[str, object]) -> None:
-    with contextlib.suppress(OSError):  # whoever asked is gone
-        os.write(descriptor, msgspec.json.encode(facts) + b"\n")
+def _report_ready(descriptor: int, addresses: dict[str, object]) -> None:
+    with contextlib.suppress(OSError):  # The reader has gone.
+        os.write(descriptor, msgspec.json.encode(addresses) + b"\n")
         os.close(descriptor)
 
 
-def _settle_garbage() -> None:
+def _configure_gc() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
 
 
 def raise_descriptor_limit() -> int:
-    """Raises the soft limit of open files as far as it goes and is of use; the limit then."""
+    """Raise the soft limit on open files towards `DESCRIPTORS_WANTED`, and return the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = DESCRIPTORS_WANTED if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS_WANTED)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -195,26 +197,25 @@ def raise_descriptor_limit() -> int:
 
 
 def check_exposure(settings: ServerSettings, log: Log) -> None:
-    """Beyond loopback: no TLS is warned of, no token or secret is refused unless told otherwise (spec 3)."""
-    doors = (
+    """Beyond loopback, warn about missing TLS, and refuse missing authentication unless `insecure` is set."""
+    listeners = (
         ("client", settings.listen_client, bool(settings.node.client_tokens), "client tokens"),
         ("peer", settings.listen_peer, bool(settings.node.peer_secrets), "a peer secret"),
         ("admin", settings.listen_admin, bool(settings.admin_tokens), "an admin token"),
     )
-    for what, address, guarded, guard in doors:
+    for what, address, authenticated, credential in listeners:
         if not address:
             continue
         try:
             host = split_address(address, allow_zero_port=True)[0]
         except ValueError as error:
-            raise StartError(f"{what} address {error}", CONFIGURATION) from None
+            raise StartError(f"{what} address {error}") from None
         if is_loopback(host):
             continue
-        if not guarded and not settings.insecure:
+        if not authenticated and not settings.insecure:
             raise StartError(
-                f"{what} address {address} is open to other machines and nothing guards it:"
-                f" configure {guard}, or listen on loopback",
-                CONFIGURATION,
+                f"{what} address {address} is open to other machines without authentication:"
+                f" configure {credential}, or listen on loopback",
             )
         if settings.tls is None:
             log("warning", "no TLS beyond loopback", listener=what, address=address)
@@ -226,9 +227,3 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     except ImportError:
         return None
     return uvloop.new_event_loop
-
-
-def _real_node() -> MakeNode:
-    from ticketing.node.node import Node
-
-    return Node

@@ -1,4 +1,4 @@
-"""asyncio as the node's outside: turns, the one timer, connections, disk, and the end of the process."""
+"""The asyncio implementation of `ticketing.node.shell.Shell`, which documents the methods."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ticketing.clock import elapsed_ns
 from ticketing.node.session import ClientSession
 from ticketing.node.shell import Link
 from ticketing.node.state_files import LEASES, LeaseBound
-from ticketing.server import state_dir as files
+from ticketing.server import state_dir
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.log import Log
 from ticketing.server.loop_stats import LongestTurn
@@ -29,18 +29,18 @@ if TYPE_CHECKING:
 
 NEVER_NS = 1 << 63
 TIMER_MAX_MS = 60_000
-"""A tick that comes early is harmless; a timer for ever is not to be had on every loop."""
+"""Not every event loop supports unlimited timers, and an early tick is harmless."""
 
 
 class Outcome(NamedTuple):
-    """How a node's life ended."""
+    """A node's exit status and reason."""
 
     status: int
     reason: str
 
 
 class AsyncioShell:
-    """The outside of one node. `attach` gives it the node; nothing else may come before."""
+    """Provides one node's timer, connections and disk. Call `attach` first."""
 
     def __init__(
         self,
@@ -53,24 +53,24 @@ class AsyncioShell:
         self.elapsed_ns = clock
         self.loop = loop
         self.tls: TlsContexts | None = None
-        """What new connections use; swapped by a reload."""
+        """The contexts for new connections. A reload replaces them."""
         self.outcome: asyncio.Future[Outcome] = loop.create_future()
         self.clients: ClientConnections
         self.peers: PeerLinks
         self._node: NodeApi
         self._folder = folder
-        self._leases = files.LeaseFile(folder)
+        self._leases = state_dir.LeaseFile(folder)
         self._log = log
         self._disk = ThreadPoolExecutor(1, "disk")
-        """One thread, so that files change in the order in which that was asked for."""
+        """One thread, so that files change in request order."""
         self.turns = LongestTurn()
-        self._flush_asked = False
+        self._flush_requested = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = NEVER_NS
         self._stopped = False
 
     def attach(self, node: NodeApi, limits: ShellLimits, *, connections_max: int) -> None:
-        """Joins the node to this shell."""
+        """Connect the node to this shell."""
         self._node = node
         self.clients = ClientConnections(
             self.loop,
@@ -82,7 +82,7 @@ class AsyncioShell:
         )
         self.peers = PeerLinks(self.loop, node, limits, self._log, tls=lambda: self.tls)
 
-    # --- clocks and chance
+    # --- clocks and randomness
 
     def wall_ns(self) -> int:  # noqa: D102
         return time.time_ns()
@@ -90,22 +90,22 @@ class AsyncioShell:
     def random_bytes(self, count: int) -> bytes:  # noqa: D102
         return os.urandom(count)
 
-    # --- turns and time
+    # --- iterations and the timer
 
     def request_flush(self) -> None:
-        """A flush behind everything that the loop has read already: its next round of callbacks."""
-        if not self._flush_asked:
-            self._flush_asked = True
+        """Schedule a flush after the callbacks for everything that the loop has already read."""
+        if not self._flush_requested:
+            self._flush_requested = True
             self.turns.began()
             self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flush_asked = False
+        self._flush_requested = False
         if self._stopped:
             return
         self._node.flush()
         self._arm()
-        self.turns.ended()
+        self.turns.finished()
         self.peers.next_turn()
         self.clients.intake.next_turn()
 
@@ -114,15 +114,14 @@ class AsyncioShell:
         if due_ns < self._timer_ns:
             if self._timer is not None:
                 self._timer.cancel()
-            # Whole milliseconds, rounded up: uvloop knows no finer ones, and a timer that fires early fires
-            # again.
+            # Round up to uvloop's resolution of 1 ms, or the timer would fire early and again.
             left_ms = min(max(0, -((self.elapsed_ns() - due_ns) // MS)), TIMER_MAX_MS)
             self._timer = self.loop.call_later(left_ms / 1_000, self._due)
             self._timer_ns = due_ns
 
     def _due(self) -> None:
-        # After a gap (pause, suspend) the sockets hold what came meanwhile, and it has to be read before time
-        # is judged (spec 9). Two rounds of callbacks: on uvloop the first one still precedes the next poll.
+        # After a stall, the node must read its sockets before it checks timeouts. That takes two rounds of
+        # callbacks, because on uvloop the first still runs before the next poll.
         self._timer = None
         self.loop.call_soon(self.loop.call_soon, self._tick)
 
@@ -131,10 +130,10 @@ class AsyncioShell:
         if self._stopped:
             return
         self._node.tick()
-        if not self._flush_asked:
+        if not self._flush_requested:
             self._arm()
 
-    # --- client sessions: hot
+    # --- client sessions (hot path)
 
     def write(self, session: ClientSession, data: bytes) -> None:  # noqa: D102
         io = session.io
@@ -155,11 +154,9 @@ class AsyncioShell:
         session.io.admit()
 
     def _adopt(self, session: ClientSession) -> ClientConnection:
-        """The banner is written from within `session_opened`, when the session does not know its connection
-        yet.
-        """
+        """Bind a new session to its connection. The node writes the banner before `session_opened` returns."""
         connection = self.clients.opening
-        assert connection is not None, "a session that no connection belongs to"
+        assert connection is not None, "session without a connection"
         session.io = connection
         return connection
 
@@ -177,11 +174,11 @@ class AsyncioShell:
     def hang_up(self, link: Link) -> None:  # noqa: D102
         self.peers.hang_up(link)
 
-    # --- disk and life
+    # --- disk and process
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:  # noqa: D102
-        future = self._disk.submit(files.store, self._folder, name, content)
-        future.add_done_callback(lambda ended: self._from_disk(ended, name, done))
+        future = self._disk.submit(state_dir.write_atomically, self._folder / name, content)
+        future.add_done_callback(lambda finished: self._from_disk(finished, name, done))
 
     def store_lease_bound(
         self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
@@ -189,7 +186,9 @@ class AsyncioShell:
         """Write `leases.json`. Stop the node if a bound that is too short would remain there."""
         write = self._leases.prepare(bound, self.elapsed_ns(), final=final)
         if done is not None:
-            self._disk.submit(write).add_done_callback(lambda ended: self._from_disk(ended, LEASES, done))
+            self._disk.submit(write).add_done_callback(
+                lambda finished: self._from_disk(finished, LEASES, done)
+            )
             return
         try:
             write()
@@ -198,40 +197,38 @@ class AsyncioShell:
             raise
 
     def remove(self, name: str) -> None:  # noqa: D102
-        future = self._disk.submit(files.remove, self._folder, name)
-        future.add_done_callback(lambda ended: self._from_disk(ended, name, None))
+        future = self._disk.submit(state_dir.remove, self._folder, name)
+        future.add_done_callback(lambda finished: self._from_disk(finished, name, None))
 
-    def _from_disk(self, ended: Future[None], name: str, done: Callable[[], None] | None) -> None:
-        self.loop.call_soon_threadsafe(self._disk_done, ended, name, done)
+    def _from_disk(self, finished: Future[None], name: str, done: Callable[[], None] | None) -> None:
+        self.loop.call_soon_threadsafe(self._disk_done, finished, name, done)
 
-    def _disk_done(self, ended: Future[None], name: str, done: Callable[[], None] | None) -> None:
-        error = ended.exception()
+    def _disk_done(self, finished: Future[None], name: str, done: Callable[[], None] | None) -> None:
+        error = finished.exception()
         if error is not None:
-            self.stop(1, f"{self._folder / name} cannot be kept: {error}")
+            self.stop(1, f"cannot write {self._folder / name}: {error}; check the disk")
         elif done is not None and not self._stopped:
             done()
 
     def stop(self, status: int, reason: str) -> None:  # noqa: D102
         if self._stopped:
             return
-        self._leave_node()
+        self._detach()
         if not self.outcome.done():
             self.outcome.set_result(Outcome(status, reason))
 
-    def _leave_node(self) -> None:
+    def _detach(self) -> None:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def log(self, level: str, event: str, **facts: object) -> None:  # noqa: D102
-        self._log(level, event, **facts)
+    def log(self, level: str, event: str, **fields: object) -> None:  # noqa: D102
+        self._log(level, event, **fields)
 
     async def close(self, within_s: float) -> None:
-        """Gives what was written `within_s` seconds to reach the kernel and the other sides, then ends
-        everything.
-        """
-        self._leave_node()
+        """Allow `within_s` seconds for pending output, then close all connections and finish disk writes."""
+        self._detach()
         self.clients.close_listener()
         self.peers.close_listener()
         self.clients.finish_all()

@@ -1,14 +1,4 @@
-"""The node's folder `state/`: its lock, its durable files, and what they tell at the start (spec 9,
-Forming, Rejoin).
-
-`permit.json`   {"permit", "made_ms"}   written by `init`: the one-time permit to form a domain
-`record.json`   {"domain", "first_token", "place", "node_id", "incarnation", "formed_ms", "members"}
-                the newest domain that this folder took part in
-`floor.json`    {"first_token"}         the greatest first token of any domain seen
-`replace.json`  {"command_id", "who", "why"}   written by `ticketing node replace` into the folder of a process
-                that is to fill a place at an operator's word; removed once it does
-`lock`          held by the running process, with its pid
-"""
+"""Read, write and lock a node's `state/` directory. See docs/reference/state-files.md."""
 
 from __future__ import annotations
 
@@ -42,7 +32,7 @@ FILE_BYTES_MAX = 1 << 20
 TRIES = 3
 TRY_AGAIN_S = 0.02
 
-_LASTING = frozenset(
+_PERMANENT = frozenset(
     (
         errno.EACCES,
         errno.EISDIR,
@@ -56,14 +46,11 @@ _LASTING = frozenset(
         errno.EROFS,
     )
 )
-"""What only a person puts right. Anything else may pass: a full disk, storage that does not answer yet."""
+"""Errors that need an operator. Others, such as a full disk or slow storage, may clear by themselves."""
 
 
 class StateError(Exception):
-    """The folder cannot be used: path, reason, and what to do.
-
-    `configuration`: trying again with the same files will not help.
-    """
+    """The directory is unusable. `configuration` is true if a restart will not help."""
 
     def __init__(self, message: str, *, configuration: bool) -> None:
         super().__init__(message)
@@ -71,24 +58,22 @@ class StateError(Exception):
 
 
 def _unusable(path: Path, error: OSError) -> StateError:
-    return StateError(f"{path}: {error.strerror}", configuration=error.errno in _LASTING)
+    return StateError(f"{path}: {error.strerror}", configuration=error.errno in _PERMANENT)
 
 
 class StateFacts(NamedTuple):
-    """What `state/` tells a node that starts."""
+    """What a starting node finds in `state/`. `NodeSettings` documents the fields."""
 
     permit: str = ""
     permit_made_ms: int = 0
     earlier_first_token: int = 0
-    """The greatest in record and floor, 0 for none."""
     earlier_formed_token: int = 0
-    """That of the newest domain that is known to have formed; where a floor does not tell, the greatest of all."""
     earlier_domain: str = ""
     operator_command: OperatorCommand | None = None
     lease_bound: LeaseBound | None = None
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
-        """The settings with these facts in them."""
+        """Return the settings with these values filled in."""
         return msgspec.structs.replace(settings, **self._asdict())
 
 
@@ -108,12 +93,14 @@ class _Record(msgspec.Struct):
 class _Floor(msgspec.Struct):
     first_token: _FirstToken
     formed: _FirstToken | None = None
-    """Missing where an earlier version has written it."""
+    """Older versions omit it, and then every recorded domain counts as formed."""
 
 
 def read_facts(folder: Path) -> StateFacts:
-    """Reads permit, record and floor. A file that is there and cannot be read is a fault, never an absence:
-    whoever took a damaged record for none could form a domain beside a living one.
+    """Read the state files.
+
+    An unreadable file raises `StateError`. Treating a damaged record as absent could form a second domain beside a
+    live one.
     """
     permit = _read(folder / PERMIT, _Permit)
     record = _read(folder / RECORD, _Record)
@@ -131,19 +118,16 @@ def read_facts(folder: Path) -> StateFacts:
     )
 
 
-def command_content(command: OperatorCommand) -> bytes:
-    """What `replace.json` holds for this command."""
-    return msgspec.json.encode(command) + b"\n"
-
-
 def _read_command(path: Path) -> OperatorCommand | None:
     command = _read(path, OperatorCommand)
     if command is not None and not 0 < len(command.command_id) <= COMMAND_ID_CHARS_MAX:
-        raise StateError(f"{path}: command_id has 1 to {COMMAND_ID_CHARS_MAX} characters", configuration=True)
+        raise StateError(
+            f"{path}: command_id must have 1 to {COMMAND_ID_CHARS_MAX} characters", configuration=True
+        )
     return command
 
 
-def _read(path: Path, form: type[_T]) -> _T | None:
+def _read(path: Path, model: type[_T]) -> _T | None:
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -154,11 +138,11 @@ def _read(path: Path, form: type[_T]) -> _T | None:
     if len(content) > FILE_BYTES_MAX:
         raise StateError(f"{path}: larger than {FILE_BYTES_MAX} bytes", configuration=True)
     try:
-        # Not strict: a number may stand there as text, as 64-bit numbers do in all our JSON.
-        return msgspec.json.decode(content, type=form, strict=False)
+        # Not strict, because 64-bit numbers are stored as strings.
+        return msgspec.json.decode(content, type=model, strict=False)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise StateError(
-            f"{path}: {error}; restore it, or give this node a new folder", configuration=True
+            f"{path}: {error}; restore it, or run `ticketing node replace`", configuration=True
         ) from None
 
 
@@ -185,13 +169,8 @@ def write_atomically(
     _sync_folder(path.parent)
 
 
-def store(folder: Path, name: str, content: bytes) -> None:
-    """Replace a state file durably."""
-    write_atomically(folder / name, content)
-
-
 def remove(folder: Path, name: str) -> None:
-    """Removes a file durably, if it is there. Blocks on the disk."""
+    """Durably delete a file if it exists. Blocks on the disk."""
     with contextlib.suppress(FileNotFoundError):
         (folder / name).unlink()
     _sync_folder(folder)
@@ -282,15 +261,10 @@ class LeaseFile:
 
 
 class StateLock:
-    """The hold of one process on one `state/` folder; it ends with the process, whatever ends that."""
+    """One process's exclusive lock on `state/`. The kernel releases it when the process exits."""
 
     def __init__(self, folder: Path) -> None:
-        """Makes the folder where it is missing and takes the lock.
-
-        Raises:
-            StateError: another process holds it (its pid is named), or the folder cannot be written.
-
-        """
+        """Create the directory if needed and lock it. Raises `StateError` if it is in use or not writable."""
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._descriptor = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -303,7 +277,9 @@ class StateLock:
             os.close(self._descriptor)
             if error.errno in (errno.EAGAIN, errno.EACCES):
                 owner = f"process {pid}" if pid else "another process"
-                raise StateError(f"{folder}: {owner} runs on this folder", configuration=False) from None
+                raise StateError(
+                    f"{folder}: {owner} is using this directory; stop it first", configuration=False
+                ) from None
             raise _unusable(folder / LOCK, error) from None
         try:
             os.ftruncate(self._descriptor, 0)
@@ -317,20 +293,20 @@ class StateLock:
             try:
                 fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                time.sleep(TRY_AGAIN_S)  # somebody may only have looked (`running_pid`)
+                time.sleep(TRY_AGAIN_S)  # `running_pid` may be holding the lock for a moment.
             else:
                 return
         fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def release(self) -> None:
-        """Gives the folder up; a second time is harmless."""
+        """Release the lock. Later calls do nothing."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
 
 def running_pid(folder: Path) -> int | None:
-    """The process that runs on a folder, or None; 0 where one runs and its pid cannot be read."""
+    """Return the pid that holds the lock, 0 if that pid is unreadable, or None if the lock is free."""
     try:
         descriptor = os.open(folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

@@ -56,7 +56,7 @@ class Operations:
         command_id: str,
         who: str,
         why: str,
-        told: Callable[[dict[str, Any] | None], None],
+        done: Callable[[dict[str, Any] | None], None],
     ) -> None:
         """Revoke exactly this grant and pass the key to the next waiter. The holder is not notified.
 
@@ -74,12 +74,12 @@ class Operations:
                     "id_used", "nothing was revoked because another command used this id; use a new id"
                 )
             # The first outcome is not stored, but this fencing token no longer holds the key.
-            told({"revoked": None, "repeated": True})
+            done({"revoked": None, "repeated": True})
             return
 
         def applied(outcome: int) -> None:
             result = {"revoked": outcome != NO_EFFECT, "next_token": str(outcome) if outcome > 0 else None}
-            told(None if outcome == LOST else result)
+            done(None if outcome == LOST else result)
 
         manager.revoke(
             Revoke(command_id, ChangeOwner(key, token), who[:TEXT_MAX], why[:TEXT_MAX]), applied, now_ns

@@ -31,7 +31,7 @@ from ticketing.units import MS
 
 
 class _Promised(NamedTuple):
-    """What this process has promised, and to which life of the proposer."""
+    """A promise, and the incarnation of the proposer that received it."""
 
     proposer: int
     domain_id: str
@@ -39,7 +39,7 @@ class _Promised(NamedTuple):
 
 
 class Acceptor:
-    """The part of every other place: answers the lowest one."""
+    """Checks proposals and records the initial state."""
 
     def __init__(self, process: BootstrapState, now_ns: int) -> None:
         self._process = process
@@ -48,24 +48,20 @@ class Acceptor:
         self._reminded_ns = now_ns
 
     def link_down(self, name: str) -> None:
-        """A promise lapses with the link to the proposer."""
+        """Void the promise if the link to the proposer closed."""
         if name == self._proposer:
             self._promised = None
 
     def waiting_for(self) -> list[str]:
-        """What is missing, each as `place: what`, as far as this process can see."""
+        """Return the known obstacles, each as `node: reason`."""
         process = self._process
         if process.member:
-            return (
-                [f"{self._proposer}: to say that all have recorded the first state"]
-                if process.half_formed
-                else []
-            )
+            return [f"{self._proposer}: has not confirmed the new domain yet"] if process.half_formed else []
         operator = self._promised is not None and self._promised.operator
-        return process.obstacles(operator=operator) or [f"{self._proposer}: proposes the first state"]
+        return process.obstacles(operator=operator) or [f"{self._proposer}: has not proposed a domain yet"]
 
     def receive(self, peer: LinkPeer, message: BootstrapMessage, _now_ns: int) -> None:
-        """A message of another place; only the lowest has anything to say."""
+        """Handle a message. Only the proposer's messages count."""
         if peer.place != self._proposer:
             return
         recorded = self._process.recorded
@@ -84,19 +80,19 @@ class Acceptor:
             self.domain_exists()
 
     def step(self, now_ns: int) -> None:
-        """Repeats that the record stands until it is known to be complete: a link may have swallowed either."""
+        """Repeat `Recorded` until the domain has formed, because either message may be lost."""
         if now_ns - self._reminded_ns >= RESEND_NS:
             self._reminded_ns = now_ns
             if not self._process.formed:
                 self.send_recorded()
 
     def domain_exists(self) -> None:
-        """Somebody knows that all have recorded what is recorded here."""
+        """Mark the recorded domain as formed."""
         if not self._process.storing and not self._process.formed:
             self._process.become_formed()
 
     def send_recorded(self) -> None:
-        """Says that the record stands, to the life of the proposer whose proposal it was."""
+        """Confirm the record to the process that proposed it."""
         recorded = self._process.recorded
         peer = self._process.peer(self._proposer)
         if recorded is None or self._process.storing or peer is None:
@@ -109,12 +105,12 @@ class Acceptor:
         self._promised = None
         reasons = process.own_obstacles(operator=proposal.operator) + process.peer_obstacles()
         if not proposal.operator and process.permit and proposal.permit != process.permit:
-            reasons.append(f"has another permit than {self._proposer}")
+            reasons.append(f"has a different permit from {self._proposer}")
         if proposal.cluster != settings.cluster:
-            reasons.append(f"has another configuration than {self._proposer}")
+            reasons.append(f"has a different configuration from {self._proposer}")
         if proposal.delta_ns != settings.delta_ns:
             reasons.append(
-                f"has a Δ of {settings.delta_ns // MS} ms, {self._proposer} one of {proposal.delta_ns // MS} ms"
+                f"allows {settings.delta_ns // MS} ms of clock difference, not {proposal.delta_ns // MS} ms"
             )
         if reasons:
             self._decline(peer, proposal.domain_id, reasons)
@@ -128,7 +124,7 @@ class Acceptor:
         promised, self._promised = self._promised, None
         incarnation = peer.facts.incarnation
         if promised is None or (promised.proposer, promised.domain_id) != (incarnation, state.domain_id):
-            self._decline(peer, state.domain_id, ["its promise has lapsed"])
+            self._decline(peer, state.domain_id, ["its promise has expired"])
             return
         reasons = self._process.own_obstacles(operator=promised.operator)
         defect = self._defect(state, incarnation)
@@ -140,19 +136,19 @@ class Acceptor:
         self._process.record(state)
 
     def _defect(self, state: InitialState, proposer: int) -> str:
-        """What makes a first state unfit to be recorded here, or empty: mistakes of its proposer."""
+        """Return why an initial state is invalid, or "". Any defect is the proposer's error."""
         process, settings = self._process, self._process.settings
         incarnations = {member.place: member.incarnation for member in state.members}
         if tuple(incarnations) != settings.names:
-            return "the first state has other places"
+            return "the initial state has different nodes"
         if state.members != initial_members(settings, incarnations):
-            return "the first state has other addresses or numbers"
+            return "the initial state has different addresses or node ids"
         if incarnations[settings.place] != process.incarnation or incarnations[self._proposer] != proposer:
-            return "the first state names an earlier life of a process"
+            return "the initial state names a process that has restarted"
         if state.cluster != settings.cluster or state.delta_ns != settings.delta_ns:
-            return "the first state has another configuration"
+            return "the initial state has a different configuration"
         if state.quarantine_s not in (0, QUARANTINE_S):
-            return f"the first state has a quarantine of {state.quarantine_s} s"
+            return f"the initial state has a quarantine of {state.quarantine_s} s"
         lowest = max(first_token(0, process.earlier, 0), 1)
         if not lowest <= state.first_token <= FIRST_TOKEN_MAX:
             return "the first token does not rise above an earlier one, or is out of range"

@@ -1,13 +1,13 @@
-"""What processes say to each other while a domain forms (frames of kind FORMING).
+"""Bootstrap messages (frame kind FORMING).
 
-    lowest place                     each other place
-    Propose            ->
-                       <-            Promise, or Decline with a reason
-    Record             ->            (written and synced)
-                       <-            Recorded
-    Formed             ->
+    proposer                each acceptor
+    Propose        ->
+                   <-       Promise or Decline
+    Record         ->       (writes and syncs)
+                   <-       Recorded
+    Formed         ->
 
-Every message names the proposal by the domain id that it would give, and may be said again at any time.
+Every message identifies its proposal by the domain id, and may be repeated at any time.
 """
 
 from __future__ import annotations
@@ -19,53 +19,53 @@ import msgspec
 from ticketing.node.state.initial import U63, DomainId, InitialState
 
 REASON_MAX = 400
-"""Characters of a reason to decline."""
+"""In characters."""
 
 
 class Propose(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """First round: are you ready? Nothing is written."""
+    """Round one: ask whether a node is ready. Nothing is written."""
 
     domain_id: DomainId
     operator: bool
-    """Whether an operator asked for it; else a permit did."""
+    """Whether an operator requested the domain, rather than a permit."""
     permit: Annotated[str, msgspec.Meta(max_length=64)]
     cluster: Annotated[str, msgspec.Meta(max_length=128)]
     delta_ns: U63
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Ready; holds for this process life of the proposer, until the link to it ends."""
+    """The node is ready. The promise is valid for this proposer process, until their link closes."""
 
     domain_id: DomainId
     proposer: U63
     """The proposer's incarnation."""
     earlier_first_token: U63
-    """The greatest one in this process's `state/`, 0 for none."""
+    """The highest first token in the sender's `state/`, or 0."""
     permit_fresh: bool
-    """Whether the permit is young enough by this process's wall clock."""
+    """Whether the permit is fresh by the sender's wall clock."""
 
 
 class Decline(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Not ready, or not any more."""
+    """The node is not ready, or no longer is."""
 
     domain_id: DomainId
     reason: Annotated[str, msgspec.Meta(max_length=REASON_MAX)]
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Second round, once all have promised: write this down."""
+    """Round two: all nodes have promised, so store this initial state."""
 
     state: InitialState
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """It is on disk."""
+    """The initial state is on the sender's disk."""
 
     domain_id: DomainId
 
 
 class Formed(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """All have recorded it: the domain exists."""
+    """All nodes have recorded the initial state, so the domain exists."""
 
     domain_id: DomainId
 
@@ -77,5 +77,5 @@ _decoder = msgspec.msgpack.Decoder(BootstrapMessage)
 
 
 def decode_bootstrap(payload: bytes) -> BootstrapMessage:
-    """A FORMING frame's payload. Raises `msgspec.DecodeError` where it is none."""
+    """Decode a FORMING payload. Raises `msgspec.DecodeError` if it is malformed."""
     return _decoder.decode(payload)

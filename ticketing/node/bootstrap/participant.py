@@ -1,17 +1,17 @@
-"""How a domain comes to exist (spec 9, Forming). Sans-I/O; the node hands in links, messages, time and what
-it knows.
+"""The bootstrap protocol, which creates a domain. See docs/internals/specification.md#cluster.
 
-Nothing forms from mere absence of state: a permit or an operator's `form` must ask for it. The lowest
-configured place alone proposes. Two rounds: all promise, nothing written; then all record durably, the
-proposer first, and answer. Whoever has every answer knows that the domain is formed; nobody campaigns before.
+Missing state never starts a bootstrap: that takes a permit or the operator's `form`. Only the first configured node
+proposes. In round one all nodes promise. In round two all record the initial state durably, the proposer first. No
+node campaigns until all have recorded it.
 
-What keeps two domains apart: - a domain is complete only if one process life of the lowest place heard
-Recorded from every place, and it works on one proposal at a time; - a record ends both the recorder's
-membership in any earlier domain, before it is answered for, and its permit; - a record is only ever made
-under a promise to the same life of the proposer that is still linked.
+Three rules keep domains apart:
+- A domain exists only after one proposer process has heard `Recorded` from every node, and that process runs one
+  proposal at a time.
+- Recording ends a node's membership in any earlier domain before it responds, and voids its permit.
+- A node records only under a promise to the same proposer process, over an unbroken link.
 
-A proposal whose record stands somewhere is carried on with, whatever links break, until it is complete, or a
-place that had not recorded it starts anew: then it can never be, and only an operator's `form` starts over.
+A recorded proposal survives broken links. It fails if a node restarts before recording it, and then only `form`
+starts another.
 """
 
 from __future__ import annotations
@@ -36,33 +36,31 @@ from ticketing.node.state.initial import (
 
 
 class Bootstrap:
-    """One process's part in forming a domain, as proposer (the lowest configured place) or not.
+    """One process's part in bootstrap, as proposer or acceptor.
 
-    Every input may produce output; `take_output` after each. A peer is *up* from when messages can be sent to
-    that process until a link with it, either way, ends. `tick` is due at `next_deadline_ns`, and also helps
-    when a clock was compared or the leader changed.
+    Call `take_output` after every input, and `tick` by `next_deadline_ns`. A peer is *up* while it is linked in both
+    directions.
     """
 
     def __init__(self, settings: NodeSettings, incarnation: int, host: BootstrapHost, now_ns: int) -> None:
         self._process = BootstrapState(settings, incarnation, host, now_ns)
-        proposes = settings.place == settings.places[0].name
+        proposes = settings.place == settings.names[0]
         self._role = Proposer(self._process) if proposes else Acceptor(self._process, now_ns)
 
-    # --- facts
+    # --- state
 
     @property
     def permit(self) -> str:
-        """The permit as others are to see it (`LinkFacts.permit`): empty once this folder holds any record.
+        """The permit to show to peers, or "" once this node has recorded any domain.
 
-        A record voids every permit beside it, also one that no forming has used: or processes that all
-        restart within an hour of `init`, after a `form`, would form a domain without waiting for the leases
-        of theirs.
+        A record also voids an unused permit. Otherwise, nodes that all restart after a `form` and within an hour of
+        `init` would serve without waiting for their old leases.
         """
         return self._process.permit
 
     @property
     def recorded(self) -> InitialState | None:
-        """The first state that this process life has recorded last, formed or not. Being stored counts."""
+        """The last initial state that this process recorded, even if it is still being written."""
         return self._process.recorded
 
     @property
@@ -72,17 +70,16 @@ class Bootstrap:
 
     @property
     def formed(self) -> bool:
-        """Whether the recorded first state is known to be recorded by all."""
+        """Whether all nodes are known to have recorded `recorded`."""
         return self._process.formed
 
     @property
     def should_join(self) -> bool:
-        """Whether this process should ask a domain for its place (spec 9, Rejoin).
+        """Whether this process should ask to join a running domain.
 
-        Without membership and without valid permit. A permit is not valid either where a peer is a member
-        already: that peer's domain has used it, and this folder lost its record. A half-formed process
-        without leader asks as well once it sees a member of another domain: what was begun in its stead did
-        not come about.
+        A non-member should unless it has a valid permit. If a peer is already a member, that domain has used the
+        permit and this node has lost its record. A half-formed, leaderless process should once it sees a member of
+        another domain.
         """
         process = self._process
         domains = [peer.domain for peer in process.peers() if peer.domain]
@@ -108,41 +105,41 @@ class Bootstrap:
 
     @property
     def waiting_for(self) -> list[str]:
-        """What is missing before a domain can form, each as `place: what`, as far as this process can see."""
+        """The known obstacles to bootstrap, each as `node: reason`."""
         return self._role.waiting_for()
 
     @property
     def state_text(self) -> str:
-        """One line for status."""
+        """A one-line description for the status."""
         process = self._process
         if process.member:
             if process.leaderless_ns >= LEADERLESS_NS:
                 return process.leaderless_text()
             if process.recorded is None or process.formed:
                 return "formed"
-            return f"recorded the first state of {process.recorded.domain}, waits until all have"
+            return f"recorded domain {process.recorded.domain}; waiting for the other nodes"
         if isinstance(self._role, Proposer) and self._role.request is not None:
-            return "forms a domain because an operator asked for it"
+            return "forming a domain at the operator's request"
         if not process.permit:
-            return "without permit: waits to be taken in, or for the operator's `ticketing form`"
-        return "has a permit, waits to form a domain together with the others"
+            return "waiting to join a running cluster, or for the operator's `ticketing form`"
+        return "has a permit; waiting for the other nodes to form a domain"
 
     # --- inputs
 
     def peer_up(self, peer: LinkPeer, now_ns: int) -> None:
-        """A process of another place is up."""
+        """Handle a peer that is now up."""
         self._void_promises(peer.place)
         self._process.link_up(peer)
         self._step(now_ns)
 
     def peer_down(self, peer: LinkPeer, now_ns: int) -> None:
-        """It is not any more. Promises between it and this process, either way, are void."""
+        """Handle a peer that is no longer up. Promises in both directions become void."""
         self._void_promises(peer.place)
         self._process.link_down(peer)
         self._step(now_ns)
 
     def receive(self, peer: LinkPeer, message: BootstrapMessage, now_ns: int, wall_ms: int) -> None:
-        """A message of a proved peer. What comes from a process that is not up is dropped: it is said again."""
+        """Handle a message. Drop it if the sender is not up, because the sender will repeat it."""
         self._process.wall_ms = wall_ms
         self._process.observe(now_ns)
         if peer.place in self._process.others:
@@ -152,21 +149,20 @@ class Bootstrap:
         self._step(now_ns)
 
     def operator_form(self, *, first: bool, first_token: int, now_ns: int) -> str | None:
-        """The operator confirmed that every old process has stopped. Why not, or None: then it is under way.
+        """Request a domain for an operator who has confirmed that all old processes have stopped.
 
-        `first`: no locks were held before, so the domain serves at once. `first_token`: the operator's own
-        number, 0 for none. What hinders shows in `waiting_for`; after 10 minutes an ask that could not be
-        followed lapses.
+        `first` skips the quarantine, and `first_token` is a floor for fencing tokens. Returns the reason for a
+        refusal, or None. A request that stays blocked expires after 10 minutes.
         """
         if not isinstance(self._role, Proposer):
-            return f"only {self._process.settings.places[0].name} proposes a domain: ask there"
+            return f"only {self._process.settings.names[0]} can propose a domain; send the request there"
         self._process.observe(now_ns)
         reason = self._role.form(first=first, first_token=first_token, now_ns=now_ns)
         self._step(now_ns)
         return reason
 
     def stored(self, now_ns: int) -> None:
-        """The first state that was to be stored is on disk."""
+        """Continue after the initial state has reached the disk."""
         process = self._process
         assert process.storing
         process.storing = False
@@ -175,31 +171,28 @@ class Bootstrap:
         self._step(now_ns)
 
     def domain_heard(self, domain_id: str, now_ns: int) -> None:
-        """A member of that domain has sent a Raft message: so it exists, all have recorded it."""
+        """Handle a Raft message of a domain, which proves that all nodes have recorded it."""
         process = self._process
         recorded = process.recorded
-        # The proposer itself is formed before anybody can campaign.
+        # The proposer knows before any node can campaign.
         if isinstance(self._role, Acceptor) and recorded is not None and recorded.domain_id == domain_id:
             self._role.domain_exists()
         self._step(now_ns)
 
     def rejoined(self, first_token: int, now_ns: int) -> None:
-        """A domain has taken this process in; what it had half formed goes on without it, if at all.
-
-        `first_token`: of that domain.
-        """
+        """Abandon any bootstrap, because the domain with this first token has accepted this process."""
         self._process.join(first_token)
         if isinstance(self._role, Proposer):
             self._role.give_up()
         self._step(now_ns)
 
     def tick(self, now_ns: int, wall_ms: int) -> None:
-        """Time has passed, or something that this process is asked through `BootstrapHost` has changed."""
+        """Run timers, and check the `BootstrapHost` again."""
         self._process.wall_ms = wall_ms
         self._step(now_ns)
 
     def take_output(self) -> BootstrapOutput:
-        """Everything since the last call."""
+        """Return the output since the previous call."""
         return self._process.take_output()
 
     def _void_promises(self, name: str) -> None:

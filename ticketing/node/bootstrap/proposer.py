@@ -1,4 +1,4 @@
-"""The lowest configured place's part in forming a domain: it alone proposes (spec 9, Forming)."""
+"""The bootstrap role of the first configured node: propose a domain and collect the responses."""
 
 from __future__ import annotations
 
@@ -28,13 +28,11 @@ from ticketing.node.state.initial import (
 from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
-"""An operator's `form` that could not be followed for this long lapses: what was confirmed may be true no
-more.
-"""
+"""A blocked `form` request expires after this time, because the operator's confirmation may be outdated."""
 
 
 class Stage(IntEnum):
-    """How far a place is in an attempt."""
+    """A node's progress in an attempt."""
 
     ASKED = 0
     PROMISED = 1
@@ -42,7 +40,7 @@ class Stage(IntEnum):
 
 
 class Attempt:
-    """The work on one proposal. `state` is fixed when all have promised; from then on it is only completed."""
+    """One proposal. Its `state` is fixed once all nodes have promised."""
 
     __slots__ = ("declined", "domain_id", "operator", "promises", "sent", "stages", "state", "until_ns")
 
@@ -51,20 +49,20 @@ class Attempt:
         self.operator = operator
         self.state: InitialState | None = None
         self.until_ns: int | None = None
-        """When an operator's word is too old to complete it."""
+        """When the operator's request expires."""
         self.stages = dict.fromkeys(places, Stage.ASKED)
         self.promises: dict[str, Promise] = {}
         self.declined: dict[str, str] = {}
         self.sent: dict[str, int] = {}
-        """When the present stage's question was last sent, elapsed ns."""
+        """When each node was last sent the message of its stage."""
 
     def move(self, name: str, stage: Stage) -> None:
-        """A place got to another stage: its next question goes out at once."""
+        """Change a node's stage, so that its next message is sent at once."""
         self.stages[name] = stage
         self.sent.pop(name, None)
 
     def all_at(self, stage: Stage) -> bool:
-        """Whether every place got as far as this."""
+        """Return whether every node has reached this stage."""
         return all(reached >= stage for reached in self.stages.values())
 
 
@@ -77,7 +75,7 @@ class FormRequest(NamedTuple):
 
 
 class Proposer:
-    """Works on one proposal at a time, so one life of this process completes its domains one after another."""
+    """Runs one proposal at a time, so the domains of one process are strictly ordered."""
 
     def __init__(self, process: BootstrapState) -> None:
         self._process = process
@@ -85,32 +83,32 @@ class Proposer:
         self.request: FormRequest | None = None
 
     def link_down(self, name: str) -> None:
-        """A promise lapses with its link; a record stands."""
+        """Void a node's promise. A record stays valid."""
         attempt = self.attempt
         if attempt is not None and attempt.stages[name] != Stage.RECORDED:
             attempt.move(name, Stage.ASKED)
             attempt.declined.pop(name, None)
 
     def form(self, *, first: bool, first_token: int, now_ns: int) -> str | None:
-        """An operator's `form`: why not, or None where it is under way."""
+        """Accept an operator's request, or return the reason for refusing it."""
         if not 0 <= first_token <= FIRST_TOKEN_MAX:
-            return f"a first token lies between 0 and {FIRST_TOKEN_MAX}"
+            return f"the first token must be between 0 and {FIRST_TOKEN_MAX}"
         if self._process.host.leader_alive():
-            return "the domain of this node has a living leader"
+            return "this node's domain has a live leader, so no new domain is needed"
         self.request = FormRequest(first, first_token, now_ns)
         return None
 
     def give_up(self) -> None:
-        """This process belongs to another domain now."""
+        """Abandon the request and the attempt."""
         self.attempt = None
         self.request = None
 
     def waiting_for(self) -> list[str]:
-        """What is missing, each as `place: what`."""
+        """Return the known obstacles, each as `node: reason`."""
         process, attempt = self._process, self.attempt
         if attempt is not None and attempt.state is not None:
             return [
-                f"{name}: {attempt.declined.get(name, 'has not recorded the first state yet')}"
+                f"{name}: {attempt.declined.get(name, 'has not recorded the initial state yet')}"
                 for name, stage in attempt.stages.items()
                 if stage != Stage.RECORDED
             ]
@@ -123,11 +121,11 @@ class Proposer:
         return missing
 
     def receive(self, peer: LinkPeer, message: BootstrapMessage, now_ns: int) -> None:
-        """An answer of another place."""
+        """Handle an acceptor's response."""
         process, attempt = self._process, self.attempt
         name = peer.place
         if isinstance(message, Propose | Record | Formed):
-            return  # only this place says such things
+            return  # Only the proposer sends these.
         if attempt is None or message.domain_id != attempt.domain_id:
             recorded = process.recorded
             if (
@@ -152,14 +150,14 @@ class Proposer:
             attempt.move(name, Stage.RECORDED)
 
     def step(self, now_ns: int) -> None:
-        """Begins, carries on or gives up an attempt, by what is the case now."""
+        """Start, continue or abandon an attempt."""
         self._expire_request(now_ns)
         operator = self.request is not None
         attempt = self.attempt
         if attempt is not None and attempt.until_ns is not None and now_ns > attempt.until_ns:
             attempt = None
             self._process.note(
-                f"half formed for {REQUEST_NS // SECOND} s, given up: what the operator confirmed may be true no more"
+                f"abandoned a half-formed domain after {REQUEST_NS // SECOND} s; run `ticketing form` again"
             )
         if (
             attempt is not None
@@ -167,7 +165,7 @@ class Proposer:
             and (attempt.operator != operator or self._process.obstacles(operator=operator))
         ):
             attempt = None
-        # An operator's new domain takes the place of a half-formed one only once it can begin.
+        # An operator's request replaces a half-formed domain only when it can start.
         replaceable = attempt is None or (attempt.state is not None and operator)
         if replaceable and not self._process.obstacles(operator=operator):
             domain_id = new_domain_id(self._process.host.random_bytes)
@@ -181,12 +179,12 @@ class Proposer:
             return
         if self._process.host.leader_alive():
             self.request = None
-            self._process.note("the operator's `form` is void: the domain of this node has a living leader")
+            self._process.note("cancelled `ticketing form` because this node's domain has a live leader")
         elif now_ns - self.request.since_ns > REQUEST_NS:
             missing = "; ".join(self.waiting_for())
             self.request = None
             self._process.note(
-                f"the operator's `form` has lapsed after {REQUEST_NS // SECOND} s; missing was: {missing}"
+                f"`ticketing form` expired after {REQUEST_NS // SECOND} s, waiting for {missing}"
             )
 
     def _drive(self, attempt: Attempt, now_ns: int) -> None:
@@ -198,8 +196,8 @@ class Proposer:
             if state is not None and peer.facts.incarnation != state.member(name).incarnation:
                 self.attempt = None
                 process.note(
-                    f"domain {state.domain} cannot be completed: {name} started anew before it had recorded it; "
-                    "`ticketing form` starts over"
+                    f"domain {state.domain} cannot be completed: {name} restarted before recording it; "
+                    "run `ticketing form`"
                 )
                 return
             self._send_next(attempt, peer, stage, now_ns)
@@ -214,7 +212,7 @@ class Proposer:
                 process.send(peer, Formed(state.domain_id))
 
     def _send_next(self, attempt: Attempt, peer: LinkPeer, stage: Stage, now_ns: int) -> None:
-        """Sends the question of the place's stage, unless it is under way."""
+        """Send the message for a node's stage, unless it was sent recently."""
         sent_ns = attempt.sent.get(peer.place)
         if sent_ns is not None and now_ns - sent_ns < RESEND_NS:
             return
@@ -232,7 +230,7 @@ class Proposer:
         self._process.send(peer, message)
 
     def _record_initial_state(self, attempt: Attempt) -> None:
-        """All have promised: the first state is made, and recorded here before anybody else is asked to."""
+        """Build the initial state, and record it here before any other node does."""
         process, settings, request = self._process, self._process.settings, self.request
         assert (request is not None) == attempt.operator
         promises = attempt.promises.values()

@@ -1,6 +1,4 @@
-"""What a process knows while domains form, and what it has recorded (spec 9, Forming): common to proposer and
-others.
-"""
+"""The bootstrap state that the proposer and the acceptors have in common."""
 
 from __future__ import annotations
 
@@ -14,56 +12,50 @@ from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
-"""2026-01-01: no domain of this program is dated before it."""
+"""2026-01-01. An earlier wall clock is certainly wrong."""
 
 RESEND_NS = 500 * MS
-"""What got no answer is said again after this long."""
 
 LEADERLESS_NS = 30 * SECOND
-"""A member that has heard of no leader for this long says so, and may leave its domain for a new one."""
+"""A member that has had no leader for this long may leave its domain for a new one."""
 
 
 class BootstrapHost(Protocol):
-    """What the forming asks of its node."""
+    """What the protocol needs to know from its node."""
 
     def random_bytes(self, count: int) -> bytes:
-        """From the system's random source."""
-        ...
+        """Return bytes from the system's random source."""
 
     def clock_within(self, name: str) -> bool | None:
-        """Whether that place's wall clock is within Δ of this one's; None: not known."""
-        ...
+        """Return whether a node's wall clock is within Δ of ours, or None if that is unknown."""
 
     def leader_alive(self) -> bool:
-        """Whether this process leads its domain or knows a living leader of it."""
-        ...
+        """Return whether this process is a leader or knows a live one."""
 
     def domain(self) -> str:
-        """Id of the domain that this process is a member of, formed or rejoined, or empty."""
-        ...
+        """Return the id of this process's domain, or ""."""
 
 
 @dataclass
 class BootstrapOutput:
-    """What the node has to do now, in this order."""
+    """What the node must do, in this order."""
 
     store: InitialState | None = None
-    """Write this durably, then call `stored`."""
+    """Leave the current domain at once and for good. Write this state durably, then call `stored`."""
     messages: list[tuple[int, BootstrapMessage]] = field(default_factory=list)
-    """To send, each to the process of that incarnation; what cannot be sent may be dropped."""
+    """Messages by recipient incarnation. They may be dropped."""
     formed: InitialState | None = None
-    """The domain exists: this process is its member and may vote and campaign."""
+    """The domain exists, so this process may vote and campaign in it."""
     notes: list[str] = field(default_factory=list)
-    """For the log."""
+    """Log messages."""
     alone: bool = False
-    """What was recorded has not formed for long: it is time to look what domains the others are in."""
+    """The recorded domain has not formed for a long time. Check which domains the peers are in."""
 
 
 class BootstrapState:
-    """One process: who is up, what hinders, what is recorded, and the output gathered so far.
+    """The linked peers, the recorded domain and the pending output.
 
-    Invariant: `recorded` names the only domain that this process may act in, from before it is stored until
-    another first state takes its place.
+    Invariant: from before `recorded` is stored until it is replaced, this process acts in no other domain.
     """
 
     def __init__(self, settings: NodeSettings, incarnation: int, host: BootstrapHost, now_ns: int) -> None:
@@ -73,47 +65,46 @@ class BootstrapState:
         self.others = [name for name in settings.names if name != settings.place]
         assert len(self.others) == len(settings.places) - 1, settings.place
         self.wall_ms = 0
-        """The wall clock as it was last handed in."""
+        """The latest wall clock reading."""
         self.earlier = settings.earlier_first_token
-        """The greatest first token recorded in this folder, 0 for none."""
+        """The highest first token in `state/`, or 0."""
         self.recorded: InitialState | None = None
-        """The newest first state recorded in this process life."""
+        """The last initial state that this process recorded."""
         self.spent = bool(settings.earlier_domain)
-        """This folder holds a record, which voids the permit beside it."""
+        """`state/` has a record, which voids the permit."""
         self.storing = False
-        """`recorded` is not on disk yet: nothing is answered for it."""
+        """`recorded` is not on disk yet, so it must not be confirmed."""
         self.formed = False
-        """All are known to have recorded `recorded`."""
+        """All nodes are known to have recorded `recorded`."""
         self.leaderless_ns = 0
-        """For how long this process, a member, has heard of no leader."""
+        """How long this member has had no leader."""
         self._up: dict[str, dict[int, LinkPeer]] = {name: {} for name in self.others}
-        """Who is up at each other place, by incarnation. More than one is a fault outside, and forms nothing.
-        """
+        """The linked processes of each node, by incarnation. More than one blocks bootstrap."""
         self.observed_ns = now_ns
         self.output = BootstrapOutput()
 
-    # --- who is up
+    # --- peers
 
     def link_up(self, peer: LinkPeer) -> None:
-        """A process of another place is there."""
+        """Add a linked peer."""
         if peer.place in self._up:
             self._up[peer.place][peer.facts.incarnation] = peer
 
     def link_down(self, peer: LinkPeer) -> None:
-        """It is not any more."""
+        """Remove a linked peer."""
         if peer.place in self._up:
             self._up[peer.place].pop(peer.facts.incarnation, None)
 
     def peer(self, name: str) -> LinkPeer | None:
-        """The one process that is up at a place."""
+        """Return a node's process, if exactly one is up."""
         up = self._up[name]
         return next(iter(up.values())) if len(up) == 1 else None
 
     def peers(self) -> list[LinkPeer]:
-        """The processes up at other places, in configured order."""
+        """Return all linked peers in configuration order."""
         return [peer for up in self._up.values() for peer in up.values()]
 
-    # --- what hinders
+    # --- obstacles
 
     @property
     def member(self) -> bool:
@@ -136,15 +127,15 @@ class BootstrapState:
         return own + self.peer_obstacles() + ([] if operator else self.permit_obstacles())
 
     def own_obstacles(self, *, operator: bool) -> list[str]:
-        """Why this process itself cannot take part now, by an operator's `form` or by a permit."""
+        """Return why this process cannot take part. `operator` selects `form` rather than a permit."""
         found = []
         if self.wall_ms < RELEASE_MS:
-            found.append("its clock stands before the release of the program")
+            found.append("its clock shows a date before 2026")
         if self.storing:
-            found.append("is writing a first state")
+            found.append("is writing the initial state")
         if operator:
             if self.host.leader_alive():
-                found.append("has a living leader")
+                found.append("has a live leader")
             elif self.member and self.leaderless_ns < LEADERLESS_NS:
                 found.append(
                     f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s"
@@ -156,27 +147,27 @@ class BootstrapState:
         return found
 
     def peer_obstacles(self) -> list[str]:
-        """What this process sees amiss with other places, each as `place: what`."""
+        """Return the peers' link, configuration and clock problems, each as `node: reason`."""
         found = []
         own = self.settings.place
         for name, up in self._up.items():
             if len(up) != 1:
                 found.append(
-                    f"{name}: more than one process is up" if up else f"{name}: is not connected with {own}"
+                    f"{name}: more than one process is up" if up else f"{name}: is not connected to {own}"
                 )
                 continue
             (peer,) = up.values()
             if peer.facts.cluster != self.settings.cluster:
-                found.append(f"{name}: has another configuration than {own}")
+                found.append(f"{name}: has a different configuration from {own}")
             within = self.host.clock_within(name)
             if within is None:
                 found.append(f"{name}: its clock is not yet compared with that of {own}")
             elif not within:
-                found.append(f"{name}: its clock and that of {own} are not within Δ")
+                found.append(f"{name}: its clock and that of {own} are too far apart")
         return found
 
     def permit_obstacles(self) -> list[str]:
-        """What this process sees amiss with the permits of others, each as `place: what`."""
+        """Return the peers' permit problems, each as `node: reason`."""
         found = []
         for peer in self.peers():
             if peer.domain:
@@ -184,15 +175,15 @@ class BootstrapState:
             elif not peer.facts.permit:
                 found.append(f"{peer.place}: has no valid permit")
             elif self.permit and peer.facts.permit != self.permit:
-                found.append(f"{peer.place}: has another permit than {self.settings.place}")
+                found.append(f"{peer.place}: has a different permit from {self.settings.place}")
         return found
 
-    # --- what happens
+    # --- transitions
 
     def observe(self, now_ns: int) -> None:
-        """Counts the time without a leader; a gap of this process's own counts one second at most.
+        """Count time without a leader. A stall of this process counts as one second at most.
 
-        One turn of the loop may hand in readings that are a little older than the last one.
+        Within one iteration, `now_ns` may be slightly older than the previous reading.
         """
         gap_ns = min(max(now_ns - self.observed_ns, 0), SECOND)
         self.observed_ns = max(now_ns, self.observed_ns)
@@ -206,25 +197,24 @@ class BootstrapState:
             self.output.alone = self.half_formed
 
     def leaderless_text(self) -> str:
-        """What to say once `LEADERLESS_NS` are over."""
+        """Describe a member that has had no leader for `LEADERLESS_NS`."""
         recorded = self.recorded
-        half = recorded is not None and not self.formed
         domain = recorded.domain if recorded is not None else self.host.domain()
         return (
-            f"{'recorded' if half else 'a member of'} domain {domain} and heard of no leader for "
-            f"{LEADERLESS_NS // SECOND} s; once every old process has stopped, `ticketing form` starts over"
+            f"{'recorded' if self.half_formed else 'a member of'} domain {domain} with no leader for "
+            f"{LEADERLESS_NS // SECOND} s; once every old process has stopped, run `ticketing form`"
         )
 
     def note(self, text: str) -> None:
-        """Adds a line for the log."""
+        """Add a log message."""
         self.output.notes.append(text)
 
     def send(self, peer: LinkPeer, message: BootstrapMessage) -> None:
-        """Adds a message to a process that is up."""
+        """Queue a message for a peer."""
         self.output.messages.append((peer.facts.incarnation, message))
 
     def record(self, state: InitialState) -> None:
-        """From here on this process belongs to no other domain, whatever becomes of this one."""
+        """Start recording a domain. This ends any other membership, even if the domain never forms."""
         assert not self.storing
         assert self.output.store is None
         assert state.first_token > self.earlier, (state.first_token, self.earlier)
@@ -237,10 +227,9 @@ class BootstrapState:
         self.leaderless_ns = 0
 
     def join(self, first_token: int) -> None:
-        """This process was taken in by another domain: it answers for what it recorded no more.
+        """Drop the recorded state, because a running domain has accepted this process.
 
-        That domain stands in the folder from now on, and counts here as if it had been read from there: a later one's
-        tokens have to rise above it.
+        The fencing tokens of any later domain must exceed that domain's.
         """
         assert not self.storing
         self.earlier = max(self.earlier, first_token)
@@ -250,7 +239,7 @@ class BootstrapState:
         self.leaderless_ns = 0
 
     def become_formed(self) -> None:
-        """All have recorded what is recorded here: the domain exists."""
+        """Mark the recorded domain as complete."""
         state = self.recorded
         assert state is not None
         assert not self.storing
@@ -260,7 +249,7 @@ class BootstrapState:
         self.note(f"formed domain {state.domain}")
 
     def take_output(self) -> BootstrapOutput:
-        """Everything since the last call."""
+        """Return the output since the previous call."""
         output = self.output
         self.output = BootstrapOutput()
         return output

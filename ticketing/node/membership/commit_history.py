@@ -1,4 +1,4 @@
-"""What the commit index was a moment ago: the measure of a learner that has caught up (spec 9, Replacement)."""
+"""Remember the recent commit index, to judge whether a learner has caught up."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SAMPLE_LATE_NS = 200 * MS
 
 
 class CommitHistory:
-    """The commit index of a moment ago, from samples taken as steps come; bounded by its window."""
+    """Samples of the commit index over the last `ago_ns`."""
 
     __slots__ = ("_samples", "ago_ns")
 
@@ -20,7 +20,7 @@ class CommitHistory:
         self._samples: deque[tuple[int, int]] = deque()
 
     def note(self, now_ns: int, commit_index: int) -> None:
-        """The commit index now."""
+        """Add a sample."""
         samples = self._samples
         if not samples or now_ns - samples[-1][0] >= _SAMPLE_EVERY_NS:
             samples.append((now_ns, commit_index))
@@ -28,10 +28,10 @@ class CommitHistory:
             samples.popleft()
 
     def lagged(self, now_ns: int) -> tuple[int, int] | None:
-        """(when, index): the index that stood `ago_ns` before now; None where no sample is of that time."""
+        """Return the time and index of the sample from `ago_ns` ago, if there is one."""
         if not self._samples:
             return None
         at_ns, index = self._samples[0]
         age_ns = now_ns - at_ns
-        # Steps that stood still leave an index that is too old: it would prove less than it should.
+        # After a stall the sample is too old to prove that a learner is current.
         return (at_ns, index) if self.ago_ns <= age_ns <= self.ago_ns + _SAMPLE_LATE_NS else None

@@ -1,9 +1,9 @@
-"""Facts about the members as their leader sees them, and what they say about who lives (spec 9).
+"""The leader's view of its members, and which of them are alive.
 
-Two questions are kept apart. A voter is *living* when a link to it is up and it was heard within a second:
-only the living count when somebody wants to leave. Its place may be *taken* when it is the contrary of
-both: no link, and not heard for a second. In between (a link, but silence) neither is assumed, nor is it of
-anybody while the leader has just begun or stood still.
+A member is *alive* if it is linked and has responded within a second. Only live voters count when a stop is
+approved. A member is *gone* if it has no link and has been silent for a second, and only then can a restarted
+process replace it. A member can be neither: when it is linked but silent, or just after the leader's election or
+stall.
 """
 
 from __future__ import annotations
@@ -20,51 +20,51 @@ SILENT_NS = 1 * SECOND
 
 
 class MemberView(NamedTuple):
-    """One member other than the leader, as the leader sees it now."""
+    """The leader's view of another member."""
 
     linked: bool
-    """Whether any link with exactly this process life is up, dialled or accepted."""
+    """Whether a link to this process is up, in either direction."""
     heard_ns: int
-    """Elapsed clock when it last answered this leader; the beginning of the lead or of the membership before that. For
-    as long as the leader's own loop stood still nobody counts as silent. Judges who is *gone*.
+    """When it last responded, or when the term or its membership began. The leader's own stalls do not count as
+    silence. This decides *gone*.
     """
     answered_ns: int
-    """Elapsed clock when it was asked what it has answered last in this lead; 0 where it has answered nothing. Judges
-    who *lives*: an answer that was long under way, or lay unread while the leader stood still, proves no more.
+    """When the leader sent the last request that it responded to in this term, or 0. A delayed response proves
+    nothing about later times. This decides *alive*.
     """
     match: int
-    """Its log equals the leader's up to here."""
+    """Its log matches the leader's up to this index."""
     given_up: bool = False
-    """Raft no longer keeps the log for its catching up (past the bound)."""
+    """Raft no longer retains the log that it needs."""
     progress: str = ""
-    """How its catching up stands, for people; may be empty."""
+    """A description of its snapshot transfer, or ""."""
     needs_snapshot: bool = False
-    """It answers heartbeats, but can acknowledge no entry until a snapshot has reached it."""
+    """It responds to heartbeats, but cannot acknowledge entries until it has a snapshot."""
     can_lead: bool = True
     """The leader's outbound link to it is up, and it has not shown a rolled-back log."""
 
 
 class ClusterView(NamedTuple):
-    """What the leader knows when it is asked for a decision."""
+    """The input to the leader's membership decisions."""
 
     me: Member
     configuration: Configuration
-    """The newest in the log."""
+    """The newest configuration in the log."""
     configuration_index: int
     committed: bool
-    """The entry of `configuration` is committed and applied here, so `members` is what belongs to it."""
+    """`configuration` is committed and applied, so `members` matches it."""
     ready: bool
-    """Its own first entry is committed and its lead is confirmed (no gap of its own loop is open)."""
+    """The leader has committed an entry of its term, and a majority has confirmed it since its last stall."""
     since_ns: int
-    """When this lead began."""
+    """When this leader was elected."""
     commit_index: int
     members: Members
     peers: Mapping[Member, MemberView]
-    """Every member of `configuration` but `me`."""
+    """Every member except `me`."""
     leaving: tuple[Member, ...] = ()
-    """Voters that were given leave to stop, `me` among them where it stops."""
+    """Voters whose stop was approved, and the leader if it counts as lost."""
     stopping: tuple[Member, ...] = ()
-    """Other voters that have said lately that they want to stop. They live, and would give a lead back at once."""
+    """Other voters that want to stop. They are alive, but would pass leadership on at once."""
 
     @property
     def stable(self) -> bool:
@@ -72,7 +72,7 @@ class ClusterView(NamedTuple):
         return self.ready and self.committed and not self.configuration.joint
 
     def alive(self, member: Member, now_ns: int) -> bool:
-        """Whether a link is up, it was heard within a second, and it is not about to stop."""
+        """Return whether a member is linked, has responded within a second, and is not about to stop."""
         if member in self.leaving:
             return False
         if member == self.me:
@@ -81,7 +81,7 @@ class ClusterView(NamedTuple):
         return peer is not None and peer.linked and now_ns - peer.answered_ns < SILENT_NS
 
     def silent(self, member: Member, now_ns: int) -> bool:
-        """Whether it was seen not to live: not heard for a second, or about to stop. Links may blink."""
+        """Return whether a member has been silent for a second or is about to stop. Links can flap, so ignore them."""
         if member in self.leaving:
             return True
         if member == self.me:
@@ -90,14 +90,14 @@ class ClusterView(NamedTuple):
         return peer is None or now_ns - peer.heard_ns >= SILENT_NS
 
     def gone(self, member: Member, now_ns: int) -> bool:
-        """Whether its place may be taken by whoever comes for it: no link, and not heard for a second."""
+        """Return whether a member has no link and has been silent for a second."""
         if member == self.me:
             return False
         peer = self.peers.get(member)
         return peer is None or (not peer.linked and now_ns - peer.heard_ns >= SILENT_NS)
 
     def not_alive(self, now_ns: int) -> list[Member]:
-        """The voters (of the new half, where joint) that are not living."""
+        """Return the voters that are not alive. In a joint configuration, consider the incoming voters."""
         return [voter for voter in self.configuration.voters if not self.alive(voter, now_ns)]
 
     def successors(self, now_ns: int) -> list[Member]:
@@ -110,17 +110,17 @@ class ClusterView(NamedTuple):
         return sorted(eligible, key=lambda voter: -self.peers[voter].match)
 
     def name_of(self, member: Member) -> str:
-        """The name of its place, or its number where no record is known."""
+        """Return a member's node name, or its id if it has no record."""
         record = self.members.find(member)
         return record.place if record is not None else str(member)
 
     def describe(self, member: Member, now_ns: int) -> str:
-        """How a member looks from here, for people."""
+        """Describe the leader's contact with a member."""
         if member == self.me:
             return "it is the leader itself"
         peer = self.peers.get(member)
         if peer is None:
-            return "nothing is known of it"
+            return "it is unknown"
         link = "a link is up" if peer.linked else "no link"
         return f"{link}, heard {(now_ns - peer.heard_ns) / SECOND:.1f} s ago"
 

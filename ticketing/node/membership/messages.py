@@ -1,21 +1,13 @@
-"""What is said about places on peer links (spec 9, Rejoin, Replacement, Stopping).
+"""Peer messages for joining, removal and stopping.
 
-    a process without membership        a member
-    JoinAsk                     ->
-                                <-      JoinAnswer, or JoinTaken once its learner is committed
-    (as a voter, to the leader)
-    JoinApplied                 ->
-                                <-      Removed, to a process that is a member no more
-    (to a peer that does not dial it)
-    DialMe                      ->
+    JoinRequest  -> JoinResponse, or JoinAccepted once the learner is committed
+    JoinApplied     from a new voter to the leader
+    Removed         to a former member
+    DialMe          to a peer that does not dial the sender
+    StopRequest  -> StopResponse
 
-    a voter that stops                  the leader
-    LeaveAsk                    ->
-                                <-      LeaveAnswer
-
-Each may be said again at any time. Sender and domain are established by the link. The first group travels
-as frames of kind MEMBERSHIP, the second as LEAVE. What a message has more in a newer format than in an older one
-stands at its end, and is left out on a link of the older one.
+Stop messages use frame kind LEAVE, and the rest MEMBERSHIP. Every message may be repeated. The link identifies the
+sender and its domain. Newer formats only append fields, which are omitted on older links.
 """
 
 from __future__ import annotations
@@ -35,7 +27,7 @@ LONG_TEXT_MAX = 512
 
 U64 = Annotated[int, msgspec.Meta(ge=0)]
 FirstToken = Annotated[int, msgspec.Meta(gt=0, le=FIRST_TOKEN_MAX)]
-"""It is written into `state/` and every later one must rise above it."""
+"""Bounded, because it is stored in `state/` and every later domain must exceed it."""
 NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 Address = Annotated[str, msgspec.Meta(max_length=128)]
 CommandId = Annotated[str, msgspec.Meta(max_length=64)]
@@ -44,7 +36,7 @@ LongText = Annotated[str, msgspec.Meta(max_length=LONG_TEXT_MAX)]
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A process asks to become the voter of its place. Repeated until it is taken in."""
+    """A process asks to become its node's voter. It repeats this until it is accepted."""
 
     place: NodeName
     incarnation: U64
@@ -52,59 +44,58 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     peer: Address
     admin: Address
     command_id: CommandId = ""
-    """The operator's command that prepared this process: it may take the place of a voter that lives."""
+    """The operator command that lets it replace a live voter, if any."""
     who: Text = ""
     why: Text = ""
-    """For the audit: e.g. `restarted`, or the operator's reason."""
+    """The reason, for the audit log."""
 
     def __post_init__(self) -> None:
-        """What is no address is refused where it comes in: it would go into the replicated state, banners and `L`."""
+        """Reject bad addresses here, before they reach the replicated state and clients."""
         for address in (self.client, self.peer, *filter(None, (self.admin,))):
             problem = address_problem(address)
             if problem is not None:
-                raise ValueError(f"asks for its place at an address that is none: {problem}")
+                raise ValueError(f"invalid address in a join request: {problem}")
 
     @property
     def operator(self) -> bool:
-        """Whether it comes at an operator's word."""
+        """Whether an operator prepared this process."""
         return bool(self.command_id)
 
     def record(self, node_id: int) -> MemberRecord:
-        """The record of the member that this process becomes."""
+        """Return the member record for this process."""
         return MemberRecord(
             self.place, node_id, self.incarnation, self.client, self.peer, self.admin, self.command_id
         )
 
 
 class Verdict(StrEnum):
-    """How it stands with a process that asks for its place."""
+    """Why a join request was not accepted."""
 
     WAITING = "waiting"
-    """The leader knows of it; the text says what it waits for."""
+    """The leader has queued the request. The text says what it waits for."""
     NOT_LEADING = "not_leading"
-    """Whoever answered does not lead; ask `leader`, where it is named."""
+    """The sender is not the leader. Ask `leader`, if it is given."""
     DENIED = "denied"
-    """Not as things are configured; the text says what is wrong."""
+    """The request cannot succeed. The text says why."""
     UNDONE = "undone"
-    """An operator took the replacement back that this process was started for: it may stop."""
+    """An operator has undone this replacement, so the process should stop."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Not taken in (yet)."""
+    """The join request is not accepted, or not yet."""
 
     incarnation: U64
-    """The process life that had asked."""
+    """The requesting process."""
     verdict: Verdict
     text: LongText
     leader: str = ""
-    """Place of the leader as far as known, or empty."""
+    """The leader's node name, or ""."""
     leader_peer: Address = ""
-    """The leader's peer address as its member's record has it, or empty. From format 2 on: its place may have moved
-    to where whoever asks does not look for it."""
+    """The leader's peer address, or "". It may differ from the requester's configuration. Since format 2."""
 
 
 class _JoinResponse1(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A `JoinResponse` as format 1 has it."""
+    """`JoinResponse` in link format 1."""
 
     incarnation: U64
     verdict: Verdict
@@ -113,10 +104,10 @@ class _JoinResponse1(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The process is a member from now on: a learner under this NodeId, which the leader then catches up."""
+    """The process is now a learner with this node id."""
 
     incarnation: U64
-    """The process life that had asked."""
+    """The requesting process."""
     place: NodeName
     node_id: U64
     domain_id: DomainId
@@ -125,14 +116,14 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class JoinApplied(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The newest voter has applied the configuration that made it one, and everything else up to an index."""
+    """The newest voter has applied the log, including its promotion, up to this index."""
 
     node_id: U64
     applied_index: U64
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A committed configuration ended this member: its process stops for good."""
+    """A committed configuration has removed this member, so its process must stop."""
 
     node_id: U64
     incarnation: U64
@@ -140,10 +131,10 @@ class Removed(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class DialMe(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """A member tells a peer that it reaches, and that has no link to it, where it is. From format 2 on.
+    """A member gives its address to a peer that does not dial it. Since format 2.
 
-    Its place may have moved here while the peer stood still or was cut off, and whoever could have told it may be gone:
-    as long as the peer does not know, no vote of it comes here, and this may be the only possible leader (spec 9).
+    The peer may have missed this node's move, and the sender may be the only electable member. Without the address,
+    the peer's vote could never arrive.
     """
 
     place: NodeName
@@ -151,28 +142,27 @@ class DialMe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     peer: Address
 
     def __post_init__(self) -> None:
-        """As `JoinRequest`."""
         problem = address_problem(self.peer)
         if problem is not None:
-            raise ValueError(f"wants to be dialled at an address that is none: {problem}")
+            raise ValueError(f"invalid address in a dial request: {problem}")
 
 
 class StopRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A voter wants to stop and asks whether it may."""
+    """A voter asks for approval to stop."""
 
     node_id: U64
     incarnation: U64
     term: U64
-    """The Raft term in which it follows whom it asks."""
+    """The sender's Raft term."""
 
 
 class StopResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Leave, where `refusal` is empty; else why not now."""
+    """The stop is approved if `refusal` is empty."""
 
     node_id: U64
     incarnation: U64
     term: U64
-    """The term in which the leader gave it. In another one it is void: another leader has not counted it."""
+    """An approval is void in any other term, because another leader has not counted it."""
     refusal: LongText = ""
 
 
@@ -185,7 +175,7 @@ _stop_decoder: msgspec.msgpack.Decoder[StopMessage] = msgspec.msgpack.Decoder(St
 
 
 def encode(message: MembershipMessage | StopMessage, link_format: int = FORMAT) -> bytes:
-    """The payload of one frame on a link that speaks this format."""
+    """Encode a message for a link of the given format."""
     if link_format < 2 and isinstance(message, JoinResponse):
         former = _JoinResponse1(message.incarnation, message.verdict, message.text, message.leader)
         return _encoder.encode(former)
@@ -193,10 +183,10 @@ def encode(message: MembershipMessage | StopMessage, link_format: int = FORMAT) 
 
 
 def decode_membership(payload: bytes | memoryview) -> MembershipMessage:
-    """A MEMBERSHIP frame's payload, of any format that is spoken. Raises `msgspec.DecodeError` where it is none."""
+    """Decode a MEMBERSHIP payload of any supported format. Raises `msgspec.DecodeError`."""
     return _membership_decoder.decode(payload)
 
 
 def decode_stop(payload: bytes | memoryview) -> StopMessage:
-    """A LEAVE frame's payload. Raises `msgspec.DecodeError` where it is none."""
+    """Decode a LEAVE payload. Raises `msgspec.DecodeError`."""
     return _stop_decoder.decode(payload)

@@ -1,8 +1,7 @@
-"""A process without membership asks for its place (spec 9, Rejoin): the asking side.
+"""Decide where and when a non-member sends its join requests.
 
-It asks the configured places in turn until one that leads answers, then that one every second, until it is
-taken in; what each has said is kept for whoever looks at it. A leader whose place has moved since this process
-was configured is dialled where a member says that it is. Nothing is given up: a process that waits costs nothing.
+The process tries the configured nodes in rotation until it finds the leader, then asks the leader every second. It
+follows hints to a leader that has moved, and it never gives up.
 """
 
 from __future__ import annotations
@@ -24,79 +23,72 @@ from ticketing.units import MS, SECOND
 
 ASK_EVERY_NS = 1 * SECOND
 NEXT_NODE_NS = 200 * MS
-"""How soon the next place is asked after one has answered that it does not lead."""
+"""The delay before trying another node after a non-leader has responded."""
 DENIED_AGAIN_NS = 5 * SECOND
 REPORT_EVERY_NS = 1 * SECOND
 
 REMOVED = 12
-"""Exit status of a process that is not to be started again (command line: exit codes)."""
+"""The exit status of a process that must not be restarted."""
 START_AGAIN = 13
-"""Exit status of a process that an operator told to stop for a new one to take its place: what supervises it starts
-that, though it stopped in good order.
-"""
+"""The exit status of a clean stop after which the supervisor should start a new process."""
 FAILED = 1
 
 
 class SendRequest(NamedTuple):
-    """Send this to the process at that place."""
+    """Send this request to the named node."""
 
     place: str
     message: JoinRequest
 
 
 class LeaderAt(NamedTuple):
-    """Dial the leader of that place there, too. It has to prove itself as any peer does: with the peer secret, and
-    with TLS by a certificate for the host that is dialled.
-    """
+    """Also dial the leader at this address. It must authenticate like any other peer."""
 
     place: str
     address: str
 
 
 class Stop(NamedTuple):
-    """End the process."""
+    """Exit the process."""
 
     status: int
     reason: str
 
 
 class ContactView(NamedTuple):
-    """One place as the asking process sees it, for status and log."""
+    """One entry of `membership.asked` in the status."""
 
     place: str
     address: str
     linked: bool
     said: str
-    """What it said last, or why it could not be asked; empty before the first time."""
+    """The node's last response or link error, or ""."""
 
 
 class _Contact:
-    """One place that is asked."""
-
     __slots__ = ("address", "links", "name", "said")
 
     def __init__(self, spec: NodeSpec) -> None:
         self.name = spec.name
         self.address = spec.peer
-        """Where it is to be reached, as far as is known."""
         self.links: set[int] = set()
-        """Incarnations of its processes to which a link is up: a former one may still live at another address."""
+        """Incarnations of the node's linked processes. An old one may still run at another address."""
         self.said = ""
 
 
 def start_refusal(settings: NodeSettings) -> str | None:
-    """Why a process that may not rejoin (`--no-rejoin`) does not start, None where it may start."""
+    """Return why a process with `--no-rejoin` must not start, or None."""
     if settings.rejoin or settings.standalone or not settings.earlier_domain:
         return None
     return (
-        f"{settings.place} has been part of domain {settings.earlier_domain} and is told not to rejoin: start it "
-        f"with `ticketing node start` without --no-rejoin to take its place again under a new NodeId, or fill the "
-        f"place from elsewhere with `ticketing node replace --node {settings.place}`"
+        f"{settings.place} was a member of domain {settings.earlier_domain}, and --no-rejoin is set. "
+        "Run `ticketing node start` without it to rejoin, "
+        f"or replace the node with `ticketing node replace --node {settings.place}`"
     )
 
 
 class Rejoin:
-    """Made by a process without membership that `asks`; dropped when it is a member."""
+    """The join attempts of one non-member."""
 
     def __init__(self, settings: NodeSettings, incarnation: int, now_ns: int) -> None:
         command = settings.operator_command or OperatorCommand(command_id="")
@@ -118,15 +110,15 @@ class Rejoin:
         self._order = list(self._contacts)
         self._position = 0
         self._leader = ""
-        """The place that is asked while it answers: it leads, or is said to."""
+        """The presumed leader, which gets all requests while it responds."""
         self._named = ""
-        """The place that was named as the leader's and to which no link was up then."""
+        """A hinted leader to which there is no link yet."""
         self._unanswered = ""
-        """The place asked last, until it answers."""
+        """The node that was asked last, until it responds."""
         self._next_ns = now_ns
 
     def linked(self, name: str, incarnation: int, now_ns: int) -> None:
-        """A link to a process of a place came up."""
+        """Handle a new link."""
         contact = self._contacts.get(name)
         if contact is None:
             return
@@ -137,7 +129,7 @@ class Rejoin:
             self._next_ns = now_ns
 
     def unlinked(self, name: str, incarnation: int, now_ns: int) -> None:
-        """The link to a process of a place is over."""
+        """Handle a closed link."""
         contact = self._contacts.get(name)
         if contact is None:
             return
@@ -146,7 +138,7 @@ class Rejoin:
             self._down(contact, "no link", now_ns)
 
     def link_refused(self, name: str, text: str, now_ns: int) -> None:
-        """A link to a place was refused in its handshake."""
+        """Handle a failed handshake."""
         contact = self._contacts.get(name)
         if contact is not None and not contact.links:
             self._down(contact, text, now_ns)
@@ -158,11 +150,11 @@ class Rejoin:
             self._next_ns = min(self._next_ns, now_ns + NEXT_NODE_NS)
 
     def step(self, now_ns: int) -> SendRequest | None:
-        """Whom to ask now, if anybody; to be called at every tick."""
+        """Return the request to send now, if any. Call this on every tick."""
         if now_ns < self._next_ns:
             return None
         if self._unanswered == self._leader:
-            self._leader = ""  # a leader that says nothing leads no more
+            self._leader = ""  # It did not respond, so try another node.
         name = self._leader or self._next_linked()
         if not name:
             return None
@@ -181,7 +173,7 @@ class Rejoin:
     def receive(
         self, name: str, message: JoinResponse | JoinAccepted, now_ns: int
     ) -> JoinAccepted | Stop | LeaderAt | None:
-        """A place answers."""
+        """Handle a response, and return what the caller must act on."""
         contact = self._contacts.get(name)
         if contact is None or message.incarnation != self._message.incarnation:
             return None
@@ -203,14 +195,14 @@ class Rejoin:
         return None
 
     def _follow_hint(self, message: JoinResponse, now_ns: int) -> LeaderAt | None:
-        """Somebody who does not lead answers; it may know who does, and where."""
+        """Use a non-leader's knowledge of the leader."""
         self._leader = self._named = ""
         self._next_ns = min(self._next_ns, now_ns + NEXT_NODE_NS)
         named = self._contacts.get(message.leader)
         if named is None:
             return None
         if message.leader_peer not in ("", named.address):
-            # Whoever is at the former address, if anybody, is not the leader.
+            # Any process at the old address is not the leader.
             named.address = message.leader_peer
             self._named = message.leader
             return LeaderAt(message.leader, message.leader_peer)
@@ -224,17 +216,17 @@ class Rejoin:
         if message.place != self._message.place:
             return None
         if message.first_token < self._earlier_formed_token:
-            # Tokens must only rise: whoever leads an older domain has been overtaken and does not know it.
+            # Fencing tokens must rise. This leader does not know that its domain has been superseded.
             contact.said = (
                 f"its domain {message.first_token}.{message.domain_id} is older than the one recorded here"
             )
             self._leader = ""
             return None
-        contact.said = f"taken in as {message.node_id}"
+        contact.said = f"accepted with node id {message.node_id}"
         return message
 
     def views(self) -> list[ContactView]:
-        """What was asked and what was said, in configured order."""
+        """Return each node's last response, in configuration order."""
         return [
             ContactView(name, contact.address, bool(contact.links), contact.said)
             for name, contact in self._contacts.items()
@@ -242,22 +234,19 @@ class Rejoin:
 
 
 def removed(why: str, *, voted: bool) -> Stop:
-    """What a member does that is told of its removal. `voted`: it was a voter in some configuration of its
-    own log.
+    """Return how a removed member exits. `voted` says whether it was ever a committed voter.
 
-    One that never was (a learner given up) has lost nothing but its number: it ends as failed, so that
-    whatever supervises it starts it anew, and the new process asks again.
+    An abandoned learner has lost only its node id. It exits with a failure, so that its supervisor restarts it.
     """
     if voted:
         return Stop(REMOVED, f"removed from the cluster: {why}")
-    return Stop(FAILED, f"given up before it became a voter: {why}; a new start asks again")
+    return Stop(FAILED, f"removed before it became a voter: {why}; restart it to try again")
 
 
 class AppliedReport:
-    """The newest voter tells whoever leads that it has applied its configuration: only then is its
-    replacement over.
+    """Tells the leader that the newest voter has applied its promotion, which completes the replacement.
 
-    It is said again every second, for as long as it is the newest: a later leader may not know of it.
+    The report repeats every second, because a later leader may not have seen it.
     """
 
     def __init__(self) -> None:
@@ -273,11 +262,10 @@ class AppliedReport:
         configuration_index: int,
         applied_index: int,
     ) -> JoinApplied | None:
-        """The report to be sent to `leader` now. `configuration_index`: of the newest configuration applied
-        here.
+        """Return the report to send now, if any. `configuration_index` is that of the newest applied configuration.
 
-        What is said is how far this process has applied: whoever has the configuration from a snapshot knows
-        it by that snapshot's index, which is above that of the entry.
+        It carries the applied index, because a leader restored from a snapshot knows the configuration only by the
+        snapshot's higher index.
         """
         if leader is None or leader == me or members.newest_swap != me.node_id:
             return None

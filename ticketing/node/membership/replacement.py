@@ -1,13 +1,11 @@
-"""Filling a place with another process (spec 9, Replacement without a pause, Rejoin): the leader's side.
+"""The leader's decisions when a new process replaces a node's voter. See docs/internals/specification.md#cluster.
 
-One at a time: a process that asks for its place becomes a learner under a NodeId never used before; once it
-has caught up, one joint change swaps it for the voter of its place; the replacement is over when the new
-voter has applied the final configuration. No step needs one voter more than the step before: a learner
-counts nowhere, and only a learner that has proved itself enters a majority.
+Replacements run one at a time. The process becomes a learner with a new node id and catches up. One joint change
+swaps it for the old voter. The replacement ends when the new voter has applied the final configuration. No step
+reduces redundancy, because only a learner that has caught up enters a majority.
 
-What has been decided is in the replicated configuration and its records, what must be asked for is asked
-again every second, and all else is seen live. So nothing here outlives a lead: the next leader begins with
-an empty `Replacement` and goes on where the former stood.
+Decisions are replicated and requests are repeated every second, so a new leader continues with an empty
+`Replacement`.
 """
 
 from __future__ import annotations
@@ -30,15 +28,13 @@ from ticketing.raft.types import Configuration, ConfigurationChange, Member
 from ticketing.units import SECOND
 
 LEARNER_SILENT_NS = 10 * SECOND
-ASK_FRESH_NS = 3 * SECOND
-"""An ask not repeated for this long is over; asking processes repeat theirs every second."""
+REQUEST_VALID_NS = 3 * SECOND
+"""A join request expires unless it is repeated within this time."""
 TRANSFER_AGAIN_NS = 2 * SECOND
 
 
 class ProposeChange(NamedTuple):
-    """Propose this to Raft. Where it is refused nothing has happened: the same comes again with a later
-    step.
-    """
+    """Propose this change. If Raft refuses it, a later step returns it again."""
 
     change: ConfigurationChange
     what: str
@@ -46,30 +42,30 @@ class ProposeChange(NamedTuple):
     place: str
     node_id: int
     audit: str
-    """One line for the audit log, once it is proposed."""
+    """The audit line to write once Raft has accepted it."""
 
 
 class SendAccepted(NamedTuple):
-    """Send this to the process of that incarnation."""
+    """Send this message to the process with that incarnation."""
 
     incarnation: int
     message: JoinAccepted
 
 
 class Transfer(NamedTuple):
-    """Give the lead away: the leader's own place is to be filled anew."""
+    """Transfer leadership, because the leader cannot run this replacement itself."""
 
     target: Member
     audit: str
 
 
 class Done(NamedTuple):
-    """The final configuration is committed and the new voter has applied it: success."""
+    """The final configuration is committed, and the new voter has applied it."""
 
     place: str
     node_id: int
     witnessed: bool
-    """This leader saw the replacement under way; else it only found it complete."""
+    """False if the replacement was already complete when this leader took over."""
     audit: str
 
 
@@ -77,7 +73,7 @@ Action = ProposeChange | SendAccepted | Transfer | Done
 
 
 class ReplacementView(NamedTuple):
-    """One replacement, under way or waiting, for status and progress displays."""
+    """A running or waiting replacement, for display."""
 
     place: str
     incarnation: int
@@ -90,17 +86,17 @@ class ReplacementView(NamedTuple):
 
 
 class _Pending:
-    """One process that asks for its place."""
+    """A join request and its expiry time."""
 
     __slots__ = ("request", "until_ns")
 
     def __init__(self, request: JoinRequest, now_ns: int) -> None:
         self.request = request
-        self.until_ns = now_ns + ASK_FRESH_NS
+        self.until_ns = now_ns + REQUEST_VALID_NS
 
 
 class Replacement:
-    """Made when a lead begins, dropped when it ends. `step` is to be called at every tick (about 50 ms)."""
+    """The replacement state of one leader term. Call `step` on every tick."""
 
     def __init__(
         self,
@@ -115,35 +111,35 @@ class Replacement:
         self._delta_ns = delta_ns
         self._names = names
         self._pending: dict[str, _Pending] = {}
-        """By place, in the order of their first ask; at most one a place."""
+        """At most one request per node name, in arrival order."""
         self._history = CommitHistory(election_timeout_ns)
         self._notified: set[int] = set()
-        """NodeIds of learners that were told so by this leader."""
+        """Node ids of the learners that this leader has sent `JoinAccepted`."""
         self._applied: dict[int, int] = {}
-        """By NodeId: the newest configuration entry that this voter said it has applied."""
+        """The highest applied index that each node id has reported."""
         self._completed = 0
-        """NodeId of the newest swapped voter, once it is known to be complete."""
+        """The node id of the newest voter, once its replacement is complete."""
         self._transferred_ns: int | None = None
 
-    # --- what comes in
+    # --- requests
 
     def join_requested(
         self, request: JoinRequest, view: ClusterView, now_ns: int
     ) -> JoinResponse | JoinAccepted:
-        """A process asks for its place; called again every second, and answered every time."""
+        """Queue or refresh a join request, and return the response."""
         members = view.members
         record = members.by_incarnation(request.incarnation)
         if record is not None and view.configuration.is_voter(record.member):
-            # It has left this domain for another one that did not form, and knows nothing of its votes any more.
+            # The process left for a domain that did not form, and has forgotten its votes.
             return _response(
                 request,
                 Verdict.DENIED,
-                f"it was {record.member} and has left: only a new start may come back",
+                f"voter {record.member} has left; restart it to rejoin",
             )
         if record is not None:
             return self._accepted(record)
         if request.place not in self._names:
-            return _response(request, Verdict.DENIED, f"{request.place} is no place of this cluster")
+            return _response(request, Verdict.DENIED, f"{request.place} is not a node of this cluster")
         if request.operator and request.command_id in members.undone:
             return _response(
                 request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
@@ -159,27 +155,27 @@ class Replacement:
                 return _response(
                     request,
                     Verdict.WAITING,
-                    f"another process asks for {request.place}: only one of them may run",
+                    f"two processes run as {request.place}; stop one",
                 )
             del self._pending[request.place]
             pending = None
         if pending is None:
             pending = self._pending[request.place] = _Pending(request, now_ns)
-        pending.until_ns = now_ns + ASK_FRESH_NS
+        pending.until_ns = now_ns + REQUEST_VALID_NS
         return _response(request, Verdict.WAITING, self._waits_for(pending, view, now_ns))
 
     def applied(self, node_id: int, applied_index: int) -> None:
-        """A voter says that it has applied its configuration, and the log up to this index."""
+        """Record a new voter's `JoinApplied`."""
         self._applied[node_id] = max(applied_index, self._applied.get(node_id, 0))
         while len(self._applied) > 16:
             del self._applied[next(iter(self._applied))]
 
     def undo(self, name: str, who: str, why: str, view: ClusterView) -> ProposeChange | str:
-        """An operator takes a replacement back; possible up to the swap. The proposal, or why not."""
+        """Return the proposal that cancels a replacement before its swap, or the reason why there is none."""
         who, why = who[:TEXT_MAX], why[:TEXT_MAX]
         if not view.stable:
             return (
-                "a change of members is being committed: it can no longer be undone, or ask again in a moment"
+                "a membership change is being committed; retry in a moment (a swap can no longer be undone)"
             )
         configuration = view.configuration
         for learner in configuration.learners:
@@ -192,9 +188,9 @@ class Replacement:
                 return _propose(without, change, f"{name}: replacement by {learner} undone by {who}: {why}")
         pending = self._pending.get(name)
         if pending is None:
-            return f"nothing is under way for {name}"
+            return f"{name} is not being replaced"
         if not pending.request.operator:
-            return f"a process asks for {name} by itself: stop that process"
+            return f"{name} is rejoining by itself; stop its process instead"
         del self._pending[name]
         change = MembersChange("undo", name, 0, command_id=pending.request.command_id, who=who, why=why)
         return _propose(configuration, change, f"{name}: waiting replacement undone by {who}: {why}")
@@ -202,10 +198,10 @@ class Replacement:
     def undo_command(
         self, name: str, command_id: str, who: str, why: str, view: ClusterView
     ) -> ProposeChange | str:
-        """An operator takes a command back whose process has not asked yet, so that it is never taken."""
+        """Like `undo`, for a command whose process has not asked to join yet."""
         who, why = who[:TEXT_MAX], why[:TEXT_MAX]
         if not view.stable:
-            return "a change of members is being committed: ask again in a moment"
+            return "a membership change is being committed; retry in a moment"
         if command_id in view.members.used:
             return f"{name} was replaced by this command already: it can no longer be undone"
         if command_id in view.members.undone:
@@ -214,30 +210,30 @@ class Replacement:
         return _propose(view.configuration, change, f"{name}: command {command_id} undone by {who}: {why}")
 
     def refusal(self, name: str, view: ClusterView, now_ns: int) -> str | None:
-        """Why an operator may not begin to replace this place now; None if it may."""
+        """Return why an operator cannot start replacing this node now, or None."""
         busy = self.busy(view, now_ns)
         if busy is not None:
             return f"one change at a time: {busy}"
         pending = self._pending.get(name)
         if pending is not None and self._by_operator(pending.request, view):
-            return f"another process asks for {name} at an operator's word: undo that first"
+            return f"another replacement of {name} is waiting; undo it first"
         old = view.members.voter_of(name, view.configuration)
         if old is None:
-            return f"{name} has no voter whose place could be taken"
+            return f"{name} has no voter to replace"
         return self._other_voter_missing(old.member, view, now_ns)
 
     # --- decisions
 
     def step(self, view: ClusterView, now_ns: int) -> Action | None:
-        """The next thing to do, if there is one now. It is said again until it shows in the facts."""
+        """Return the next action, if any. A proposal repeats until the view shows its effect."""
         self._history.note(now_ns, view.commit_index)
         for name in [name for name, pending in self._pending.items() if pending.until_ns < now_ns]:
             del self._pending[name]
-        # An open change, joint or not, is finished by Raft itself whoever leads.
+        # Raft finishes an open change by itself, under any leader.
         if not view.stable:
             return None
         if view.me not in view.configuration.voters:
-            # A learner leads where no voter's log was as far (spec 9, Identity); it cannot judge itself.
+            # A learner can win an election if its log is the longest. It cannot judge its own promotion.
             return self._transfer(f"{view.name_of(view.me)}: a learner leads", view, now_ns)
         if view.configuration.learners:
             return self._step_learner(view.configuration.learners[0], view, now_ns)
@@ -258,7 +254,7 @@ class Replacement:
         if reason is not None:
             change = MembersChange("give_up", name, learner.node_id, why=reason)
             without = without_learner(view.configuration, learner)
-            return _propose(without, change, f"{name}: learner {learner} given up: {reason}")
+            return _propose(without, change, f"{name}: learner {learner} removed: {reason}")
         if self._swap_obstacle(record, view, now_ns) is not None:
             return None
         old = view.members.voter_of(name, view.configuration)
@@ -267,7 +263,7 @@ class Replacement:
             return self._transfer(f"{name}: its voter leads", view, now_ns)
         change = MembersChange("swap", name, learner.node_id, command_id=record.command_id)
         joint = swapping(view.configuration, old.member, learner)
-        return _propose(joint, change, f"{name}: {learner} has caught up and takes the place of {old.member}")
+        return _propose(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
 
     def _begin(self, view: ClusterView, now_ns: int) -> Action | None:
         for pending in self._pending.values():
@@ -282,11 +278,11 @@ class Replacement:
             change = MembersChange(
                 "add", request.place, record.node_id, (record,), request.command_id, request.who, request.why
             )
-            cause = f"operator's command {request.command_id}" if request.operator else "it came by itself"
+            cause = f"operator's command {request.command_id}" if request.operator else "rejoin"
             return _propose(
                 with_learner(view.configuration, record.member),
                 change,
-                f"{request.place}: {record.member} at {request.peer} is added as a learner to take the place of "
+                f"{request.place}: {record.member} at {request.peer} is added as a learner to replace "
                 f"{old.member} ({cause}; {attribution(request.who, request.why)})",
             )
         return None
@@ -308,15 +304,16 @@ class Replacement:
         if best is None:
             return None
         self._transferred_ns = now_ns
-        return Transfer(best, f"{why}; the lead goes to {view.name_of(best)} first")
+        return Transfer(best, f"{why}; transferring leadership to {view.name_of(best)} first")
 
     def _has_to_lead(self, member: Member, view: ClusterView, now_ns: int) -> bool:
-        """Whether it leads and nobody can take that over. Its replacement must then hold up nothing: only a place that
-        is filled anew brings somebody who can.
+        """Return whether this member leads and has no successor.
+
+        Its own replacement must then block nothing, because only another rejoin can supply a successor.
         """
         return member == view.me and not view.successors(now_ns)
 
-    # --- reasons
+    # --- obstacles
 
     def _outranks(self, request: JoinRequest, other: JoinRequest, view: ClusterView) -> bool:
         return self._by_operator(request, view) and not self._by_operator(other, view)
@@ -326,7 +323,7 @@ class Replacement:
         return request.operator and request.command_id not in view.members.used
 
     def _unfinished(self, view: ClusterView, now_ns: int) -> MemberRecord | None:
-        """The newest swapped voter, while it has not said that it applied its configuration, and lives."""
+        """Return the newest voter while it is alive and its replacement is not complete."""
         newest = view.members.newest_swap
         if newest in (0, self._completed):
             return None
@@ -342,30 +339,30 @@ class Replacement:
             return None
         silent_ns = now_ns - peer.heard_ns
         if peer.given_up:
-            return "it could not catch up within the bound of the log kept for it"
+            return "it fell behind the retained log"
         if silent_ns >= LEARNER_SILENT_NS:
-            return f"it was not heard from for {LEARNER_SILENT_NS // SECOND} s"
+            return f"it did not respond for {LEARNER_SILENT_NS // SECOND} s"
         if name in self._pending and view.gone(learner, now_ns):
-            return "its process is gone and another one asks for the place"
+            return "its process exited and a new one wants to join"
         old = view.members.voter_of(name, view.configuration)
         if old is None:
-            return f"{name} has no voter whose place it could take"
+            return f"{name} has no voter to replace"
         alive = view.alive(old.member, now_ns)
         if alive and not record.command_id:
-            return f"the voter of its place, {old.member}, is heard from again"
+            return f"the old voter {old.member} is responding again"
         if alive or self._has_to_lead(old.member, view, now_ns):
             for other in view.not_alive(now_ns):
                 other_name = view.name_of(other)
                 if other_name in self._pending and view.gone(other, now_ns):
-                    return f"{other_name} is not heard from and must be filled first"
+                    return f"{other_name} is not responding and must rejoin first"
         return None
 
     def _swap_obstacle(self, record: MemberRecord, view: ClusterView, now_ns: int) -> str | None:
-        """Why a learner is not swapped in yet, None if it can be now."""
+        """Return why a learner cannot be promoted yet, or None."""
         peer = view.peers.get(record.member)
         lagged = self._history.lagged(now_ns)
         if peer is None or lagged is None:
-            return "it is looked at for one election timeout first"
+            return "the leader observes it for one election timeout first"
         at_ns, index = lagged
         if peer.match < index or peer.answered_ns <= at_ns or not peer.linked:
             return peer.progress or f"it is catching up: {peer.match} of {index}"
@@ -378,27 +375,27 @@ class Replacement:
 
     @staticmethod
     def _other_voter_missing(old: Member, view: ClusterView, now_ns: int) -> str | None:
-        """While a voter is not heard from, only such a voter may be swapped."""
+        """Enforce that while any voter is missing, only a missing voter may be replaced."""
         missing = [voter for voter in view.not_alive(now_ns) if voter != old]
         if not missing or view.silent(old, now_ns):
             return None
         names = ", ".join(view.name_of(member) for member in missing)
-        return f"{names} is not heard from: only that place may be filled now"
+        return f"{names} is not responding; start or replace it first"
 
     def _start_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
         old = view.members.voter_of(request.place, view.configuration)
         if old is None:
-            return f"{request.place} has no voter whose place could be taken"
+            return f"{request.place} has no voter to replace"
         if self._by_operator(request, view):
             missing = self._other_voter_missing(old.member, view, now_ns)
             if missing is None and self._has_to_lead(old.member, view, now_ns):
-                return f"its present voter {old.member} leads, and no other voter can take the lead now"
+                return f"the current voter {old.member} leads, and no other voter can take over now"
             return missing
         if view.gone(old.member, now_ns):
             return None
         return (
-            f"its present voter {old.member} is not gone: {view.describe(old.member, now_ns)} "
-            f"(its place is taken when no link is up and it was silent for {SILENT_NS // SECOND} s)"
+            f"the current voter {old.member} may still be running: {view.describe(old.member, now_ns)} "
+            f"(it is replaced when it has no link and has been silent for {SILENT_NS // SECOND} s)"
         )
 
     def _waits_for(self, pending: _Pending, view: ClusterView, now_ns: int) -> str:
@@ -416,20 +413,20 @@ class Replacement:
             if other is pending:
                 break
             if self._start_obstacle(other.request, view, now_ns) is None:
-                return f"{name} is filled first"
+                return f"{name} joins first"
         return "it is next"
 
     def busy(self, view: ClusterView, now_ns: int) -> str | None:
-        """What is under way, None where nothing is."""
+        """Describe the change in progress, or return None."""
         if not view.ready:
-            return "the leader has just begun"
+            return "the leader was just elected"
         configuration = view.configuration
         if configuration.joint:
             return "a voter is being swapped"
         if not view.committed:
-            return "a change of members is being committed"
+            return "a membership change is being committed"
         if configuration.learners:
-            return f"{view.name_of(configuration.learners[0])} is being filled"
+            return f"{view.name_of(configuration.learners[0])} is being replaced"
         unfinished = self._unfinished(view, now_ns)
         if unfinished is None:
             return None
@@ -440,8 +437,10 @@ class Replacement:
         return f"the new voter of {unfinished.place} has not applied its configuration yet"
 
     def stop_obstacle(self, view: ClusterView, now_ns: int) -> str | None:
-        """Why nobody is given leave to stop now: whatever is under way, but for a learner that waits for its place's
-        voter to give the lead away, where all who could take it want to stop. They would wait for each other.
+        """Return the change that blocks all stops, or None.
+
+        The leader's own replacement does not count while it has no successor. Otherwise it would deadlock with the
+        voters that want to stop.
         """
         configuration = view.configuration
         if view.stable and configuration.learners:
@@ -453,7 +452,7 @@ class Replacement:
     # --- reports
 
     def views(self, view: ClusterView, now_ns: int) -> list[ReplacementView]:
-        """The replacement under way, if any, then those that wait, in order."""
+        """Return the running replacement, then the waiting ones in order."""
         views = []
         under_way = self._view_under_way(view, now_ns)
         if under_way is not None:
@@ -509,7 +508,7 @@ def attribution(who: str, why: str) -> str:
 
 
 def not_leading(request: JoinRequest, leader: MemberRecord | None) -> JoinResponse:
-    """The answer of a member that does not lead, or of a process without membership (`leader` None)."""
+    """Return a non-leader's response to a join request."""
     if leader is None:
         return JoinResponse(request.incarnation, Verdict.NOT_LEADING, "no leader is known here")
     text = f"{leader.place} leads, at {leader.peer}"

@@ -1,13 +1,10 @@
-"""Stopping without ending the domain (spec 9, Stopping): the leader gives leave, a process that stops asks
-for it.
+"""Decide when a voter may stop without costing the domain its majority.
 
-State is in memory, so a voter that stops is a voter lost until its place is filled again. The leader
-therefore counts it as lost from the moment of its leave, and lets nobody go whose going would leave less
-than a majority living.
+State is in memory, so a stopped voter is lost until a new process replaces it. The leader counts a voter as lost
+from the moment of approval, and approves only while a majority would stay alive.
 
-A leave holds in the term in which it was given, and only while its receiver still follows that term: a
-later leader knows nothing of it, but sees whoever left by then as silent, and a new leader gives none in
-its first second.
+An approval is valid only in its term. A new leader knows nothing of it, so it approves no stop in its first second.
+By then a stopped voter shows as silent.
 """
 
 from __future__ import annotations
@@ -21,36 +18,30 @@ from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
 
 FIRST_SECOND_NS = 1 * SECOND
-ASK_EVERY_NS = 500 * MS
+REQUEST_EVERY_NS = 500 * MS
 TRANSFER_EVERY_NS = 1 * SECOND
-LEADER_STOPS = "the leader is stopping itself"
+LEADER_STOPS = "the leader is stopping too"
 REQUESTS_MAX = 64
 REQUEST_VALID_NS = 3 * SECOND
 STAYED_NS = 5 * SECOND
-"""Whoever has its leave ends at once. One that was asked something so much later, and answers, has not got it or has
-decided to stay.
-"""
+"""An approved voter stops at once. One that still responds this much later has missed the approval or stayed."""
 
 
 class StopApprovals:
-    """The leader's side; made when a lead begins, dropped when it ends."""
+    """The leader's side, for one term."""
 
     def __init__(self) -> None:
         self._approved: dict[Member, int] = {}
-        """When they were given leave last, elapsed clock."""
+        """The time of each voter's latest approval."""
 
     def responded(self, member: Member, answered_ns: int) -> None:
-        """A voter has answered what it was asked at that time: its leave is void where that was long after it."""
+        """Void a voter's approval if it has responded to a request sent long afterwards."""
         approved_ns = self._approved.get(member)
         if approved_ns is not None and answered_ns - approved_ns > STAYED_NS:
             del self._approved[member]
 
     def approved(self, voters: tuple[Member, ...]) -> tuple[Member, ...]:
-        """Those that were given leave and whose places are not filled again; `voters` are those in force,
-        of both halves where joint.
-
-        They go into `ClusterView.leaving`, so that nobody counts them as living any more.
-        """
+        """Return the approved members that are still among `voters`, which includes outgoing voters."""
         for member in [member for member in self._approved if member not in voters]:
             del self._approved[member]
         return tuple(self._approved)
@@ -58,61 +49,60 @@ class StopApprovals:
     def decide(
         self, request: StopRequest, view: ClusterView, busy: str | None, term: int, now_ns: int
     ) -> StopResponse:
-        """A process asks; `busy` is what `Replacement.stop_obstacle` says, `term` the leader's.
+        """Respond to a stop request. `busy` comes from `Replacement.stop_obstacle`, and `term` is the leader's.
 
-        Each time it is judged anew, since its answer may have been lost and others have died meanwhile. Whoever was
-        given leave once counts as leaving all the same: the former answer may still come. So does whoever is only
-        told to wait for another's snapshot: nobody may take its turn, since it stops in the end.
+        Each repetition is judged again, because other voters may have failed since. A voter that was approved once
+        still counts as leaving, because that response may yet arrive. So does one that only waits for another's
+        snapshot: it will stop eventually, so it keeps its position.
         """
         member = Member(request.node_id, request.incarnation)
         refusal = self.refusal(member, view, busy, now_ns)
         if request.term != term:
-            refusal = "it asked in another term"
+            refusal = "the request is from another term"
         if refusal is None and view.configuration.is_voter(member):
             self._approved[member] = now_ns
             refusal = self._reason_to_delay(member, view, now_ns)
         return StopResponse(request.node_id, request.incarnation, term, (refusal or "")[:LONG_TEXT_MAX])
 
     def refusal(self, member: Member, view: ClusterView, busy: str | None, now_ns: int) -> str | None:
-        """Why it is not this member's turn to stop, None if it is. Gives nothing."""
+        """Return why a member may not stop next, or None. This approves nothing."""
         if not view.configuration.is_voter(member):
             return self._non_voter_obstacle(member, view)
         if member == view.me:
-            return "it leads: the lead is given away first"
+            return "it is the leader and must transfer leadership first"
         return self._obstacle(member, view, busy, now_ns)
 
     def could_stop(self, member: Member, view: ClusterView, busy: str | None, now_ns: int) -> str | None:
-        """As `request`, but gives nothing; that it leads keeps nobody, the lead is given away first."""
+        """Predict `decide` without approving. Being leader is no obstacle, because leadership moves first."""
         if not view.configuration.is_voter(member):
             return self._non_voter_obstacle(member, view)
         return self._obstacle(member, view, busy, now_ns) or self._reason_to_delay(member, view, now_ns)
 
     @staticmethod
     def _reason_to_delay(member: Member, view: ClusterView, now_ns: int) -> str | None:
-        """Why a voter that may go had better wait: a majority would live, but could commit nothing for a while.
+        """Return a reason if the remaining majority could not commit until a snapshot completes.
 
-        Not where another one waits behind it, whose time runs out meanwhile: the domain weighs more than a pause.
+        Do not delay if another voter is waiting to stop. Its timeout could end the domain, which is worse than a
+        pause.
         """
         voters = view.configuration.voters
         left = [voter for voter in voters if voter != member and view.alive(voter, now_ns)]
         behind = [voter for voter in left if voter != view.me and view.peers[voter].needs_snapshot]
         if len(left) - len(behind) >= majority(len(voters)) or any(voter in view.stopping for voter in left):
             return None
-        return f"{view.name_of(behind[0])} needs a snapshot first: nothing could be granted until it has it"
+        return f"{view.name_of(behind[0])} needs a snapshot first, or grants would pause"
 
     @staticmethod
     def _non_voter_obstacle(member: Member, view: ClusterView) -> str | None:
-        """Whoever the newest configuration leaves out may be needed until that is committed: were the leader lost, the
-        others would go on under the one before.
-        """
+        """Keep an outgoing voter until its removal commits. If the leader fails, the old configuration may return."""
         if view.committed or member in view.configuration.learners:
             return None
-        return "a change of members is being committed"
+        return "a membership change is being committed"
 
     def _obstacle(self, member: Member, view: ClusterView, busy: str | None, now_ns: int) -> str | None:
         configuration = view.configuration
         if not view.ready or now_ns - view.since_ns < FIRST_SECOND_NS:
-            return "the leader has just begun and gives no leave in its first second"
+            return "the leader was just elected; retry in a second"
         if busy is not None:
             return f"one change at a time: {busy}"
         return self._too_few(member, configuration.voters, view, now_ns) or self._too_few(
@@ -129,24 +119,24 @@ class StopApprovals:
             return None
         lost = [view.name_of(voter) for voter in voters if voter != member and voter not in left]
         return (
-            f"{len(left)} of {len(voters)} voters would be left living and {needed} are needed"
-            f" (not living, or leaving: {', '.join(lost) or 'none'})"
+            f"{len(left)} of {len(voters)} voters would remain and {needed} are needed"
+            f" (down or stopping: {', '.join(lost) or 'none'})"
         )
 
 
 class TransferLeadership(NamedTuple):
-    """Transfer the lead to whoever is fit."""
+    """Transfer leadership to the best successor."""
 
 
 class RequestApproval(NamedTuple):
-    """Send this to the leader."""
+    """Send this request to the leader."""
 
     leader: Member
     message: StopRequest
 
 
 class KeepRunning(NamedTuple):
-    """No leave was given: the process goes on as if nothing had been asked."""
+    """Abandon an optional stop that was not approved."""
 
     reason: str
 
@@ -156,25 +146,22 @@ class StopNow(NamedTuple):
 
     reason: str
     warning: bool
-    """Without leave: this may have ended the domain."""
+    """The stop was not approved and may have ended the domain."""
 
 
 class StopAttempt:
-    """A stopping process's side, from the first signal on. The node goes on voting and replicating
-    meanwhile.
-    """
+    """The stopping process's side. The node keeps voting and replicating until it exits."""
 
     def __init__(self, now_ns: int, stop_wait_ns: int, *, optional: bool = False) -> None:
-        """`optional`: where no leave is given in time, the process stays, instead of stopping without."""
+        """An `optional` stop is abandoned at the timeout. Any other proceeds without approval."""
         self.until_ns = now_ns + stop_wait_ns
-        """When it stops, or stays, whatever has been said."""
         self.optional = optional
         self._asked: Member | None = None
         self._request_ns = now_ns
         self._transfer_ns = now_ns
         self._approval = ""
-        self.waiting_for = "the leader's leave"
-        """Why it has not stopped yet, for status and log."""
+        self.waiting_for = "waiting for the leader's approval"
+        """Why the process has not stopped yet."""
 
     def step(
         self,
@@ -187,38 +174,41 @@ class StopAttempt:
         term: int,
         leader_stops: bool = False,
     ) -> TransferLeadership | RequestApproval | StopNow | KeepRunning | None:
-        """What to do now; to be called at every tick. `voter`: in the newest configuration, either half, or in the
-        newest that is committed. `leader_stops`: see `receive`.
+        """Return the next action. Call this on every tick.
+
+        `voter` covers both the newest and the committed configuration. For `leader_stops`, see `receive`.
         """
         if not voter:
-            return StopNow("it is no voter: nobody's leave is needed", warning=False)
+            return StopNow("a non-voter needs no approval to stop", warning=False)
         if self._approval:
             return StopNow(self._approval, warning=False)
         if now_ns >= self.until_ns:
             if self.optional:
                 return KeepRunning(self.waiting_for)
             return StopNow(
-                f"stopped without leave, which may have ended the domain: {self.waiting_for}", warning=True
+                f"Stopped without the leader's approval: {self.waiting_for}. "
+                "The cluster may have lost its majority; run `ticketing status`.",
+                warning=True,
             )
         if leading:
-            self.waiting_for = "no other voter has taken the lead yet"
+            self.waiting_for = "no other voter has taken over leadership yet"
             if now_ns < self._transfer_ns:
                 return None
             self._transfer_ns = now_ns + TRANSFER_EVERY_NS
             return TransferLeadership()
         if leader is None:
-            self.waiting_for = "no leader is known that could give leave"
+            self.waiting_for = "no leader is reachable"
             return None
         if self.optional and leader_stops:
-            # A leave that is asked for and not taken would keep those waiting who have to stop.
+            # An unused approval would delay the voters that must stop.
             self.waiting_for = LEADER_STOPS
             return None
         if leader == self._asked and now_ns < self._request_ns:
             return None
-        if self.optional and now_ns >= self.until_ns - ASK_EVERY_NS:
-            return None  # a leave that comes after all would count this process as lost for nothing
+        if self.optional and now_ns >= self.until_ns - REQUEST_EVERY_NS:
+            return None  # A late approval would count this process as lost for nothing.
         self._asked = leader
-        self._request_ns = now_ns + ASK_EVERY_NS
+        self._request_ns = now_ns + REQUEST_EVERY_NS
         return RequestApproval(leader, StopRequest(me.node_id, me.incarnation, term))
 
     def receive(
@@ -231,10 +221,10 @@ class StopAttempt:
         term: int,
         sender_stops: bool = False,
     ) -> None:
-        """The leader's answer; counts only from whom this process follows now, in the term that it follows.
+        """Handle a response. It counts only if it is from the current leader and term.
 
-        `sender_stops`: it has said lately that it wants to stop itself. It may have counted itself as living all the
-        same, to let those go first who would stop anyway: who can stay takes no such leave.
+        A leader that is itself stopping (`sender_stops`) may count itself as alive so that mandatory stops can
+        proceed. An optional stop must not use such an approval.
         """
         if sender != leader or response.term != term or (response.node_id, response.incarnation) != me:
             return
@@ -243,7 +233,7 @@ class StopAttempt:
         elif self.optional and sender_stops:
             self.waiting_for = LEADER_STOPS
         else:
-            self._approval = f"leave was given by {sender}"
+            self._approval = f"stop approved by {sender}"
 
 
 class PendingStops:

@@ -1,7 +1,7 @@
-"""Snapshots of the replicated state on their way to one member: the stream out and the stream in (spec 6, 7, 9).
+"""The snapshot stream: its messages, sender and receiver.
 
-A snapshot travels on a connection of its own, in slices, so that neither end stops for it and no heartbeat waits
-behind it. Its header holds the sender's elapsed clock, read before the first byte leaves.
+A snapshot has its own connection and moves in slices, so it blocks neither the event loop nor heartbeats. Its header
+carries the sender's elapsed clock, from which the receiver derives lease ages.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from ticketing.units import SECOND
 
 FORMAT = 1
 SLICE_RECORDS = 500
-"""LockRecord keys a slice: well under a millisecond of work, about 50 KiB."""
-SLICES_A_STEP = 4
+"""Locks per slice: about 50 KiB and well under a millisecond of work."""
+SLICES_PER_STEP = 4
 BUFFERED_MAX = 512 * 1024
-"""Bytes handed to the link's transport and not taken by the kernel, past which slices wait."""
+"""The sender pauses while the link has more unsent bytes than this."""
 STALLED_NS = 10 * SECOND
-"""A stream on which nothing moved for this long is given up."""
-TAKES_UP_NS = 60 * SECOND
-"""As long may a member take, once all is sent, to say that it is in place: a large table is put together in slices."""
+"""The sender abandons a stream that makes no progress for this long."""
+INSTALL_TIMEOUT_NS = 60 * SECOND
+"""How long the receiver may take after the last slice, because it builds a large table in steps."""
 SILENT_NS = 3 * SECOND
-"""One to a member that has not answered its leader for this long is given up for another that waits for its own."""
+"""A snapshot to a member that has been silent for this long yields to another member's."""
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -45,7 +45,7 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Slice(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Some held keys, as `SnapshotReader.next_slice` made them."""
+    """A batch of locks from `SnapshotReader.next_slice`."""
 
     records: bytes
 
@@ -55,7 +55,7 @@ class End(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Installed(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """From the receiver, on its own peer link: the state of `index` is in place there."""
+    """The receiver has installed the state at `index`. It sends this on its normal peer link."""
 
     index: int
 
@@ -67,17 +67,17 @@ _decoder: msgspec.msgpack.Decoder[SnapshotMessage] = msgspec.msgpack.Decoder(Sna
 
 
 def encode(message: SnapshotMessage) -> bytes:
-    """The payload of one frame of kind SNAPSHOT."""
+    """Return the payload of a SNAPSHOT frame."""
     return _encoder.encode(message)
 
 
 def decode(payload: bytes) -> SnapshotMessage:
-    """The message in a frame of kind SNAPSHOT; anything else raises `msgspec.DecodeError`."""
+    """Decode a SNAPSHOT payload. Raises `msgspec.DecodeError` if it is malformed."""
     return _decoder.decode(payload)
 
 
 class SnapshotSender:
-    """One snapshot to one member. The state is fixed when this is made; slices follow as the link takes them."""
+    """Streams the state, as it was at construction, to one member."""
 
     def __init__(
         self, shell: Shell, member: Member, state: ReplicatedState, base: Base, bytes_per_s: int
@@ -100,7 +100,7 @@ class SnapshotSender:
         self.moved_ns = now_ns
 
     def connected(self, link: Link) -> None:
-        """The link is up: the header goes out."""
+        """Send the header on the established link."""
         self.link = link
         header = self._reader.header()
         begin = Begin(
@@ -115,7 +115,7 @@ class SnapshotSender:
         self._send(begin)
 
     def step(self, now_ns: int) -> bool:
-        """Sends what the rate and the link allow now; whether more is left to be sent."""
+        """Send as much as the rate limit and the link allow. Return whether more remains."""
         link = self.link
         if link is None or self.all_sent:
             return False
@@ -123,7 +123,7 @@ class SnapshotSender:
         gained = (now_ns - self._allowed_ns) * self._bytes_per_s // SECOND
         self._allowance = min(self._allowance + gained, burst)
         self._allowed_ns = now_ns
-        for _ in range(SLICES_A_STEP):
+        for _ in range(SLICES_PER_STEP):
             if self._allowance <= 0 or self._shell.buffered(link) > BUFFERED_MAX:
                 return True
             records = self._reader.next_slice(SLICE_RECORDS)
@@ -144,20 +144,19 @@ class SnapshotSender:
         self._shell.send(self.link, encode_frame(PeerKind.SNAPSHOT, payload))
 
     def stalled(self, now_ns: int) -> bool:
-        """Whether nothing has moved for too long."""
-        return now_ns - self.moved_ns > (TAKES_UP_NS if self.all_sent else STALLED_NS)
+        """Return whether the transfer has made no progress for too long."""
+        return now_ns - self.moved_ns > (INSTALL_TIMEOUT_NS if self.all_sent else STALLED_NS)
 
     def close(self) -> None:
-        """Ends the stream and frees what it kept."""
+        """Release the table reader. The caller closes the link."""
         self._reader.close()
         self.link = None
 
 
 class SnapshotReceiver:
-    """One snapshot coming in over one link. Raises `BadSnapshot` for what is none; the link is then closed."""
+    """Receives one snapshot. Raises `BadSnapshot` for an invalid stream or one from another domain."""
 
     def __init__(self, domain_id: str) -> None:
-        """`domain_id`: of the receiver; no other domain's state is taken."""
         self.base = BLANK
         self._domain_id = domain_id
         self._members = Members()
@@ -167,12 +166,12 @@ class SnapshotReceiver:
         self._quarantine_stamp_ns = 0
 
     def receive(self, message: SnapshotMessage, now_ns: int) -> None:
-        """Takes the next message of the stream, read at `now_ns`."""
+        """Handle the next message, which was read at `now_ns`."""
         if isinstance(message, Begin):
             if self._begin is not None or message.format != FORMAT:
-                raise BadSnapshot(f"a second header, or format {message.format} where {FORMAT} is read")
+                raise BadSnapshot(f"repeated header, or format {message.format} instead of {FORMAT}")
             if message.domain.domain_id != self._domain_id:
-                raise BadSnapshot(f"of domain {message.domain.label}")
+                raise BadSnapshot(f"it belongs to domain {message.domain.label}")
             self._members = Members.decode(message.members)
             self._begin = message
             self.base = message.base
@@ -187,7 +186,7 @@ class SnapshotReceiver:
             self._ended = True
 
     def step(self) -> ReplicatedState | None:
-        """One slice of the work after the end; the state once it is whole."""
+        """Build one slice of the table after the stream has ended. Return the state once it is complete."""
         if not self._ended:
             return None
         assert self._loader is not None
@@ -199,10 +198,10 @@ class SnapshotReceiver:
         return ReplicatedState(begin.domain, table, self._members, begin.base, self._quarantine_stamp_ns)
 
     def abandon(self) -> LockTable | None:
-        """The stream is over before its end: what has come of the table, to be taken apart."""
+        """Return the partial table of a broken stream, for the caller to free."""
         return None if self._loader is None else self._loader.abandon()
 
     @property
     def finishing(self) -> bool:
-        """Everything has arrived; `step` is to be called until it gives the state."""
+        """Whether the stream has ended, so that `step` has work."""
         return self._ended

@@ -1,8 +1,8 @@
-"""Whether all nodes have the same state: each tells the checksum of its own at an index that the asker names (spec 6).
+"""Compute the replicated state's checksum on request, so that replicas can be compared.
 
-States can be compared at equal index alone. Whoever compares asks every node for the same index, a little ahead of
-all; each begins when it has applied exactly that far, and reckons in slices. A node that does not come so far in time,
-as nothing is going on, tells of where it stands.
+Checksums are comparable only at equal indexes. The caller therefore asks all nodes for an index slightly ahead of
+them. Each node starts at exactly that index and works in slices. An idle node that does not reach it in time uses
+its current index.
 """
 
 from __future__ import annotations
@@ -16,30 +16,28 @@ from ticketing.node.state.replicated import ReplicatedState
 from ticketing.units import MS, SECOND
 
 REQUESTS_MAX = 4
-"""At a time; each may keep a copy of what changes meanwhile."""
+"""Concurrent requests. Each may retain a copy of the records that change while it runs."""
 REACH_NS = 3 * SECOND
-"""How long it is waited for the index."""
+"""How long a request waits for its index."""
 SLICE = 500
 SLICE_NS = 2 * MS
 NEVER = 1 << 63
 
 
 class StateChecksum(NamedTuple):
-    """A node's whole replicated state at one index."""
+    """The checksum of the whole replicated state at one index."""
 
     applied_index: int
     checksum: int
     held: int
-    """Locks held then."""
+    """The number of locks held at that index."""
 
 
 ChecksumCallback = Callable[[StateChecksum | None], None]
-"""Called once; with None where the state was replaced meanwhile, or is gone."""
+"""Called once. The argument is None if the state was replaced or dropped."""
 
 
 class _Computation:
-    """One that has begun."""
-
     __slots__ = ("done", "held", "index", "rest", "table")
 
     def __init__(self, state: ReplicatedState, done: ChecksumCallback) -> None:
@@ -51,14 +49,14 @@ class _Computation:
 
 
 class Checksums:
-    """Those that are asked for. Nothing of it costs anything while nobody asks."""
+    """The pending checksum requests."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[int, int, ChecksumCallback]] = []
-        """Index, until when it is waited for, and whom to tell."""
+        """The index, deadline and callback of each request that has not started."""
         self._running: list[_Computation] = []
         self.next_index = NEVER
-        """The smallest index that is waited for: `applied` is to be called when it has been applied."""
+        """Call `applied` after applying this index."""
 
     @property
     def busy(self) -> bool:
@@ -67,15 +65,13 @@ class Checksums:
 
     @property
     def pending(self) -> bool:
-        """Whether `step` is wanted at all: also for those whose time to wait may be over."""
+        """Whether any request is running or waiting."""
         return bool(self._running or self._waiting)
 
     def request(self, state: ReplicatedState, index: int, now_ns: int, done: ChecksumCallback) -> None:
-        """Wants the checksum at this index, or at the present one where that has been passed."""
+        """Request the checksum at `index`, or at the current index if that is higher."""
         if len(self._waiting) + len(self._running) >= REQUESTS_MAX:
-            raise CannotError(
-                "busy", f"{REQUESTS_MAX} checksums are being reckoned already: ask again in a moment"
-            )
+            raise CannotError("busy", f"{REQUESTS_MAX} checksums are already running; retry in a moment")
         if index <= state.applied_index:
             self._running.append(_Computation(state, done))
         else:
@@ -83,11 +79,11 @@ class Checksums:
             self._update_next_index()
 
     def applied(self, state: ReplicatedState) -> None:
-        """An entry was applied whose index is waited for."""
+        """Start the requests whose index has been reached."""
         self._begin(state, [job for job in self._waiting if job[0] <= state.applied_index])
 
     def step(self, state: ReplicatedState, now_ns: int, clock_ns: Callable[[], int]) -> None:
-        """A slice of the work; to be called at every tick while `pending`, soon while `busy`."""
+        """Run one slice. Call this on every tick while `pending`, and promptly while `busy`."""
         self._begin(state, [job for job in self._waiting if job[1] <= now_ns])
         until_ns = now_ns + SLICE_NS
         while self._running and clock_ns() <= until_ns:
@@ -98,7 +94,7 @@ class Checksums:
                 job.done(StateChecksum(job.index, found ^ job.rest, job.held))
 
     def drop(self) -> None:
-        """The state is replaced, or gone: whoever waits is told so. Before its table is taken apart."""
+        """Fail all requests. Call this before the state's table is freed."""
         waiting, self._waiting = self._waiting, []
         running, self._running = self._running, []
         self.next_index = NEVER

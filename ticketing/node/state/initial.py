@@ -1,4 +1,4 @@
-"""A domain's first state: who its first members are, its id and its first token (spec 2 and 9, Forming)."""
+"""A domain's initial state: its id, first fencing token and initial voters."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ TOKENS_PER_S = 1 << 20
 """First tokens are Unix seconds times this."""
 
 EARLIER_DISTANCE = 1 << 40
-"""What a new domain's first token lies above every earlier one's: about 12 days of `TOKENS_PER_S`."""
+"""The minimum step between the first tokens of successive domains: about 12 days of `TOKENS_PER_S`."""
 
 FIRST_TOKEN_MAX = 1 << 61
-"""Tokens end below 2^62; a first token up to here leaves room for any life of a domain."""
+"""Fencing tokens stay below 2^62, so this leaves enough for any domain."""
 
 QUARANTINE_S = 250
-"""The longest lease: a domain that may follow another one does not serve before this is over."""
+"""The longest lease. A successor domain waits this long unless it can prove that less is enough."""
 
 PERMIT_FRESH_MS = 3_600_000
-"""A permit forms a domain that serves at once only this long after it was made."""
+"""A permit skips the quarantine only up to this age."""
 
 DOMAIN_ID_BYTES = 8
 
@@ -31,7 +31,7 @@ DomainId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z")]
 
 
 class InitialMember(NamedTuple):
-    """A first voter with the addresses (`host:port`) that clients, peers and operators dial."""
+    """An initial voter and its `host:port` addresses."""
 
     place: str
     node_id: int
@@ -42,18 +42,18 @@ class InitialMember(NamedTuple):
 
 
 class InitialState(msgspec.Struct, frozen=True, kw_only=True):
-    """What all first members record, durably, before the domain exists. Encodes as a JSON object or a map."""
+    """What all nodes agree on before a domain exists. The field names are part of the wire format."""
 
     domain_id: DomainId
     first_token: U63
     members: tuple[InitialMember, ...]
-    """In configured order, NodeIds from 1; the first of them proposed it."""
+    """In configuration order, with node ids from 1. The first is the proposer."""
     delta_ns: U63
-    """Δ of the domain, from the lowest place."""
+    """The domain's Δ, taken from the proposer."""
     quarantine_s: U63
-    """0, or `QUARANTINE_S`: nothing is granted for so long after forming."""
+    """0 or `QUARANTINE_S`. Older versions reject any other value."""
     permit: str
-    """The permit that this forming used up, or empty where an operator asked for it."""
+    """The permit that was used, or "" for an operator's request."""
     cluster: str
     """Digest of the shared configuration."""
     formed_wall_ms: U63
@@ -61,45 +61,41 @@ class InitialState(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def domain(self) -> str:
-        """The domain as it is shown everywhere: `<first token>.<id>`."""
+        """The domain's display form: `<first token>.<id>`."""
         return f"{self.first_token}.{self.domain_id}"
 
-    def member(self, place: str) -> InitialMember:
-        """The first member of a configured place. KeyError where there is none."""
+    def member(self, name: str) -> InitialMember:
+        """Return a node's initial voter. Raises `KeyError` for an unknown name."""
         for member in self.members:
-            if member.place == place:
+            if member.place == name:
                 return member
-        raise KeyError(place)
+        raise KeyError(name)
 
 
 def first_token(wall_ms: int, earlier: int, floor: int) -> int:
-    """The first token of a domain of several nodes: the greatest of three (spec 2).
+    """Return a cluster domain's first fencing token. See docs/internals/specification.md#fields.
 
-    `earlier`: the greatest first token recorded by any forming node, 0 for none; `floor`: the operator's
-    number.
+    `earlier` is the highest first token that any node has recorded, or 0. `floor` is the operator's minimum.
     """
     above_earlier = earlier + EARLIER_DISTANCE if earlier else 0
     return max(wall_ms // 1000 * TOKENS_PER_S, above_earlier, floor)
 
 
 def permit_is_fresh(made_ms: int, wall_ms: int) -> bool:
-    """Whether a permit may still form a domain that serves at once.
-
-    One that seems to come from further ahead than an hour was made by another idea of the time: not fresh.
-    """
+    """Return whether a permit may skip the quarantine. One dated far ahead came from a wrong clock."""
     return made_ms > 0 and abs(wall_ms - made_ms) <= PERMIT_FRESH_MS
 
 
 def initial_members(settings: NodeSettings, incarnations: dict[str, int]) -> tuple[InitialMember, ...]:
-    """All configured places in their order, numbered from 1."""
+    """Return the configured nodes in order, numbered from 1."""
     return tuple(
-        InitialMember(place.name, number, incarnations[place.name], place.client, place.peer, place.admin)
-        for number, place in enumerate(settings.places, 1)
+        InitialMember(spec.name, number, incarnations[spec.name], spec.client, spec.peer, spec.admin)
+        for number, spec in enumerate(settings.places, 1)
     )
 
 
 def new_domain_id(random_bytes: Callable[[int], bytes]) -> str:
-    """64 bits of the system's random source as 16 lower-case hex digits; never derived from anything."""
+    """Return 64 random bits as 16 hex digits."""
     drawn = random_bytes(DOMAIN_ID_BYTES)
     assert len(drawn) == DOMAIN_ID_BYTES, len(drawn)
     return drawn.hex()
@@ -108,10 +104,10 @@ def new_domain_id(random_bytes: Callable[[int], bytes]) -> str:
 def standalone_initial_state(
     settings: NodeSettings, incarnation: int, random_bytes: Callable[[int], bytes], wall_ms: int
 ) -> InitialState:
-    """The domain of a standalone node, new at each start: no permit, no wait, no look at the date (spec 9).
+    """Return a standalone node's new domain. The caller must store it before serving.
 
-    Its first token lies above the time's and above the last recorded one + 2^20, so starts within one second,
-    and starts after the wall clock was set back, still rise. It is to be stored before anything is served.
+    The first token also exceeds the recorded floor, so fencing tokens rise across quick restarts and after the wall
+    clock was set back.
     """
     assert settings.standalone, settings.place
     assert len(settings.places) == 1, settings.places

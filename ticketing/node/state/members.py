@@ -1,9 +1,7 @@
-"""Who the members of the domain are: part of the replicated state (spec 6 and 9).
+"""The replicated member records: the node name and addresses of each process in Raft's configuration.
 
-Raft's configuration says who votes and who learns; the records here say what places and addresses stand
-behind the members. Both change by the same entries: a record comes with the entry that adds its learner,
-and goes with the first committed configuration that it is no part of, so the voter that is being swapped
-keeps its record until the final configuration is committed.
+The entry that adds a learner creates its record. The first committed configuration without the member deletes it, so
+an outgoing voter keeps its record throughout a joint change.
 """
 
 from __future__ import annotations
@@ -16,54 +14,51 @@ from ticketing.node.state.initial import InitialMember
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
 
 COMMANDS_MAX = 1024
-"""Operator's commands remembered as used, and as many as undone (spec 6)."""
+"""How many used operator commands are remembered, and how many undone ones."""
 
-# What is replicated carries no bounds in its types: a bound that only the reader knows would stop every
-# node at once. Bounds stand where these texts come in (`ticketing.node.membership.messages`).
+# Limits belong in `membership.messages`. A limit in these replicated types could stop every node at once.
 
 
 class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One process life that is, or was taken to become, a voter."""
+    """One process that is a voter or a learner."""
 
     place: str
     node_id: int
     incarnation: int
     client: str
-    """`host:port` as clients are to dial it; so are `peer` and `admin` for theirs."""
+    """`host:port`, like `peer` and `admin`."""
     peer: str
     admin: str
     command_id: str = ""
-    """The operator's command that this process came by: it may take the place of a living voter. Empty:
-    came by itself."""
+    """The operator command that lets this process replace a live voter, or "" for a plain rejoin."""
 
     @property
     def member(self) -> Member:
-        """As Raft knows it."""
+        """The Raft identity."""
         return Member(self.node_id, self.incarnation)
 
 
 class MembersChange(msgspec.Struct, frozen=True, array_like=True):
-    """What a configuration entry says beside the configuration itself (`ConfigurationChange.context`)."""
+    """The state machine's part of a configuration entry."""
 
     what: str
-    """`add` (a learner), `swap` (it for the voter of its place), `give_up` (the learner), `undo` (so, by an
-    operator)."""
+    """`add` a learner, `swap` it for its node's voter, `give_up` on it, or `undo` for an operator."""
     place: str
     node_id: int
-    """The learner it is about."""
+    """The learner's node id."""
     records: tuple[MemberRecord, ...] = ()
-    """Records that begin with this entry."""
+    """The records that this entry creates."""
     command_id: str = ""
     who: str = ""
     why: str = ""
 
     def encode(self) -> bytes:
-        """The bytes of `ConfigurationChange.context`."""
+        """Return the bytes for `ConfigurationChange.context`."""
         return msgspec.msgpack.encode(self)
 
 
 class _Image(msgspec.Struct, frozen=True, array_like=True):
-    """All of `Members` in a snapshot."""
+    """The snapshot encoding of `Members`."""
 
     records: tuple[MemberRecord, ...]
     highest: int
@@ -77,80 +72,76 @@ _image_decoder = msgspec.msgpack.Decoder(_Image)
 
 
 class Members:
-    """The records of the committed configuration, and the numbers already used. Deterministic: the same on
-    every node at the same index.
-    """
+    """The records of the applied configuration, and the ids already used. Equal on all nodes at equal indexes."""
 
     __slots__ = ("_records", "highest", "newest_swap", "undone", "used")
 
     def __init__(self, records: Iterable[MemberRecord | InitialMember] = ()) -> None:
-        """Those of a domain that has just formed, or of a snapshot; none for a process that waits for one."""
         known = (record if isinstance(record, MemberRecord) else MemberRecord(*record) for record in records)
         self._records = {record.node_id: record for record in sorted(known, key=_node_id)}
         self.highest = max(self._records, default=0)
-        """The greatest NodeId ever used in this domain."""
+        """The highest node id ever used in this domain."""
         self.newest_swap = 0
-        """NodeId of the newest process that became a voter by a swap, 0 for none yet."""
+        """The node id of the most recently promoted voter, or 0."""
         self.used: tuple[str, ...] = ()
-        """Operator's commands by which a voter was swapped, oldest first. They take no second voter's
-        place: or a process left behind somewhere could throw out its own successor.
+        """Commands that have replaced a voter, oldest first. Each works once, or a leftover process could evict its
+        own successor.
         """
         self.undone: tuple[str, ...] = ()
-        """Operator's commands that were undone, oldest first: their processes are not taken any more."""
+        """Undone commands, oldest first. Their processes are refused."""
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:
-        """All records, by NodeId."""
+        """All records in node id order."""
         return tuple(self._records.values())
 
     def by_node_id(self, node_id: int) -> MemberRecord | None:
-        """The record of a NodeId, if it is a member."""
+        """Return the record with this node id, if any."""
         return self._records.get(node_id)
 
     def find(self, member: Member) -> MemberRecord | None:
-        """The record of exactly this process life."""
+        """Return the record of exactly this process, if any."""
         record = self._records.get(member.node_id)
         return record if record is not None and record.incarnation == member.incarnation else None
 
     def by_incarnation(self, incarnation: int) -> MemberRecord | None:
-        """The record of a process life, by what it calls itself."""
+        """Return the record with this incarnation, if any."""
         for record in self._records.values():
             if record.incarnation == incarnation:
                 return record
         return None
 
-    def voter_of(self, place: str, configuration: Configuration) -> MemberRecord | None:
-        """The record of the place's voter; in a joint configuration that of the new half."""
+    def voter_of(self, name: str, configuration: Configuration) -> MemberRecord | None:
+        """Return a node's voter. In a joint configuration, return the incoming one."""
         for voter in configuration.voters:
             record = self.find(voter)
-            if record is not None and record.place == place:
+            if record is not None and record.place == name:
                 return record
         return None
 
     def removed(self, node_id: int) -> bool:
-        """Whether this NodeId was a member once and, by a committed configuration, is none any more."""
+        """Return whether a committed configuration has removed this node id."""
         return 0 < node_id <= self.highest and node_id not in self._records
 
     def next_node_id(self, configuration: Configuration) -> int:
-        """The NodeId for the next learner, above all of the state and all of the newest configuration."""
+        """Return an unused node id, taking an uncommitted `configuration` into account."""
         return max([self.highest, *(member.node_id for member in configuration.members())]) + 1
 
     def apply(self, change: ConfigurationChange) -> list[MemberRecord]:
-        """Applies a committed configuration entry; returns the records that ended with it.
+        """Apply a configuration entry, and return the removed records.
 
-        The final configuration of a joint change is proposed by Raft itself and carries no context: what
-        ends is told by the configuration alone. Raises `msgspec.DecodeError` on a context that this program
-        cannot read.
+        Raft proposes the end of a joint change itself, without a context, so removals follow from the configuration
+        alone. Raises `msgspec.DecodeError` for an unreadable context.
         """
         if change.context:
-            self._begin(_change_decoder.decode(change.context))
+            self._apply_context(_change_decoder.decode(change.context))
         members = change.configuration.members()
-        ended = [record for record in self._records.values() if record.member not in members]
-        for record in ended:
+        removed = [record for record in self._records.values() if record.member not in members]
+        for record in removed:
             del self._records[record.node_id]
-        return ended
+        return removed
 
-    def _begin(self, change: MembersChange) -> None:
+    def _apply_context(self, change: MembersChange) -> None:
         for record in change.records:
             assert record.node_id > self.highest, f"NodeId {record.node_id} used again ({self.highest})"
             self._records[record.node_id] = record
@@ -162,14 +153,14 @@ class Members:
             self.undone = _remember(self.undone, change.command_id)
 
     def encode(self) -> bytes:
-        """The whole state; equal states have equal bytes."""
+        """Encode the state. Equal states give equal bytes."""
         return msgspec.msgpack.encode(
             _Image(self.records, self.highest, self.newest_swap, self.used, self.undone)
         )
 
     @classmethod
     def decode(cls, image: bytes | memoryview) -> Members:
-        """The state that `encode` wrote; raises `msgspec.DecodeError` for anything else."""
+        """Decode the output of `encode`. Raises `msgspec.DecodeError` for anything else."""
         decoded = _image_decoder.decode(image)
         members = cls(decoded.records)
         members.highest = max(members.highest, decoded.highest)

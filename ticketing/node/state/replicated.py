@@ -1,4 +1,4 @@
-"""All replicated state of a domain: the locks, the members, and the facts that the domain was formed with (spec 6)."""
+"""The state that Raft replicates: locks, members and domain parameters."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ _CONFIGURATION = EntryKind.CONFIGURATION
 
 
 class DomainInfo(msgspec.Struct, frozen=True, array_like=True):
-    """What a domain was formed with and keeps."""
+    """The parameters fixed at bootstrap."""
 
     domain_id: str
     """16 lower-case hex digits."""
     first_token: int
     delta_ns: int
     quarantine_s: int
-    """The domain serves this long after it was formed: 0, or 250."""
+    """The longest time that the domain waits before it serves: 0 or 250."""
     formed_wall_ms: int
 
     @property
     def label(self) -> str:
-        """As banners and people see it: `<first token>.<domain id>`."""
+        """The form used in banners and output: `<first token>.<domain id>`."""
         return f"{self.first_token}.{self.domain_id}"
 
 
 class ReplicatedState:
-    """The state machine that Raft replicates. Deterministic: apply reads the entry and this state, nothing else."""
+    """The deterministic state machine. Applying an entry reads only the entry and this state."""
 
     __slots__ = (
         "_removed",
@@ -64,7 +64,7 @@ class ReplicatedState:
         self.applied_term = applied.term
         self._removed: list[MemberRecord] = []
         self.quarantine_stamp_ns = quarantine_stamp_ns
-        """This node's elapsed clock at the forming, stamped like a lease; not replicated (spec 7)."""
+        """The start of the quarantine on this node's elapsed clock. Like lease timestamps, it is local."""
 
     def quarantine_left_ns(self, now_ns: int) -> int:
         """Return how long the domain must still wait for the leases of earlier domains."""
@@ -76,9 +76,9 @@ class ReplicatedState:
         self.quarantine_stamp_ns = end_ns - self.domain.quarantine_s * SECOND
 
     def apply(self, entry: Entry) -> tuple[list[LockCommand], list[int]] | None:
-        """Applies one committed entry. For lock commands: they and their outcomes, in order.
+        """Apply one committed entry. For lock commands, return them with their outcomes.
 
-        Raises `UnknownEntry` for what this program cannot read: the node stops rather than part ways.
+        Raises `UnknownEntry` if this version cannot read it. The node must then stop, or it would diverge.
         """
         assert entry.index == self.applied_index + 1, f"{entry!r} after {self.applied_index}"
         self.applied_index = entry.index
@@ -93,21 +93,21 @@ class ReplicatedState:
         return None
 
     def take_removed(self) -> list[MemberRecord]:
-        """The members that applied configuration entries have ended since the last call."""
+        """Return the members removed since the previous call."""
         removed, self._removed = self._removed, []
         return removed
 
     def checksum(self) -> int:
-        """Equal on all nodes at equal index (stamps lie outside)."""
+        """Return a value that is equal on all nodes at equal indexes. It excludes timestamps."""
         return self.table.checksum() ^ self.checksum_without_table()
 
     def checksum_without_table(self) -> int:
-        """What `checksum` has beside the table's."""
+        """Return the checksum of the domain and its members."""
         return zlib.crc32(self.domain.label.encode() + self.members.encode())
 
 
 def formed_state(initial: InitialState, now_ns: int) -> tuple[ReplicatedState, Base]:
-    """The state of a domain that has just formed, and where its log begins."""
+    """Return a new domain's state and the base of its log."""
     voters = tuple(Member(record.node_id, record.incarnation) for record in initial.members)
     base = first_base(Configuration(voters))
     domain = DomainInfo(
