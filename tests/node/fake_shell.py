@@ -176,9 +176,9 @@ class Machine:
         for callback in inbox:
             if self.node is not None:
                 callback()
-        self.end_turn()
+        self.end_iteration()
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """Run the requested flush and set the timer."""
         node = self.node
         if node is None:
@@ -196,7 +196,7 @@ class Machine:
     def _tick(self, timer: int) -> None:
         if timer == self._timer and not self.paused and self.node is not None:
             self.node.tick()
-            self.end_turn()
+            self.end_iteration()
 
     # --- Shell
 
@@ -400,17 +400,17 @@ class Client:
 
     # --- replies
 
-    def said(self, opcode: int) -> list[Reply]:
+    def replies_with(self, opcode: int) -> list[Reply]:
         """The replies with this opcode."""
         return [reply for reply in self.replies if reply[0] == opcode]
 
-    def word(self) -> str:
+    def opcodes(self) -> str:
         """The opcodes of all replies, in order."""
         return "".join(chr(reply[0]) for reply in self.replies)
 
     def token(self) -> int:
         """The fencing token of the only grant."""
-        (grant,) = self.said(frames.GRANTED) + self.said(frames.GRANTED_WAITED)
+        (grant,) = self.replies_with(frames.GRANTED) + self.replies_with(frames.GRANTED_WAITED)
         return grant[1]
 
 
@@ -498,7 +498,7 @@ class Cluster:
         self.world.until(lambda: client.ready)
         return client
 
-    def ask(self, client: Client, data: bytes, opcodes: bytes) -> Reply:
+    def request(self, client: Client, data: bytes, opcodes: bytes) -> Reply:
         """Send a request and return the next reply with one of these opcodes."""
         before = len(client.replies)
         client.send(data)

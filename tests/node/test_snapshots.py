@@ -27,7 +27,7 @@ def hold(cluster: Cluster, keys: range, lease: int = 100) -> None:
         client.send(frames.encode_q(0, lease, OWNER + 1 + n, b"k%d" % n))
         cluster.world.run(MS)
     cluster.world.run(50 * MS)
-    assert len(client.said(frames.GRANTED_WAITED)) == len(keys)
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == len(keys)
 
 
 def rejoined(machine: Machine) -> bool:
@@ -207,7 +207,7 @@ def test_learner_yields_to_a_needed_voter(
     dying.kill()
     cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * SECOND)
     client = cluster.connect(leader)
-    cluster.ask(client, frames.encode_q(5, 10, OWNER + 999, b"new"), b"G")
+    cluster.request(client, frames.encode_q(5, 10, OWNER + 999, b"new"), b"G")
     assert living.node is not None
 
 
@@ -326,7 +326,7 @@ def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> Non
             sender.send(link, encode_frame(PeerKind.SNAPSHOT, snapshots.encode(part)))
 
     node.router.snapshot_link_up = up  # type: ignore[assignment,method-assign]
-    sender.end_turn()
+    sender.end_iteration()
     sender.world.run(100 * MS)
     node.router.snapshot_link_up = host  # type: ignore[method-assign]
 

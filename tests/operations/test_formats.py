@@ -34,7 +34,7 @@ from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo
 from ticketing.raft import messages as raft_messages
 from ticketing.raft.types import Base, Configuration, EntryKind, Member
-from ticketing.server.state_dir import read_facts
+from ticketing.server.state_dir import read_state
 from ticketing.units import MS, SECOND
 
 FORMATS = Path(__file__).parent / "formats"
@@ -254,7 +254,7 @@ def test_snapshot_matches_in_each_supported_format(link_format: int) -> None:
 
 
 def test_the_state_files_of_format_1_are_read() -> None:
-    facts = read_facts(FORMATS / "state-1")
+    facts = read_state(FORMATS / "state-1")
     assert facts.permit == "a603a20773c380b82e02fd61c0434ec5"
     assert facts.permit_made_ms == 1796060642356
     assert facts.earlier_domain == "81f329e91c679147"

@@ -1,7 +1,7 @@
-"""Runs the simulator: `python -m tests.sim --seed N [--no-log]`, or `--seeds A..B [--jobs N] [--resume FILE]`.
+"""Run the simulator: `--seed N` replays one run, and `--seeds A..B` runs many.
 
-Ends with 1 where a promise was broken, and with 128 + the signal's number where a signal ended it early; the seeds
-that were under way are run to their end first, and the file tells of all that was done.
+Exits with 1 after a violation. After a signal it finishes the running seeds, saves them, and exits with 128 plus the
+signal number.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from tests.sim.run import run_seed
 
 
 def run_one(seed: int, *, log: bool, digest: bool, messages: bool) -> int:
-    """One seed; 1 where it breaks a promise."""
     result = run_seed(seed, log=log, digest=digest, messages=messages)
     if digest:
         print(f"digest {result.digest}")
@@ -33,7 +32,7 @@ def run_one(seed: int, *, log: bool, digest: bool, messages: bool) -> int:
 def run_many(
     first: int, last: int, *, jobs: int, minutes: float, resume: Path | None, only_first: bool
 ) -> int:
-    """Seeds first..last, as far as the time allows or up to the first violation."""
+    """Run a range of seeds within the time limit, and return the exit status."""
     record = Record() if resume is None else Record.load(resume)
     campaign = Campaign(record, resume, only_first=only_first)
     received: list[int] = []
@@ -59,25 +58,20 @@ def run_many(
 
 
 def main() -> int:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="replay one run")
-    parser.add_argument(
-        "--log", action=argparse.BooleanOptionalAction, default=True, help="print what happens in it"
-    )
-    parser.add_argument(
-        "--messages", action="store_true", help="print what members say to each other as well"
-    )
+    parser.add_argument("--log", action=argparse.BooleanOptionalAction, default=True, help="print the trace")
+    parser.add_argument("--messages", action="store_true", help="include peer messages")
     parser.add_argument("--digest", action="store_true", help="print a digest of the log")
     parser.add_argument("--seeds", help="A..B, both included")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--minutes", type=float, default=0.0, help="stop after so long")
+    parser.add_argument("--minutes", type=float, default=0.0, help="time limit")
     parser.add_argument("--first", action="store_true", help="stop at the first violation")
     parser.add_argument(
         "--resume",
         type=Path,
         metavar="FILE",
-        help="leave out the seeds that FILE tells of, and add the others",
+        help="skip the seeds recorded in FILE, and record new ones there",
     )
     arguments = parser.parse_args()
     if arguments.seed is not None:
@@ -96,5 +90,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a log is often read to where it is clear
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Allow piping the trace into `head`.
     sys.exit(main())

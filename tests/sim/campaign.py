@@ -1,4 +1,4 @@
-"""Many seeds, on several processes, added to a record that outlives an interruption."""
+"""Run many seeds in parallel, and save progress so that a campaign can resume."""
 
 from __future__ import annotations
 
@@ -18,18 +18,16 @@ from tests.sim.record import Entry, Record, missing, present_commit, present_sou
 from tests.sim.run import Result, run_seed
 
 CHUNK = 4
-"""Seeds that a process takes at a time."""
+"""Seeds per worker task."""
 SAVE_EVERY_S = float(os.environ.get("TICKETING_SIM_SAVE_EVERY_S", "10"))
 SHOWN = 600
 """Characters of a violation that are printed."""
 YOUNG_OBJECTS = 100_000
-"""Objects between two searches for cycles: a run makes few, and ends soon; with Python's own 700, a tenth of the time
-went into looking.
-"""
+"""The garbage collection threshold. Runs create few cycles, and the default costs a tenth of the time."""
 
 
 class Campaign:
-    """Runs seeds that `record` lacks for these sources; `stop` ends it once the runs under way are over."""
+    """Runs the seeds that `record` lacks for the current sources."""
 
     def __init__(
         self,
@@ -43,7 +41,7 @@ class Campaign:
         self.record = record
         self.stopped = False
         self.own = Entry("this run")
-        """What was done here, without what the record had before."""
+        """The totals of this invocation alone."""
         self._path = path
         self._entry = record.entry(sources or present_sources(), present_commit())
         self._say = say
@@ -52,15 +50,15 @@ class Campaign:
 
     @property
     def violated(self) -> bool:
-        """Whether any seed is, of these sources: what was found before stands until they change."""
+        """Whether any seed has failed with these sources, now or in an earlier invocation."""
         return bool(self._entry.violated)
 
     def stop(self, *_signal: int | FrameType | None) -> None:
-        """No further seed is begun."""
+        """Finish the running seeds and start no more."""
         self.stopped = True
 
     def run(self, first: int, last: int, *, jobs: int, minutes: float = 0.0) -> None:
-        """As far as the time allows; 0 minutes are no limit."""
+        """Run seeds `first` to `last`. `minutes` is a time limit unless it is 0."""
         until_s = self._began_s + minutes * 60 if minutes else float("inf")
         seeds = missing(list(self._entry.seeds), first, last)
         try:
@@ -70,15 +68,15 @@ class Campaign:
                         break
                     self._note(run_seed(seed))
             else:
-                self._run_on_several(seeds, jobs, until_s)
+                self._run_parallel(seeds, jobs, until_s)
         finally:
             self._save()
 
-    def _run_on_several(self, seeds: Iterator[int], jobs: int, until_s: float) -> None:
-        with ProcessPoolExecutor(jobs, initializer=_serve_the_first) as pool:
+    def _run_parallel(self, seeds: Iterator[int], jobs: int, until_s: float) -> None:
+        with ProcessPoolExecutor(jobs, initializer=_init_worker) as pool:
             waiting: set[Future[list[Result]]] = set()
             while True:
-                # One chunk more than processes, so that none of them waits for this one.
+                # Queue one extra chunk, so that no worker is idle.
                 while len(waiting) <= jobs and not self.stopped and time.monotonic() < until_s:
                     chunk = list(islice(seeds, CHUNK))
                     if not chunk:
@@ -111,20 +109,16 @@ class Campaign:
             self.record.save(self._path)
 
 
-def _serve_the_first() -> None:
-    """A Ctrl-C reaches every process of the group; the seeds under way are run to their end. Who is killed takes its
-    helpers along.
-    """
+def _init_worker() -> None:
+    """Ignore the process group's signals, so that running seeds finish, and exit if the parent dies."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     gc.set_threshold(YOUNG_OBJECTS)
-    Thread(target=_end_with_the_first, daemon=True).start()
+    Thread(target=_exit_with_parent, daemon=True).start()
 
 
-def _end_with_the_first() -> None:
-    first = parent_process()
-    assert first is not None
-    first.join()
+def _exit_with_parent() -> None:
+    parent_process().join()
     os._exit(1)
 
 

@@ -1,4 +1,4 @@
-"""The faults of phase 1, as often as the run's swarm says."""
+"""Inject faults at the rates that the run's `Swarm` gives."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from tests.sim.scenario import Scenario
 
 UNNOTICED_NS = 1200 * MS
-"""So long may a process that was killed count as living, and others be let go beside it."""
+"""How long a leader may count a killed process as alive."""
 UNREAD_NS = 75 * MS
-"""More than from one heartbeat to the next: on a path that takes so long an answer is always under way."""
+"""Longer than the heartbeat interval, so a path with this delay always has a response in flight."""
 
 
 class Faults:
-    """Happens to one run, until its calm."""
+    """The fault injector of one run. It stops when the healing phase begins."""
 
     def __init__(self, scenario: Scenario) -> None:
         self._scenario = scenario
@@ -34,21 +34,20 @@ class Faults:
         """The machine that loses its disk."""
         self._killed_ns = -UNNOTICED_NS
 
-    def every(self, a_minute: float, what: Callable[[], None]) -> None:
-        """Has `what` happen at random, so often on average, until the calm."""
-        if not a_minute:
+    def every(self, per_minute: float, what: Callable[[], None]) -> None:
+        """Schedule a callback at random times, at this mean rate per minute."""
+        if not per_minute:
             return
-        mean_ns = 60 * S / a_minute
+        mean_ns = 60 * S / per_minute
 
         def happen() -> None:
-            if not self._scenario.calm:
+            if not self._scenario.healing:
                 what()
                 self.world.after(int(self.world.rng.expovariate(1) * mean_ns) + 1, happen)
 
         self.world.after(int(self.world.rng.expovariate(1) * mean_ns) + 1, happen)
 
     def begin(self) -> None:
-        """From now on."""
         swarm, network = self.swarm, self.network
         self.every(swarm.kills, self._kill)
         self.every(swarm.pauses, self._pause)
@@ -60,19 +59,19 @@ class Faults:
         self.every(swarm.clock_faults, self._clock_fault)
         self.every(swarm.stops, self._stop)
         self.every(swarm.vanish, self._vanish)
-        self.every(swarm.deaf, self._deafen)
+        self.every(swarm.deaf, self._pause_client_reads)
         self.every(swarm.gate_swings, self._swing)
-        self.every(swarm.blinded, self._blind)
+        self.every(swarm.blinded, self._hide_clock_steps)
         network.frame_drop = network.frame_double = network.frame_reorder = swarm.frames
 
     def _victim(self) -> Process | None:
-        """A running process; the leader more often than others."""
+        """Choose a running process, with a bias towards the leader."""
         rng = self.world.rng
         leader = self._scenario.leader()
         if leader is not None and rng.random() < 0.4:
             return leader
-        living = self._scenario.living()
-        return rng.choice(living) if living else None
+        running = self._scenario.running()
+        return rng.choice(running) if running else None
 
     def _kill(self) -> None:
         victim, world = self._victim(), self.world
@@ -82,7 +81,7 @@ class Faults:
         self._killed_ns = world.now
         machine = self.machines[victim.machine]
         if machine.name == self._bad_disk and world.chance(self.swarm.lost_disk):
-            # With its permit, which the lost record had made void, it may not form a domain either.
+            # Sometimes keep the used permit. It must not form a second domain.
             machine.disk.lose(but=PERMIT if world.chance(0.5) else "")
             world.say(machine.name, "disk lost")
         world.after(
@@ -96,35 +95,35 @@ class Faults:
         if self.swarm.standalone or not self.swarm.spares_majority:
             return True
         raft = victim.node.raft
-        if raft is None or not self._scenario.majority_lives():
+        if raft is None or not self._scenario.majority_alive():
             return True
-        living = [
+        running = [
             process.node.raft.me
-            for process in self._scenario.living()
+            for process in self._scenario.running()
             if process.node.raft is not None
             and not process.stopping
             and process.wakes_ns <= self.world.now + LONGEST_PAUSE_NS
         ]
-        return majority(lambda voter: voter in living and voter != raft.me, raft.configuration)
+        return majority(lambda voter: voter in running and voter != raft.me, raft.configuration)
 
     def _pause(self) -> None:
         victim, world = self._victim(), self.world
         if victim is not None:
             if victim is self._scenario.leader():
-                self._let_wander()
+                self._scatter_clients()
             victim.pause(world.rng.choice((5, 60, 200, 500, 1000, 3000, 8000)) * MS)
 
     def _stall(self) -> None:
-        """A leader stands still for so long that there may be another one, while its sockets fill up."""
+        """Pause the leader for longer than an election timeout."""
         leader = self._scenario.leader()
         if leader is not None:
-            self._let_wander()
+            self._scatter_clients()
             for_ns = self.world.rng.choice((450, 700, 1000, 1500)) * MS
-            if not (self.world.chance(0.3) and self._strike_unseen(leader, for_ns)):
+            if not (self.world.chance(0.3) and self._fail_during_stall(leader, for_ns)):
                 leader.pause(for_ns)
 
     def _sleep(self) -> None:
-        """A process is stopped (SIGSTOP), or its whole machine is: then its kernel hears nothing either."""
+        """Pause a process for a long time, sometimes together with its kernel."""
         victim, world = self._victim(), self.world
         if victim is None or victim.paused or not (self._may_lose(victim) or world.chance(0.1)):
             return
@@ -132,14 +131,15 @@ class Faults:
         victim.pause(for_ns)
         if world.chance(0.5):
             others = [name for name in self._ends() if name != victim.machine]
-            self._part(victim.machine, others, both_ways=True, for_ns=for_ns)
+            self._partition(victim.machine, others, both_ways=True, for_ns=for_ns)
 
-    def _strike_unseen(self, leader: Process, for_ns: int) -> bool:
-        """While the leader stands still one machine loses power, its last answer unread, and another voter is told to
-        stop. False where none can be spared.
+    def _fail_during_stall(self, leader: Process, for_ns: int) -> bool:
+        """During a leader's stall, power off a voter whose response is unread and signal another one.
+
+        Return False if the cluster cannot spare a voter.
         """
         world = self.world
-        others = [process for process in self._scenario.living() if process is not leader]
+        others = [process for process in self._scenario.running() if process is not leader]
         world.rng.shuffle(others)
         if len(others) < 2 or self.swarm.spared or not self._may_lose(others[0]):
             return False
@@ -150,12 +150,12 @@ class Faults:
 
         def stall() -> None:
             self.network.latency.pop(path, None)
-            if not self._scenario.calm:
+            if not self._scenario.healing:
                 leader.pause(for_ns)
-                world.after(world.between(UNREAD_NS, for_ns), strike)
+                world.after(world.between(UNREAD_NS, for_ns), fail)
 
-        def strike() -> None:
-            if not self._scenario.calm:
+        def fail() -> None:
+            if not self._scenario.healing:
                 dying.kill(power=True)
                 leaving.stop()
                 world.after(world.between(1 * S, 4 * S), lambda: self._scenario.start(machine))
@@ -167,7 +167,7 @@ class Faults:
         return [*self.machines, *(client.name for client in self.clients)]
 
     def _cut(self) -> None:
-        """One way between two, both ways, or one machine from many."""
+        """Partition one machine from some others, in one direction or both."""
         world, network, rng = self.world, self.network, self.world.rng
         leader = self._scenario.leader()
         victim = rng.choice(list(self.machines))
@@ -196,59 +196,59 @@ class Faults:
         world.after(rng.choice((50, 300, 1000, 4000, 12000)) * MS, heal)
 
     def _isolate(self) -> None:
-        """The leader alone on its side of a cut, or with one other, and with the clients."""
+        """Partition the leader, alone or with one peer, but keep its clients connected."""
         rng = self.world.rng
         leader = self._scenario.leader()
         if leader is None:
             return
-        self._let_wander()
+        self._scatter_clients()
         others = [name for name in self.machines if name != leader.machine]
         if rng.random() < 0.3:
             others.remove(rng.choice(others))
-        self._part(leader.machine, others, both_ways=rng.random() < 0.7, for_ns=0)
+        self._partition(leader.machine, others, both_ways=rng.random() < 0.7, for_ns=0)
 
     def change_proposed(self, leader: Process) -> None:
-        """A leader has just appended a change of members; nobody has heard of it yet."""
+        """Sometimes disturb a leader that has appended a configuration change but not replicated it."""
         rng = self.world.rng
-        if self.swarm.stops and not self._scenario.calm and self.world.chance(0.5):
+        if self.swarm.stops and not self._scenario.healing and self.world.chance(0.5):
             self._stop_outgoing(leader)
-        if self.swarm.cut_changes and not self._scenario.calm and rng.random() < self.swarm.cut_changes:
+        if self.swarm.cut_changes and not self._scenario.healing and rng.random() < self.swarm.cut_changes:
             if rng.random() < 0.3:
                 self._kill_soon(leader, rng.choice((0, 1, 5, 20, 60)) * MS)
                 return
             others = [name for name in self.machines if name != leader.machine]
             if rng.random() < 0.4:
                 others.remove(rng.choice(others))
-            self._part(leader.machine, others, both_ways=True, for_ns=rng.choice((300, 900, 1500)) * MS)
+            self._partition(leader.machine, others, both_ways=True, for_ns=rng.choice((300, 900, 1500)) * MS)
 
     def _stop_outgoing(self, leader: Process) -> None:
-        """The voter that is being swapped out is told to stop just as the configuration without it is proposed."""
+        """Stop the outgoing voter just as its removal is proposed."""
         raft = leader.node.raft
         assert raft is not None
-        for process in self._scenario.living():
+        for process in self._scenario.running():
             member = process.node.member
             if member in raft.committed_configuration.outgoing and not raft.configuration.is_voter(member):
-                self._have_go(process)
+                self._ask_to_stop(process)
 
     def _kill_soon(self, leader: Process, within_ns: int) -> None:
-        """At any step of the change: before it is heard of, committed, followed by the final one, or reported."""
+        """Kill the leader at a random step of the change."""
         machine = self.machines[leader.machine]
 
         def kill() -> None:
-            if leader.alive and not self._scenario.calm and self._may_lose(leader):
+            if leader.alive and not self._scenario.healing and self._may_lose(leader):
                 leader.kill(power=self.world.chance(self.swarm.power))
                 self._killed_ns = self.world.now
                 self.world.after(self.world.between(50 * MS, 2 * S), lambda: self._scenario.start(machine))
 
         self.world.after(self.world.between(0, within_ns), kill)
 
-    def _let_wander(self) -> None:
+    def _scatter_clients(self) -> None:
         if self.swarm.wander:
             for client in self.clients:
                 if self.world.rng.random() < self.swarm.wander:
                     client.wander()
 
-    def _part(self, machine: str, others: list[str], *, both_ways: bool, for_ns: int) -> None:
+    def _partition(self, machine: str, others: list[str], *, both_ways: bool, for_ns: int) -> None:
         world, network, rng = self.world, self.network, self.world.rng
         pairs = [(machine, other) for other in others]
         if both_ways:
@@ -264,10 +264,8 @@ class Faults:
 
         world.after(for_ns or rng.choice((500, 900, 1500, 4000 if self.swarm.long else 700)) * MS, heal)
 
-    def _blind(self) -> None:
-        """No sample of a clock counts any more where the way there and back takes over half of delta; meanwhile the
-        clocks of most others are set.
-        """
+    def _hide_clock_steps(self) -> None:
+        """Slow the leader's links until clock samples are discarded, and step most other clocks."""
         world, network, rng = self.world, self.network, self.world.rng
         leader = self._scenario.leader()
         if leader is None:
@@ -307,35 +305,35 @@ class Faults:
             machine.clock.set_rate(rng.randint(-most, most))
 
     def _swing(self) -> None:
-        """A wall clock is set about half of delta off, and back: the gate closes and opens in hand-overs."""
+        """Step a wall clock by about Δ/2 and back, so that the gate closes and opens during hand-overs."""
         rng = self.world.rng
         machine = self.machines[rng.choice(list(self.machines))]
         size = rng.choice((-1, 1)) * rng.choice((150, 200, 240, 260, 400)) * MS
         machine.clock.step(size)
 
         def back() -> None:
-            if not self._scenario.calm:
+            if not self._scenario.healing:
                 machine.clock.step(-size)
 
         self.world.after(rng.choice((1, 20, 200, 1500)) * MS, back)
 
     def _stop(self) -> None:
-        """Also whom a majority needs, and several at once: the leader lets one go at a time, and not the last ones."""
+        """Stop one or two nodes, even if the majority needs them. The leader must serialize the stops."""
         victim = self._victim()
         if victim is not None and (self.swarm.spared or self._may_lose(victim) or self.world.chance(0.3)):
-            self._have_go(victim)
+            self._ask_to_stop(victim)
             if self.world.chance(0.2):
-                self._have_go(self.world.rng.choice(self._scenario.living()))
+                self._ask_to_stop(self.world.rng.choice(self._scenario.running()))
 
-    def _have_go(self, process: Process) -> None:
+    def _ask_to_stop(self, process: Process) -> None:
         if self.swarm.spared and self.world.now - self._killed_ns < UNNOTICED_NS:
             return
         if self.world.chance(self.swarm.asks):
-            process.ask_to_leave(again=self.world.chance(0.5))
+            process.request_stop(again=self.world.chance(0.5))
         else:
             process.stop()
 
-    def _deafen(self) -> None:
+    def _pause_client_reads(self) -> None:
         rng = self.world.rng
         client = rng.choice(self.clients)
         if client.alive and client.ready:

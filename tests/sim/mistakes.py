@@ -1,4 +1,4 @@
-"""Releases, extensions and cancels that a client has no business to send: each is answered `N` and ends nothing."""
+"""Invalid releases, extensions and cancels. Each must get `N` and change nothing."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ NEVER_GIVEN = 1 << 61
 
 
 def draw_mistake(rng: Random, history: History) -> tuple[str, bytes, int] | None:
-    """What is asked, of which key, under which owner or token: an owner that was refused, the token of another key,
-    one that was never given.
-    """
+    """Return an opcode, key and id: a refused owner, another key's fencing token, or an unused one."""
     if not history.requests:
         return None
     known = rng.choice(history.requests[-RECENT:])
@@ -32,7 +30,7 @@ def draw_mistake(rng: Random, history: History) -> tuple[str, bytes, int] | None
 
 
 def encode_mistake(request: Request) -> tuple[str, bytes]:
-    """The kind of its answer, and its frame."""
+    """Return the response kind and the request frame."""
     if request.op == "C":
         return "cancel", frames.encode_cancel(request.ident, request.key)
     if request.op == "X":

@@ -1,8 +1,7 @@
-"""TCP as the node knows it: ordered bytes between machines, late, stalled, cut one way or both, refused, half open.
+"""A model of TCP: ordered bytes with delays, partitions, refusals and half-open connections.
 
-A connection has two ends, each on a machine with a host that is told what arrives. What is sent stands in the
-sender's queue until it is delivered; a cut path holds it back, and a connection whose bytes are not acknowledged for
-the user timeout is dead at the sender's end. The other end hears of that only if the path lets it.
+Sent bytes wait in the sender's queue until delivery, and a partition holds them there. Bytes that stay
+unacknowledged for the user timeout close the sender's end. The other end learns of that only if the path is open.
 """
 
 from __future__ import annotations
@@ -18,32 +17,32 @@ PEER_TIMEOUT_NS = 3 * S
 CLIENT_TIMEOUT_NS = 9 * S
 RETRANSMIT_NS = 200 * MS
 PIECE_NS = 100 * MS
-"""What takes long to pass comes in pieces of about this length."""
+"""A slow transfer arrives in pieces at about this interval."""
 KERNEL_BYTES = 256 * 1024
-"""What two kernels hold of a stream that nobody reads, where a run has no other measure."""
+"""The default total of both kernels' buffers for one stream."""
 
 
 class Host(Protocol):
-    """A process, as its kernel sees it."""
+    """The network callbacks of a process."""
 
     def accepted(self, end: End, purpose: str) -> None:
-        """Somebody has connected."""
+        """An inbound connection is established."""
         ...
 
     def connected(self, end: End) -> None:
-        """The connection that was dialled stands."""
+        """An outbound connection is established."""
         ...
 
     def refused(self, end: End, *, by_host: bool) -> None:
-        """It does not: nobody listens there (`by_host`), or no answer came."""
+        """A dial failed: the host refused it (`by_host`), or it timed out."""
         ...
 
     def arrived(self, end: End, data: bytes) -> None:
-        """Bytes from the other side."""
+        """Bytes have arrived."""
         ...
 
     def lost(self, end: End, *, by_timeout: bool) -> None:
-        """The connection is over."""
+        """The connection has closed."""
         ...
 
 
@@ -74,19 +73,19 @@ class End:
         self.timeout_ns = timeout_ns
         self.other: End | None = None
         self.queue: deque[tuple[int, bytes | None]] = deque()
-        """When each piece can be there; None is the end of the stream."""
+        """The earliest delivery time and data of each piece. None is EOF."""
         self.queued_bytes = 0
         self.due_ns = 0
         self.scheduled = False
         self.ended = False
-        """This end is closed: nothing is delivered to its host any more."""
+        """This end is closed, and its host gets no more callbacks."""
         self.unacked_since: int | None = None
         self.reads = True
-        """The host takes what arrives; else it waits in the kernels, and then with the sender."""
+        """If False, incoming data stays in the sender's queue."""
         self.when_empty: Callable[[], None] | None = None
-        """Called once when everything that was sent from here has been taken."""
+        """Called once when the queue has drained."""
         self.io: object = None
-        """The host's own slot."""
+        """Reserved for the host."""
 
 
 class Network:
@@ -95,11 +94,11 @@ class Network:
     def __init__(self, world: World) -> None:
         self.world = world
         self.latency: dict[tuple[str, str], tuple[int, int]] = {}
-        """(from, to): least and greatest delay of a path that differs from `usual`."""
+        """The delay range of each path that differs from `usual`."""
         self.usual: tuple[int, int] = (100_000, 1 * MS)
         self.cuts: dict[tuple[str, str], None] = {}
         self.severed: dict[tuple[str, str], None] = {}
-        """What is cut for good."""
+        """Permanent partitions."""
         self.down: dict[str, None] = {}
         self.frame_drop = 0.0
         self.frame_double = 0.0
@@ -118,25 +117,25 @@ class Network:
         return not (path in self.cuts or path in self.severed or source in self.down or target in self.down)
 
     def delay(self, source: str, target: str) -> int:
-        """How long the next piece takes."""
+        """Draw the delay of one piece."""
         low, high = self.latency.get((source, target), self.usual)
         return self.world.between(low, high)
 
     def cut(self, source: str, target: str) -> None:
-        """Nothing passes from `source` to `target` any more."""
+        """Block the path from `source` to `target`."""
         self.cuts[source, target] = None
 
     def sever(self, source: str, target: str) -> None:
-        """As `cut`, and nothing heals it."""
+        """Block a path permanently."""
         self.severed[source, target] = None
 
     def heal(self, source: str, target: str) -> None:
-        """It does again; what was held back is retransmitted."""
+        """Reopen a path and retransmit."""
         self.cuts.pop((source, target), None)
         self._retransmit()
 
     def heal_all(self) -> None:
-        """Every path is as good as new, but for those that are severed; machines that are off stay off."""
+        """Restore all paths except severed ones. Machines that are off stay off."""
         self.cuts.clear()
         self.latency.clear()
         self.frame_drop = self.frame_double = self.frame_reorder = 0.0
@@ -144,13 +143,13 @@ class Network:
         self._retransmit()
 
     def power_off(self, machine: str) -> None:
-        """The machine is gone without a word."""
+        """Drop a machine's connections without telling their peers."""
         self.down[machine] = None
         for end in [end for end in self._ends if end.machine == machine]:
             self._forget(end)
 
     def power_on(self, machine: str) -> None:
-        """It answers again, with resets to whoever believes in an old connection."""
+        """Bring a machine back. It resets its old connections."""
         self.down.pop(machine, None)
         self._retransmit()
 
@@ -167,23 +166,22 @@ class Network:
     # --- connecting
 
     def listen(self, address: str, machine: str, host: Host) -> None:
-        """From now on connections to `address` are accepted."""
         self._listeners[address] = machine, host
 
-    def deafen(self, host: Host) -> None:
-        """Nobody listens at the host's addresses any more."""
+    def close_listeners(self, host: Host) -> None:
+        """Close a host's listeners."""
         for address in [address for address, (_, owner) in self._listeners.items() if owner is host]:
             del self._listeners[address]
 
     def dial(self, host: Host, machine: str, address: str, target: str, purpose: str) -> End:
-        """Begins to connect from `machine` to `address` on machine `target`; `connected` or `refused` follows."""
+        """Start connecting to `address` on machine `target`. `connected` or `refused` follows."""
         timeout = CLIENT_TIMEOUT_NS if purpose == "client" else PEER_TIMEOUT_NS
         end = End(host, machine, address, timeout)
         until = self.world.now + DIAL_TIMEOUT_NS
-        self.world.after(self.delay(machine, target), lambda: self._knock(end, target, purpose, until))
+        self.world.after(self.delay(machine, target), lambda: self._try_connect(end, target, purpose, until))
         return end
 
-    def _knock(self, end: End, target: str, purpose: str, until: int) -> None:
+    def _try_connect(self, end: End, target: str, purpose: str, until: int) -> None:
         world = self.world
         if end.ended:
             return
@@ -192,7 +190,7 @@ class Network:
             end.host.refused(end, by_host=False)
             return
         if not (self.open(end.machine, target) and self.open(target, end.machine)):
-            world.after(world.between(100 * MS, S), lambda: self._knock(end, target, purpose, until))
+            world.after(world.between(100 * MS, S), lambda: self._try_connect(end, target, purpose, until))
             return
         listener = self._listeners.get(end.address)
         back = self.delay(target, end.machine)
@@ -219,7 +217,7 @@ class Network:
     # --- bytes
 
     def send(self, end: End, data: bytes | None) -> None:
-        """Queues bytes, or the end of the stream, behind what was sent before."""
+        """Queue bytes, or EOF for None."""
         if end.ended or end.other is None:
             return
         world = self.world
@@ -234,7 +232,7 @@ class Network:
             self._unacknowledged(end)
 
     def send_slowly(self, end: End, data: bytes, takes_ns: int) -> None:
-        """As `send`, but it takes so long until all of it has passed: it comes piece by piece."""
+        """Send data in pieces over `takes_ns`."""
         pieces = min(len(data), takes_ns // PIECE_NS + 1)
         size = -(-len(data) // pieces)
         for at in range(0, len(data), size):
@@ -242,7 +240,7 @@ class Network:
             self.send(end, data[at : at + size])
 
     def send_frame(self, end: End, frame: bytes) -> None:
-        """As `send`, on a network that treats whole frames badly."""
+        """Send a frame that may be lost, duplicated or reordered."""
         world = self.world
         if world.chance(self.frame_drop):
             return
@@ -260,11 +258,11 @@ class Network:
         return max(0, end.queued_bytes - self.kernel_bytes)
 
     def stop_reading(self, end: End) -> None:
-        """The host takes no more for now: neither bytes nor the end of the stream."""
+        """Stop delivering data and EOF to this end."""
         end.reads = False
 
-    def read_on(self, end: End) -> None:
-        """It does again; what has arrived meanwhile comes at once."""
+    def resume_reading(self, end: End) -> None:
+        """Resume delivery."""
         end.reads = True
         sender = end.other
         if sender is not None and sender.queue and not sender.scheduled:
@@ -324,7 +322,7 @@ class Network:
     def _reset(self, end: End) -> None:
         self._close(end, by_timeout=False)
 
-    # --- the end
+    # --- closing
 
     def _close(self, end: End, *, by_timeout: bool) -> None:
         if not end.ended:
@@ -338,7 +336,7 @@ class Network:
         self._ends.pop(end, None)
 
     def hang_up(self, end: End) -> None:
-        """Closes an end behind what was sent; its host hears no more of it."""
+        """Close an end after its queued data. Its host gets no callback."""
         if end.ended:
             return
         if end.other is None:
@@ -348,7 +346,7 @@ class Network:
         end.ended = True
 
     def drop_host(self, host: Host) -> None:
-        """The process is gone; its kernel closes what it had open."""
-        self.deafen(host)
+        """Close an exited process's listeners and connections."""
+        self.close_listeners(host)
         for end in [end for end in self._ends if end.host is host]:
             self.hang_up(end)

@@ -1,4 +1,4 @@
-"""The node as it is, with everything shown that Raft tells it to do, as messages and not as bytes."""
+"""A real node with hooks that show Raft's output to an observer."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ if TYPE_CHECKING:
 
 
 class Observer(Protocol):
-    """Who watches all processes of a run."""
+    """Receives the hooks of all processes in a run."""
 
-    def carrying_out(self, process: Process, output: Output) -> None:
-        """Raft's output of this turn, or of one pass of it; nothing of it has happened yet."""
+    def before_output(self, process: Process, output: Output) -> None:
+        """Called before the node executes one Raft output."""
         ...
 
     def applied(self, process: Process, entry: Entry) -> None:
-        """One entry of it has been applied."""
+        """Called after each applied entry."""
         ...
 
-    def carried_out(self, process: Process) -> None:
-        """All of it has happened."""
+    def after_output(self, process: Process) -> None:
+        """Called after the node has executed the output."""
         ...
 
-    def after_turn(self, process: Process) -> None:
-        """A turn is over."""
+    def after_iteration(self, process: Process) -> None:
+        """Called after each iteration."""
         ...
 
 
 class ObservedNode(InspectedNode):
-    """See the module. It changes nothing."""
+    """The hooks do not change the node's behaviour."""
 
     def __init__(self, settings: NodeSettings, shell: SimShell, process: Process, observer: Observer) -> None:
         super().__init__(settings, shell)
@@ -43,9 +43,9 @@ class ObservedNode(InspectedNode):
         execute, work, apply = iteration.execute, iteration._work, iteration._applier.apply
 
         def observed_execute(member, output, now_ns):
-            observer.carrying_out(process, output)
+            observer.before_output(process, output)
             again = execute(member, output, now_ns)
-            observer.carried_out(process)
+            observer.after_output(process)
             return again
 
         def observed_work(now_ns):
@@ -62,9 +62,9 @@ class ObservedNode(InspectedNode):
         iteration.execute, iteration._work = observed_execute, observed_work
         iteration._applier.apply = observed_apply
         self.worked = False
-        """Something was to be decided, sent or answered in this turn. Whoever watches takes it back."""
+        """This iteration had work. The observer resets the flag."""
         self.woken_by_time = False
-        """The present turn began with a tick: nothing had arrived. Whoever watches takes it back."""
+        """A timer started this iteration. The observer resets the flag."""
 
     def tick(self) -> None:
         if not self.iteration._begun:

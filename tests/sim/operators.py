@@ -18,14 +18,12 @@ if TYPE_CHECKING:
 
 REVOKE_TRIES = 4
 MOVES_MAX = 3
-"""How many places move in one run: each needs a machine of its own."""
+"""The limit on nodes that move to a new machine in one run."""
 ASK_AGAIN_NS = 5 * S
 DISTURBED_MAX = 2
 
 
 class Operator:
-    """The people behind one cluster."""
-
     def __init__(self, scenario: Scenario) -> None:
         self._scenario = scenario
         self.world = scenario.world
@@ -33,27 +31,27 @@ class Operator:
         self._commands = 0
         self._revoking: dict[int, None] = {}
         self.moved: list[Machine] = []
-        """Machines that an operator has prepared to take a place over."""
+        """Machines prepared as replacements."""
         self.undone: dict[str, None] = {}
-        """Their commands that may have been taken back."""
+        """Replacement commands that may have been undone."""
         self._forming = False
         self.formed = False
-        """A new domain was asked for."""
+        """Whether the operator has run `form`."""
         self._domains_before = 0
         self.disturbed: list[str] = []
-        """Machines whose process was killed while a domain was being formed at an operator's word."""
+        """Machines whose process was killed during that bootstrap."""
         self._settled: dict[str, NodeSpec] = {}
-        """By name: where a place that has moved is now, as the files of all others say from then on."""
+        """The new addresses of each moved node, as later configurations list them."""
 
     def begin(self, faults: Faults) -> None:
-        """From now on, until the calm."""
+        """Issue random commands until the healing phase."""
         swarm = self._scenario.swarm
         faults.every(swarm.revokes, self._revoke)
         faults.every(swarm.transfers, self._transfer)
-        faults.every(swarm.overtakes, self._overtake)
+        faults.every(swarm.overtakes, self._bounce_leadership)
         faults.every(swarm.replaces, self._replace)
         if swarm.replaces:
-            self.world.after(S, self._look_after_moves)
+            self.world.after(S, self._finish_moves)
 
     def _next_command(self) -> str:
         self._commands += 1
@@ -62,7 +60,7 @@ class Operator:
     # --- locks
 
     def _revoke(self) -> None:
-        """Ends one of the ownerships, sometimes one that is over already."""
+        """Revoke a random grant, sometimes with an outdated fencing token."""
         leader = self._scenario.leader()
         if leader is None or leader.node.state is None:
             return
@@ -83,28 +81,26 @@ class Operator:
             wait = self._rng.choice((1, 500, 3000)) * MS
             self.world.after(wait, lambda: self._try_to_revoke(key, token, command, tries + 1))
 
-        def told(outcome: dict[str, Any] | None) -> None:
-            self.world.say("operator", "told", f"{command}: {outcome}")
+        def finished(outcome: dict[str, Any] | None) -> None:
+            self.world.say("operator", "result", f"{command}: {outcome}")
             state = leader.node.state
             if outcome is None:
                 again()
             elif state is not None:
                 held = state.table.held.get(key)
                 if held is not None and held.token == token:
-                    raise Violation(
-                        "what was revoked is over", f"{leader.name}: {token} of {key!r}: {outcome}"
-                    )
+                    raise Violation("revoked grant is gone", f"{leader.name}: {token} of {key!r}: {outcome}")
                 if self._rng.random() < 0.2:
                     again()
 
         def act() -> None:
             try:
                 leader.node.operations.revoke(
-                    key, token, command_id=command, who="somebody", why="a reason", done=told
+                    key, token, command_id=command, who="somebody", why="a reason", done=finished
                 )
             except CannotError as error:
                 if error.code == "id_used":
-                    raise Violation("what was revoked is over", f"{leader.name}: {token}: {error}") from error
+                    raise Violation("revoked grant is gone", f"{leader.name}: {token}: {error}") from error
                 again()
 
         self.world.say("operator", "revoke", f"{token} of {key!r} at {leader.name}: {command}")
@@ -112,60 +108,60 @@ class Operator:
 
     # --- members
 
-    def _ask(self, process: Process, what: str, act: Any) -> None:
-        def turn() -> None:
+    def _command(self, process: Process, what: str, act: Any) -> None:
+        def run() -> None:
             try:
                 act(process.node.operations)
                 self.world.say("operator", what, f"at {process.name}")
             except CannotError as error:
                 self.world.say("operator", what, f"at {process.name}: {error.code} {error}")
 
-        process.call(turn)
+        process.call(run)
 
     def _transfer(self) -> None:
         leader = self._scenario.leader()
         if leader is not None:
-            place = self._rng.choice([None, *(place.name for place in self._scenario.places)])
-            self._ask(leader, "transfer", lambda operations: operations.transfer(place))
+            spec = self._rng.choice([None, *(spec.name for spec in self._scenario.places)])
+            self._command(leader, "transfer", lambda operations: operations.transfer(spec))
 
-    def _overtake(self) -> None:
-        """The lead goes to another voter and comes back; what a third one answered to the former lead arrives then."""
+    def _bounce_leadership(self) -> None:
+        """Transfer leadership away and back while a third node's response to the old term is delayed."""
         scenario, rng = self._scenario, self._rng
         leader = scenario.leader()
         if leader is None or leader.node.raft is None:
             return
         voters = leader.node.raft.configuration.voters
-        others = [p for p in scenario.living() if p is not leader and p.node.member in voters]
+        others = [p for p in scenario.running() if p is not leader and p.node.member in voters]
         if len(others) < 2:
             return
         rng.shuffle(others)
         path = others[0].machine, leader.machine
-        target, home = scenario.machines[others[1].machine].place, scenario.machines[leader.machine].place
+        target, home = scenario.machines[others[1].machine].spec, scenario.machines[leader.machine].spec
         scenario.network.latency[path] = (200 * MS, 700 * MS)
-        self._ask(leader, "transfer", lambda operations: operations.transfer(target.name))
+        self._command(leader, "transfer", lambda operations: operations.transfer(target.name))
 
         def back() -> None:
             scenario.network.latency.pop(path, None)
             interim = scenario.leader()
             if interim is not None and interim is not leader:
-                self._ask(interim, "transfer", lambda operations: operations.transfer(home.name))
+                self._command(interim, "transfer", lambda operations: operations.transfer(home.name))
 
         self.world.after(rng.choice((20, 60, 150)) * MS, back)
 
     def _replace(self) -> None:
-        """A place moves to another machine, though its voter may live; sometimes that is taken back."""
+        """Move a node to a new machine, even if its voter is alive. Sometimes undo the move."""
         scenario, rng = self._scenario, self._rng
         if len(self.moved) >= MOVES_MAX:
             return
-        name = rng.choice([place.name for place in scenario.places])
-        if any(machine.place.name == name for machine in self.moved):
+        name = rng.choice([spec.name for spec in scenario.places])
+        if any(machine.spec.name == name for machine in self.moved):
             return
         host = f"{name}-new"
-        place = NodeSpec(name, f"{host}:5225", f"{host}:6225", f"{host}:7225")
+        spec = NodeSpec(name, f"{host}:5225", f"{host}:6225", f"{host}:7225")
         command = self._next_command()
         leader = scenario.leader()
         if leader is not None:
-            self._ask(
+            self._command(
                 leader,
                 "replace",
                 lambda operations: operations.replace(
@@ -173,10 +169,10 @@ class Operator:
                     command_id=command,
                     who="somebody",
                     why="a reason",
-                    addresses=(place.client, place.peer),
+                    addresses=(spec.client, spec.peer),
                 ),
             )
-        machine = scenario.new_machine(host, place)
+        machine = scenario.new_machine(host, spec)
         order = OperatorCommand(command_id=command, who="somebody", why="a reason")
         machine.disk.files[REPLACE] = msgspec.json.encode(order)
         machine.command = command
@@ -186,74 +182,70 @@ class Operator:
             self.undone[command] = None
             self.world.after(self.world.between(0, 6 * S), lambda: self._undo(name, command))
 
-    def at(self, place: NodeSpec) -> NodeSpec:
-        """Where a place is by now."""
-        return self._settled.get(place.name, place)
+    def at(self, spec: NodeSpec) -> NodeSpec:
+        """Return a node's current addresses."""
+        return self._settled.get(spec.name, spec)
 
-    def _look_after_moves(self) -> None:
-        """Once a place has moved its old machine is switched off, and the files of the others name the new one."""
-        self.world.after(S, self._look_after_moves)
+    def _finish_moves(self) -> None:
+        """After a move, retire the old machine and update the other configurations."""
+        self.world.after(S, self._finish_moves)
         scenario = self._scenario
         for machine in self.moved:
             process = machine.process
             raft = process.node.raft if process is not None and process.alive else None
-            if (
-                raft is None
-                or machine.place.name in self._settled
-                or not raft.configuration.is_voter(raft.me)
-            ):
+            if raft is None or machine.spec.name in self._settled or not raft.configuration.is_voter(raft.me):
                 continue
             if raft.configuration.joint or raft.configuration_index > raft.applied_index:
                 continue
-            self._settled[machine.place.name] = machine.place
+            self._settled[machine.spec.name] = machine.spec
             for other in scenario.machines.values():
-                if other is not machine and other.place.name == machine.place.name:
+                if other is not machine and other.spec.name == machine.spec.name:
                     other.retired = True
                     waits = other.process is not None and other.process.node.raft is None
                     if other.process is not None and other.process.alive and waits:
                         other.process.kill(
                             power=False
-                        )  # one that is a member ends by itself when it hears of it
-            if scenario.calm:
-                scenario.start_anew_where_nobody_is()
+                        )  # A member exits by itself when it learns of its removal.
+            if scenario.healing:
+                scenario.restart_with_new_addresses()
 
-    def _undo(self, place: str, command: str) -> None:
+    def _undo(self, spec: str, command: str) -> None:
         leader = self._scenario.leader()
-        if leader is not None and not self._scenario.calm:
-            self._ask(
+        if leader is not None and not self._scenario.healing:
+            self._command(
                 leader,
                 "undo",
-                lambda operations: operations.undo(place, command_id=command, who="somebody", why="a reason"),
+                lambda operations: operations.undo(spec, command_id=command, who="somebody", why="a reason"),
             )
 
-    # --- a domain that was lost
+    # --- quorum loss
 
     def end_domain(self) -> None:
-        """So many machines lose power at once that the domain is over."""
+        """Cut the power of enough machines to lose the majority."""
         scenario = self._scenario
-        living = scenario.living()
-        self._rng.shuffle(living)
-        more = self._rng.randrange(len(living)) if living else 0
-        for process in living:
-            if not scenario.majority_lives():
+        running = scenario.running()
+        self._rng.shuffle(running)
+        more = self._rng.randrange(len(running)) if running else 0
+        for process in running:
+            if not scenario.majority_alive():
                 more -= 1
                 if more < 0:
                     break
             process.kill(power=True)
 
     def _disturb(self, name: str) -> None:
-        """A first state is about to be recorded somewhere: whoever dies now leaves it half formed."""
+        """Sometimes kill a process while a domain is being recorded, leaving it half formed."""
         scenario = self._scenario
         if (
             name != RECORD
             or not self._forming
-            # A member that is taken in writes the same file: its death, or another's, is no part of the forming.
+            # A rejoining process writes the same file, but that is not a bootstrap.
             or len(scenario.invariants.domains) > self._domains_before
             or len(self.disturbed) >= DISTURBED_MAX
             or self._rng.random() < 0.8
         ):
             return
-        victim = self._rng.choice(scenario.living())
+        victim = self._rng.choice(scenario.running())
         machine = scenario.machines[victim.machine]
         self.disturbed.append(machine.name)
 
@@ -264,7 +256,7 @@ class Operator:
         self.world.after(self._rng.choice((0, 1, 20)) * MS, kill)
 
     def started(self, process: Process) -> None:
-        """A process has just begun."""
+        """Hook into a new process."""
         process.shell.on_store = self._disturb
 
     def skip_long_quarantine(self) -> None:
@@ -275,19 +267,19 @@ class Operator:
             leader.call(lambda: leader.node.form(first=True, first_token=0))
 
     def form(self, *, first: bool) -> None:
-        """Asks the lowest place for a new domain until there is one. To be called once the old one is over."""
+        """Repeat `form` until a new domain exists. The old domain must be lost already."""
         scenario = self._scenario
         before = self._domains_before = len(scenario.invariants.domains)
         self._forming = self.formed = True
         scenario.history.apart |= first
-        lowest = scenario.machines[scenario.places[0].name]
+        proposer = scenario.machines[scenario.places[0].name]
         floor = self._rng.choice((0, 0, 1 << 59))
 
         def ask() -> None:
-            if len(scenario.invariants.domains) > before and scenario.majority_lives():
+            if len(scenario.invariants.domains) > before and scenario.majority_alive():
                 self._forming = False
                 return
-            process = lowest.process
+            process = proposer.process
             if process is not None and process.alive and not process.stopping:
 
                 def act() -> None:

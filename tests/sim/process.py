@@ -1,4 +1,4 @@
-"""One life of a node's process: what its kernel keeps for it, when its loop runs, and how it ends."""
+"""A simulated node process: its socket buffers, event loop and exit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 from tests.sim.network import End, Network
 from tests.sim.observed import ObservedNode, Observer
 from tests.sim.shell import Disk, SimLink, SimShell
-from tests.sim.told import show_frames
+from tests.sim.trace import show_frames
 from tests.sim.world import MS, Clock, S, World
 from ticketing.node.peers.framing import FrameDecoder
 from ticketing.node.session import ClientSession
@@ -17,50 +17,50 @@ from ticketing.raft.election import Role
 from ticketing.raft.types import RaftSettings
 
 DRAIN_NS = 1 * S
-DOUBT_NS = RaftSettings().election_timeout_min_ns
+DEPOSABLE_NS = RaftSettings().election_timeout_min_ns
 HANDSHAKE_NS = 5 * S
-"""From accept to authentication (spec 3)."""
+"""The time allowed from accept to authentication."""
 
 
 class Item(NamedTuple):
-    """Something for the node; items of one connection keep their order."""
+    """One input for the node. Inputs from one connection stay in order."""
 
     end: End | None
     data: bytes
     call: Callable[[], None] | None
 
 
-class Temper:
-    """How a loop takes its inputs; drawn once a run."""
+class LoopProfile:
+    """How event loops batch and delay their inputs. Drawn once per run."""
 
     __slots__ = ("alone", "cut_up", "late_flush", "leaves_rest", "loop_ns", "shuffle", "timer_ns")
 
     def __init__(self, world: World) -> None:
         chance = world.rng.choice
         self.loop_ns = (0, chance((0, 50_000, 500_000, 5 * MS)))
-        """From the arrival of something to the turn that reads it."""
+        """The delay range between an input's arrival and its iteration."""
         self.timer_ns = chance((MS, MS, 10 * MS, 20 * MS))
-        """How much later than asked for its timers come at most."""
+        """The largest timer delay."""
         self.alone = chance((0.0, 0.1, 0.5))
-        """How often a turn takes one item only."""
+        """The probability that an iteration takes only one input."""
         self.shuffle = chance((0.0, 0.5, 1.0))
-        """How often the connections are read in another order than that of arrival."""
+        """The probability that connections are read out of arrival order."""
         self.late_flush = chance((0.0, 0.1, 0.5))
-        """How often time passes, and perhaps more arrives, before a turn ends."""
+        """The probability that time passes before the flush."""
         self.cut_up = chance((0.0, 0.0, 0.05))
-        """How often a chunk of bytes comes in two pieces."""
+        """The probability that a chunk is split in two."""
         self.leaves_rest = chance((0.0, 1.0))
-        """How often a client's connection is over before what was read of it has reached the node."""
+        """The probability that a connection closes before its last bytes reach the node."""
 
     def calm_down(self) -> None:
-        """Loops with some load: more is done in each turn, and there are fewer of them."""
+        """Switch to fewer and larger iterations, which run faster."""
         self.alone = self.late_flush = self.cut_up = 0.0
         self.loop_ns = (1 * MS, 6 * MS)
         self.timer_ns = 20 * MS
 
 
 class Process:
-    """A process and its node. `ended` is called when it is over."""
+    """A process and its node. `ended` is called when the node exits."""
 
     def __init__(
         self,
@@ -70,8 +70,8 @@ class Process:
         disk: Disk,
         machine: str,
         settings: NodeSettings,
-        places: dict[str, str],
-        temper: Temper,
+        machine_of: dict[str, str],
+        profile: LoopProfile,
         name: str,
         observer: Observer,
         ended: Callable[[Process, int, str], None],
@@ -84,85 +84,86 @@ class Process:
         self.born_ns = world.now
         self.alive = True
         self.paused = False
-        self._still_since_ns = 0
+        self._stalled_since_ns = 0
         self.wakes_ns = 0
-        """When its latest pause is over."""
+        """When the latest pause ends."""
         self.frozen = False
-        """It is paused for good."""
+        """Paused until the end of the run."""
         self.signalled = False
-        """It was told to stop, with leave or without."""
+        """It has received SIGTERM."""
         self.asked = False
-        """An operator has asked it to go if it gets leave, and has not been told that it stays."""
+        """An operator's stop request is pending or approved."""
         self.again = False
-        """That operator wants it started again."""
-        self.turn_began_ns = 0
-        """The elapsed clock when the present turn began."""
-        self.doubtful_term = 0
-        """It led this term when the present turn began, after a gap in which another one may have been elected."""
+        """That request asks for a restart."""
+        self.iteration_began_ns = 0
+        """The start of the current iteration, on the elapsed clock."""
+        self.unconfirmed_term = 0
+        """The term that it led at the start of this iteration, if it stalled long enough to be deposed."""
         self.decided_from_ns = 0
-        """What is proposed in this turn was decided in one that began then, or later: most often in this one."""
+        """The start of the earliest iteration that may have decided the commands proposed now."""
         self.gate_closed_since_decided = False
-        """Within these turns the leader's gate was closed, or requests were held back from its desk."""
-        self._temper = temper
-        self._observe = observer.after_turn
-        self.on_turn: Callable[[Process], None] = lambda _process: None
-        """Called after every turn, behind the observer."""
+        """Since then the clock gate has been closed, or requests have been deferred."""
+        self._profile = profile
+        self._observe = observer.after_iteration
+        self.on_iteration: Callable[[Process], None] = lambda _process: None
+        """Called after each iteration, after the observer."""
         self._ended = ended
         self._inbox: list[Item] = []
         self._waking = False
         self._flush_asked = False
         self._timer_ns: int | None = None
-        """When the timer fires, and below, by the elapsed clock, for what it was set."""
+        """When the timer fires in true time. `_deadline_ns` is the node's deadline on its own clock."""
         self._deadline_ns = 0
         self._sessions: dict[End, ClientSession] = {}
         self._finishing: dict[End, None] = {}
-        self.shell = SimShell(world, network, clock, disk, self, places)
+        self.shell = SimShell(world, network, clock, disk, self, machine_of)
         self.node = ObservedNode(settings, self.shell, self, observer)
-        place = self.node.local.spec
-        network.listen(place.client, self.machine, self)
-        if place.peer:
-            network.listen(place.peer, self.machine, self)
+        spec = self.node.local.spec
+        network.listen(spec.client, self.machine, self)
+        if spec.peer:
+            network.listen(spec.peer, self.machine, self)
         self.call(self.node.start)
 
-    # --- what the node's shell asks
+    # --- calls from the shell
 
-    def ask_flush(self) -> None:
-        """A turn has begun."""
+    def request_flush(self) -> None:
+        """Note the start of an iteration."""
         self._flush_asked = True
-        self.turn_began_ns = self.clock.elapsed_ns()
-        self.doubtful_term = 0
+        self.iteration_began_ns = self.clock.elapsed_ns()
+        self.unconfirmed_term = 0
         node = self.node
         lead = node.lead
         held = bool(node.clients._held)
-        self._look_for_doubt()
+        self._note_stall()
         carried_over = lead is not None and (lead.lock_manager.proposals.has_pending or bool(lead._entries))
         if not carried_over:
-            self.decided_from_ns = self.turn_began_ns
-        # The desk still shows the gate of the turn before.
+            self.decided_from_ns = self.iteration_began_ns
+        # The lock manager still has the previous iteration's gate.
         closed = lead is not None and not lead.lock_manager.gate_open
         self.gate_closed_since_decided = held or (carried_over and (closed or self.gate_closed_since_decided))
 
-    def _look_for_doubt(self) -> None:
-        """A leader that stood still for so long may have been followed by another one."""
+    def _note_stall(self) -> None:
         node = self.node
-        if self.clock.elapsed_ns() - node.iteration.seen_ns > DOUBT_NS:
+        if self.clock.elapsed_ns() - node.iteration.seen_ns > DEPOSABLE_NS:
             raft = node.raft
             if raft is not None and raft.role is Role.LEADER:
-                self.doubtful_term = raft.term
+                self.unconfirmed_term = raft.term
 
     def peer_at(self, end: End) -> Process | None:
-        """The process whose end of a connection this is."""
+        """Return the process that owns a connection end."""
         return end.host if isinstance(end.host, Process) else None
 
-    def tell(self, way: str, end: End, frames: bytes) -> None:
-        """Has the log say what is sent on a peer link, or is read from it."""
+    def trace(self, way: str, end: End, frames: bytes) -> None:
+        """Log the frames sent or received on a peer link."""
         peer = self.peer_at(end.other) if end.other is not None else None
-        shown = end.io.shown if way == "from" and isinstance(end.io, SimLink) else FrameDecoder()
-        for line in show_frames(shown.feed(frames)):
+        trace_decoder = (
+            end.io.trace_decoder if way == "from" and isinstance(end.io, SimLink) else FrameDecoder()
+        )
+        for line in show_frames(trace_decoder.feed(frames)):
             self.world.say(self.name, f"{way} {peer.name if peer else end.address}", line)
 
     def finishing(self, end: End) -> None:
-        """The last bytes of a session are out: what it still sends is discarded, for a while."""
+        """Discard a closing session's input for a while."""
         self._finishing[end] = None
         self.world.after(DRAIN_NS, lambda: self._drained(end))
 
@@ -172,16 +173,14 @@ class Process:
             self.call(lambda: self._session_over(end, by_timeout=False), end)
 
     def slow(self, session: ClientSession, end: End) -> None:
-        """A client does not read."""
         self.call(lambda: None if end.ended else self.node.session_slow(session), end)
 
     def exit(self, status: int, reason: str) -> None:
-        """The node ends the process."""
-        self._over()
+        self._terminate()
         self.world.say(self.name, "exit", f"{status} {reason}")
         self._ended(self, status, reason)
 
-    # --- what its kernel gets (Host)
+    # --- calls from the network
 
     def accepted(self, end: End, purpose: str) -> None:
         if purpose == "client":
@@ -223,7 +222,7 @@ class Process:
             return
         session = self._sessions.get(end)
         rest = b""
-        if session is not None and session.handshake is None and self.world.chance(self._temper.leaves_rest):
+        if session is not None and session.handshake is None and self.world.chance(self._profile.leaves_rest):
             rest = b"".join(item.data for item in self._inbox if item.end is end)
             self._inbox = [item for item in self._inbox if item.end is not end or item.call is not None]
         self.call(lambda: self._session_over(end, by_timeout=by_timeout, rest=rest), end)
@@ -245,31 +244,31 @@ class Process:
     # --- the loop
 
     def call(self, what: Callable[[], None], end: End | None = None) -> None:
-        """Has the node called in one of its turns, behind what arrived on the connection before."""
+        """Queue a call into the node, after earlier inputs of the same connection."""
         self._put(Item(end, b"", what))
 
     def _put(self, item: Item) -> None:
         self._inbox.append(item)
         if not self._waking and not self.paused and self.alive:
             self._waking = True
-            self.world.after(self.world.between(*self._temper.loop_ns), self._wake)
+            self.world.after(self.world.between(*self._profile.loop_ns), self._wake)
 
     def _wake(self) -> None:
         self._waking = False
         if not self.alive or self.paused:
             return
-        alone = len(self._inbox) > 1 and self.world.chance(self._temper.alone)
+        alone = len(self._inbox) > 1 and self.world.chance(self._profile.alone)
         self._read(1 if alone else len(self._inbox))
-        self._end_turn()
+        self._end_iteration()
         if self._inbox and not self._waking and self.alive:
             self._waking = True
             self.world.after(0, self._wake)
 
     def _read(self, count: int) -> None:
-        """Hands the first items of the inbox to the node."""
+        """Deliver the first inputs in the inbox."""
         items, self._inbox = self._inbox[:count], self._inbox[count:]
-        temper, world = self._temper, self.world
-        if len(items) > 1 and world.chance(temper.shuffle):
+        profile, world = self._profile, self.world
+        if len(items) > 1 and world.chance(profile.shuffle):
             rank: dict[End | None, float] = {}
             for item in items:
                 if item.end not in rank:
@@ -282,9 +281,9 @@ class Process:
             if item.call is not None:
                 item.call()
             elif end is not None:
-                if world.tells_messages and isinstance(end.io, SimLink):
-                    self.tell("from", end, item.data)
-                if len(item.data) > 1 and world.chance(temper.cut_up):
+                if world.traces_messages and isinstance(end.io, SimLink):
+                    self.trace("from", end, item.data)
+                if len(item.data) > 1 and world.chance(profile.cut_up):
                     at = world.rng.randrange(1, len(item.data))
                     self._data(end, item.data[:at])
                     self._data(end, item.data[at:])
@@ -300,9 +299,9 @@ class Process:
         elif end in self._sessions and end not in self._finishing:
             self.node.session_data(self._sessions[end], data)
 
-    def _end_turn(self) -> None:
+    def _end_iteration(self) -> None:
         if self._flush_asked and self.alive:
-            if self.world.chance(self._temper.late_flush):
+            if self.world.chance(self._profile.late_flush):
                 self.world.after(self.world.between(1_000, MS), self._flush)
             else:
                 self._flush()
@@ -312,10 +311,10 @@ class Process:
     def _flush(self) -> None:
         if self.alive and self._flush_asked and not self.paused:
             self._flush_asked = False
-            self._look_for_doubt()
+            self._note_stall()
             self.node.flush()
             self._observe(self)
-            self.on_turn(self)
+            self.on_iteration(self)
             self._arm()
 
     def _arm(self) -> None:
@@ -324,8 +323,8 @@ class Process:
         deadline_ns = self.node.next_deadline_ns()
         if self._timer_ns is None or deadline_ns < self._deadline_ns:
             self._deadline_ns = deadline_ns
-            # Whole milliseconds, rounded up, as a loop's timers are, or more on a busy machine.
-            late_ns = 1 + int(self.world.rng.random() * self._temper.timer_ns)
+            # Timers fire late: by up to a millisecond, or more on a busy machine.
+            late_ns = 1 + int(self.world.rng.random() * self._profile.timer_ns)
             self._timer_ns = due = max(self.clock.true_ns(deadline_ns), self.world.now) + late_ns
             self.world.at(due, lambda: self._fire(due))
 
@@ -336,38 +335,37 @@ class Process:
         self._read(len(self._inbox))
         if self.alive:
             self.node.tick()
-            self._end_turn()
+            self._end_iteration()
 
     # --- faults
 
     @property
     def stopping(self) -> bool:
-        """Whether it may end by itself at any time."""
+        """Whether the process may exit at any time."""
         return self.signalled or self.asked
 
     @property
-    def stood_still_for_ns(self) -> int:
-        """Since when its loop has not run: 0 where it does."""
-        return self.world.now - self._still_since_ns if self.paused or not self.alive else 0
+    def stalled_for_ns(self) -> int:
+        """How long the event loop has not run, or 0."""
+        return self.world.now - self._stalled_since_ns if self.paused or not self.alive else 0
 
     def pause(self, for_ns: int) -> None:
-        """The process stands still; its kernel does not."""
+        """Pause the process. Its kernel keeps running."""
         if self.alive and not self.paused:
             self.paused = True
-            self._still_since_ns = self.world.now
+            self._stalled_since_ns = self.world.now
             self.wakes_ns = self.world.now + for_ns
             self.world.say(self.name, "pause", f"{for_ns // MS} ms")
             self.world.after(for_ns, self.resume)
 
     def freeze(self) -> None:
-        """It stands still until the end."""
         if not self.paused:
-            self._still_since_ns = self.world.now
+            self._stalled_since_ns = self.world.now
         self.paused = self.frozen = True
         self.world.say(self.name, "freeze")
 
     def resume(self) -> None:
-        """It goes on: what lies in its sockets first, then the time."""
+        """Resume the process. It reads its sockets before it runs its timers."""
         if not self.alive or not self.paused or self.frozen:
             return
         self.paused = False
@@ -386,13 +384,13 @@ class Process:
             self._fire(self.world.now)
 
     def kill(self, *, power: bool) -> None:
-        """SIGKILL, or the machine loses power."""
+        """Send SIGKILL, or cut the machine's power."""
         if self.alive:
             self.world.say(self.name, "power off" if power else "kill")
             if power:
                 self.network.power_off(self.machine)
                 self.shell.disk.boots += 1
-            self._over()
+            self._terminate()
 
     def stop(self, *, force: bool = False) -> None:
         """Send SIGTERM; twice with `force`."""
@@ -401,21 +399,21 @@ class Process:
             self.world.say(self.name, "stop")
             self.call(lambda: self.node.begin_stop(force=force))
 
-    def ask_to_leave(self, *, again: bool) -> None:
-        """`node stop`, or with `again` `node restart`: it stays where it gets no leave."""
+    def request_stop(self, *, again: bool) -> None:
+        """Run `node stop`, or `node restart` with `again`. Without approval the process keeps running."""
 
-        def told(goes: bool, why: str) -> None:
-            self.world.say(self.name, "goes" if goes else "stays", why)
-            self.asked = goes
+        def decided(approved: bool, why: str) -> None:
+            self.world.say(self.name, "stop approved" if approved else "stop refused", why)
+            self.asked = approved
 
         if self.alive and not self.asked:
             self.asked, self.again = True, again
-            self.world.say(self.name, "asked to leave")
-            self.call(lambda: self.node.operations.leave(None, told, again=again))
+            self.world.say(self.name, "stop requested")
+            self.call(lambda: self.node.operations.leave(None, decided, again=again))
 
-    def _over(self) -> None:
+    def _terminate(self) -> None:
         if not self.paused:
-            self._still_since_ns = self.world.now
+            self._stalled_since_ns = self.world.now
         self.alive = False
         self._inbox.clear()
         self.network.drop_host(self)

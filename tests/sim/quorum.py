@@ -1,4 +1,4 @@
-"""The rig's own count of a majority: a mistake in `ticketing.raft.quorum` must not be its judge's as well."""
+"""An independent majority count, so that a bug in `ticketing.raft.quorum` cannot hide from the checks."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ def restart_cluster(scenario) -> None:
 
 
 def _end_domain(scenario) -> None:
-    world, processes = scenario.world, scenario.living()
+    world, processes = scenario.world, scenario.running()
     world.rng.shuffle(processes)
     if len(processes) > 1 and world.chance(0.1):
         processes.pop()  # A survivor reports its bound from memory.
@@ -44,10 +44,10 @@ def _form_domain(scenario) -> None:
         machine.retired = False
         machine.clock.set_wall(0)
         scenario.start(machine)
-    proposer = scenario.living()[0]
+    proposer = scenario.running()[0]
 
     def formed() -> bool:
-        states = [process.node.state for process in scenario.living()]
+        states = [process.node.state for process in scenario.running()]
         if all(state is not None and state.domain.domain_id not in earlier for state in states):
             return True
         if len(scenario.invariants.domains) == len(earlier):
@@ -61,7 +61,7 @@ def _form_domain(scenario) -> None:
 
 def _check_quarantine(scenario) -> None:
     history = scenario.history
-    for process in scenario.living():
+    for process in scenario.running():
         state = process.node.state
         end_ns = process.clock.true_ns(state.quarantine_stamp_ns + state.domain.quarantine_s * S)
         for hold in history.holds:

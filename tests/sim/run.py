@@ -1,4 +1,4 @@
-"""One run from its seed, and what it came to."""
+"""Run one seed."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from tests.sim.scenario import Scenario
 
 
 class Result(NamedTuple):
-    """What one run came to."""
+    """The outcome and statistics of one run."""
 
     seed: int
     failure: str
-    """Empty where nothing was violated."""
+    """Empty if the run passed."""
     events: int
     virtual_ns: int
     cpu_s: float
     grants: int
-    leads: int
+    elections: int
     conflicts: int
     changes: int
     snapshots: int
     digest: str = ""
-    """Of the run's log, where that was asked for."""
+    """The hash of the trace, if requested."""
 
 
 class _Unraisable:
-    """What is raised where Python can only print it: in the end of an object. A finding like any other.
+    """Collects exceptions from finalizers, which Python would only print.
 
-    An object that stands in a cycle may end in a later run than its own.
+    An object in a reference cycle may be finalized during a later run.
     """
 
     def __init__(self) -> None:
@@ -51,9 +51,7 @@ class _Unraisable:
 
 
 def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bool = False) -> Result:
-    """One run; its log goes to standard output, `messages` between members with it where they are asked for.
-    `digest`: of the log, whether or not it is printed.
-    """
+    """Run a seed. `log` prints the trace, `messages` adds peer messages to it, and `digest` hashes it."""
     began_s = time.process_time()
     summed = hashlib.sha256()
 
@@ -69,7 +67,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
             scenario.run()
         except BrokenPipeError:
             raise
-        except Exception as error:  # whatever a node raises is a finding, as is a violated rule
+        except Exception as error:  # Any exception from a node fails the run.
             failure = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
             if log:
                 traceback.print_exc(file=sys.stdout)
@@ -82,7 +80,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
         world.now,
         time.process_time() - began_s,
         len(scenario.history.holds),
-        invariants.leads,
+        invariants.elections,
         invariants.conflicts,
         invariants.changes,
         invariants.snapshots,

@@ -1,8 +1,7 @@
-"""One run: a cluster, its clients, and a swarm of faults drawn from the seed.
+"""One run: a cluster, its clients, and faults drawn from the seed.
 
-Phase 1 lets anything happen and demands safety. Phase 2 heals everybody, or all but a minority (`Unhealed`); where a
-majority of the domain's voters lives no more an operator forms a new domain. Then it demands progress: a serving leader
-within `LEADER_WITHIN_NS`, and what else `Demands` has. It ends as soon as all that is the case.
+The fault phase checks safety. The healing phase repairs all nodes or a majority, forms a new domain if the old one
+is lost, and then requires progress. Some runs end with whole-cluster restarts.
 """
 
 from __future__ import annotations
@@ -12,15 +11,15 @@ from collections.abc import Callable
 import msgspec
 
 from tests.sim.clients import Client
-from tests.sim.demands import Demands
 from tests.sim.faults import Faults
 from tests.sim.history import History
 from tests.sim.history_serving import Serving, ServingNotes
-from tests.sim.invariants import Invariants
+from tests.sim.invariants.checker import Invariants
 from tests.sim.manners import Manners
 from tests.sim.network import CLIENT_TIMEOUT_NS, KERNEL_BYTES, PEER_TIMEOUT_NS, Network
 from tests.sim.operators import DISTURBED_MAX, Operator
-from tests.sim.process import Process, Temper
+from tests.sim.process import LoopProfile, Process
+from tests.sim.progress import Progress
 from tests.sim.quorum import majority
 from tests.sim.restarts import RESTART_EVERY, restart_cluster
 from tests.sim.shell import SLOW_NS, Disk
@@ -36,43 +35,42 @@ from ticketing.raft.types import BLANK, MIB, Configuration, Member, RaftSettings
 
 ELECTION_NS = 800 * MS
 LEADER_WITHIN_NS = 10 * ELECTION_NS
-"""Ten election timeouts from the healing to a leader that serves, new links and samples of the clocks included."""
+"""The time from healing to a serving leader, including new links and clock samples."""
 STEP_NS = 100 * MS
-"""How often it is looked whether all demands are met."""
+"""The polling interval of `Scenario.until`."""
 SERVES_WITHIN_NS = 3 * S
-"""The faults begin by then, be there a leader or not."""
+"""Faults start after this time even without a leader."""
 STOPPED_WITHIN_NS = 31 * S
-"""A process that wants to stop does so with leave, or after `stop_wait`; the next one has begun by then."""
+"""The stop timeout plus the longest restart delay."""
 LOST_WITHIN_NS = 50 * S
-"""From an operator's first `form` to the new domain: survivors have to be without leader for 30 s."""
+"""The time from `form` to a new domain. Survivors first need 30 s without a leader."""
 QUARANTINED_NS = 251 * S
 GATE_STALE_NS = 1010 * MS
-"""What a leader that has lost its majority may still say at most after it heard of it last: 800 ms, looked at every
-50 ms, in a loop whose gap was shorter than 150 ms.
+"""How long a leader may keep serving without a majority: an 800 ms quorum check, polled every 50 ms, plus an
+undetected stall of up to 150 ms.
 """
 REMOVED = 12
 START_AGAIN = 13
 WIDE = KERNEL_BYTES, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX
-"""Bytes that kernels hold of a stream, and that a node leaves in its own buffers of one."""
+"""Buffer sizes of the kernel, snapshot links and peer links."""
 NARROW = 300, 1000, 4000
 NARROW_WRITES = 40, 500 * MS
-"""Two answers that a client has not read fill a session's write buffer, and it is ended soon."""
-WITH_LEAVE = "stop approved"
-GIVEN_UP = "given up before it became a voter"
-"""A learner that was not caught up in time ends as failed, for its supervisor to start it anew."""
+"""A write buffer that two responses fill, and a short slow-consumer timeout."""
+APPROVED = "stop approved"
+GIVEN_UP = "removed before it became a voter"
+"""The exit reason of an abandoned learner."""
 
 
 class Machine:
-    """A place's machine: its clocks and its disk outlive processes."""
+    """A node's host. Its clocks and disk outlive its processes."""
 
-    def __init__(self, name: str, place: NodeSpec, clock: Clock) -> None:
+    def __init__(self, name: str, spec: NodeSpec, clock: Clock) -> None:
         self.name = name
-        self.place = place
-        """With the addresses that it has here."""
+        self.spec = spec
         self.command = ""
-        """The operator's by which its process takes the place over."""
+        """The operator command that makes this machine a replacement."""
         self.retired = False
-        """Its process is over for good."""
+        """Its process is not restarted."""
         self.clock = clock
         self.disk = Disk()
         self.process: Process | None = None
@@ -80,17 +78,17 @@ class Machine:
 
 
 class Scenario:
-    """See the module. `run` raises `Violation`."""
+    """One seed's cluster. `run` raises `Violation` if an invariant fails."""
 
     def __init__(
         self, seed: int, *, log: Callable[[str], None] | None = None, messages: bool = False
     ) -> None:
         self.world = world = World(seed)
         world.log = log
-        world.tells_messages = messages
+        world.traces_messages = messages
         self.network = Network(world)
         self.swarm = swarm = Swarm(world)
-        self.temper = Temper(world)
+        self.loop_profile = LoopProfile(world)
         self.network.usual = (100_000, swarm.far)
         self.manners = Manners(world)
         self.history = History()
@@ -100,18 +98,18 @@ class Scenario:
         self.history.snapshot_ns = swarm.snapshot_ns
         self.history.serving = Serving(self.history.stale_ns)
         self.history.on_cancel_answered = lambda owner, key: self.invariants.cancel_answered(owner, key)
-        self.calm = False
+        self.healing = False
         places = [
             # A standalone node has no port for peers.
             NodeSpec(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
             for name in (f"node-{number}" for number in range(1, swarm.nodes + 1))
         ]
         self.places = tuple(places)
-        self.machines = {place.name: Machine(place.name, place, self._clock(node=True)) for place in places}
-        self._machine_of = {place.client: place.name for place in places} | {
-            place.peer: place.name for place in places
+        self.machines = {spec.name: Machine(spec.name, spec, self._clock(node=True)) for spec in places}
+        self._machine_of = {spec.client: spec.name for spec in places} | {
+            spec.peer: spec.name for spec in places
         }
-        self._client_addresses = {place.client: place.name for place in self.places}
+        self._client_addresses = {spec.client: spec.name for spec in self.places}
         self.invariants = Invariants(
             world,
             rates_hold=swarm.rates_hold,
@@ -119,9 +117,9 @@ class Scenario:
             every_index=not swarm.long and world.chance(0.1),
             snapshot_ns=swarm.snapshot_ns,
         )
-        self._noting = ServingNotes(world, self.history.serving)
+        self._serving_notes = ServingNotes(world, self.history.serving)
         self._majority_ns = swarm.nodes // 2 * swarm.snapshot_ns
-        """What snapshots may take, one after another, until a majority is up to date."""
+        """The total snapshot time needed to bring a majority up to date."""
         self._sessions = 0
         self.manners.resend = swarm.resend
         self.manners.follow(swarm.theme, world)
@@ -140,7 +138,7 @@ class Scenario:
         self.invariants.on_change_proposed = self.faults.change_proposed
         self.operator = Operator(self)
         self.unhealed = Unhealed(self)
-        self._demands = Demands(self)
+        self._progress = Progress(self)
         world.say("world", "swarm", str(swarm))
 
     def _clock(self, *, node: bool) -> Clock:
@@ -159,9 +157,9 @@ class Scenario:
         )
 
     def _stale_ns(self) -> int:
-        """For how long after a key was released elsewhere a former leader may call it taken.
+        """Return how long a deposed leader may report a released key as held.
 
-        A leader counts its majority from when it reads their word, which may have been under way for long.
+        The quorum check uses receive times, so network delay adds to it.
         """
         swarm = self.swarm
         stale_ns = GATE_STALE_NS + swarm.far
@@ -172,7 +170,7 @@ class Scenario:
         return stale_ns
 
     def _underway_ns(self) -> int:
-        """For how long what a client has sent may be under way, and lie with a process that stands still."""
+        """Return how long a request may be in flight or unread."""
         swarm = self.swarm
         underway_ns = swarm.far + S
         if swarm.slow:
@@ -234,14 +232,14 @@ class Scenario:
         )
 
     def new_client(self) -> None:
-        """One more client, of the same manners as the others."""
+        """Add a client with the same behaviour as the others."""
         self.clients.append(self._client(len(self.clients)))
 
-    def new_machine(self, name: str, place: NodeSpec) -> Machine:
-        """One more machine with an empty disk; nothing runs there yet."""
-        machine = self.machines[name] = Machine(name, place, self._clock(node=True))
-        self._machine_of[place.client] = self._machine_of[place.peer] = name
-        self._client_addresses[place.client] = name
+    def new_machine(self, name: str, spec: NodeSpec) -> Machine:
+        """Add an idle machine with an empty disk."""
+        machine = self.machines[name] = Machine(name, spec, self._clock(node=True))
+        self._machine_of[spec.client] = self._machine_of[spec.peer] = name
+        self._client_addresses[spec.client] = name
         return machine
 
     # --- processes
@@ -252,10 +250,10 @@ class Scenario:
         record = msgspec.json.decode(files[RECORD]) if RECORD in files else None
         floor = msgspec.json.decode(files[FLOOR]) if FLOOR in files else {"first_token": "0"}
         command = msgspec.json.decode(files[REPLACE], type=OperatorCommand) if REPLACE in files else None
-        own = machine.place
+        own = machine.spec
         return NodeSettings(
             place=own.name,
-            places=self._places_for(machine),
+            places=self._specs_for(machine),
             standalone=self.swarm.standalone,
             legacy_resend=self.swarm.legacy_resend,
             operator_command=command,
@@ -273,13 +271,13 @@ class Scenario:
             snapshot_bytes_per_s=self.swarm.snapshot_bytes_per_s,
         )
 
-    def _places_for(self, machine: Machine) -> tuple[NodeSpec, ...]:
-        """What the machine's file says of all places by now."""
-        own = machine.place
-        return tuple(own if place.name == own.name else self.operator.at(place) for place in self.places)
+    def _specs_for(self, machine: Machine) -> tuple[NodeSpec, ...]:
+        """Return the node list in this machine's current configuration."""
+        own = machine.spec
+        return tuple(own if spec.name == own.name else self.operator.at(spec) for spec in self.places)
 
     def start(self, machine: Machine) -> None:
-        """The machine is on, and its process runs."""
+        """Power the machine on and start its process, unless it runs or must stay down."""
         if machine.retired or (machine.process is not None and machine.process.alive):
             return
         if self.unhealed.stays_off(machine):
@@ -296,35 +294,33 @@ class Scenario:
             machine.name,
             self._node_settings(machine),
             self._machine_of,
-            self.temper,
+            self.loop_profile,
             name,
             self.invariants,
-            self._ended,
+            self._exited,
         )
-        machine.process.on_turn = self._noting.after_turn
+        machine.process.on_iteration = self._serving_notes.after_iteration
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
         machine.process.shell.snapshot_fills = self.swarm.snapshot_fills
         if self.swarm.narrow:
             machine.process.shell.write_buffer_bytes, machine.process.shell.slow_ns = NARROW_WRITES
         self.operator.started(machine.process)
 
-    def start_anew_where_nobody_is(self) -> None:
-        """Who asks for its place, all other places having moved since it began, knows nobody's address any more: its
-        operator starts it with the file as it is now.
-        """
+    def restart_with_new_addresses(self) -> None:
+        """Restart non-members whose configured peers have all moved, so that they read new addresses."""
         for machine in list(self.machines.values()):
             process = machine.process
             if process is None or not process.alive or process.node.raft is not None:
                 continue
-            known = set(process.node.settings.places) - {machine.place}
-            if known and known.isdisjoint(self._places_for(machine)):
+            known = set(process.node.settings.places) - {machine.spec}
+            if known and known.isdisjoint(self._specs_for(machine)):
                 process.kill(power=False)
                 self.start(machine)
 
-    def _ended(self, process: Process, status: int, reason: str) -> None:
-        self._check_end(process, status, reason)
+    def _exited(self, process: Process, status: int, reason: str) -> None:
+        self._check_exit(process, status, reason)
         machine = self.machines[process.machine]
-        moved = [other for other in self.operator.moved if other.place.name == machine.place.name]
+        moved = [other for other in self.operator.moved if other.spec.name == machine.spec.name]
         if status == REMOVED and (
             machine.command in self.operator.undone or any(m is not machine for m in moved)
         ):
@@ -332,12 +328,12 @@ class Scenario:
             return
         self.world.after(self.world.between(100 * MS, 5 * S), lambda: self.start(machine))
 
-    def _check_end(self, process: Process, status: int, reason: str) -> None:
-        """A process ends when it was told to or has told an operator so, and as removed when no voter of its domain."""
+    def _check_exit(self, process: Process, status: int, reason: str) -> None:
+        """Allow an exit only after a signal, an approved stop request or a removal."""
         as_asked = process.asked and status == (START_AGAIN if process.again else 0)
         if as_asked or (process.signalled and status == 0):
-            if reason.startswith(WITH_LEAVE):
-                self.invariants.leave.gone(process, self._committed(process))
+            if reason.startswith(APPROVED):
+                self.invariants.stops.gone(process, self._committed(process))
             return
         if status == REMOVED and not self._is_voter(process) and self._may_be_removed(process):
             return
@@ -346,7 +342,7 @@ class Scenario:
         raise Violation("exit", f"{process.name} ends with {status}: {reason}")
 
     def _may_be_removed(self, process: Process) -> bool:
-        """Whoever never was a voter has lost nothing but its number, unless an operator took its command back."""
+        """Only a former voter or an undone replacement may exit with `REMOVED`."""
         voters = [domain.voters for domain in self.invariants.domains.values()]
         undone = self.machines[process.machine].command in self.operator.undone
         return undone or any(process.node.member in known for known in voters)
@@ -355,7 +351,7 @@ class Scenario:
         return process.node.member in self._committed(process).voters
 
     def _committed(self, process: Process) -> Configuration:
-        """The newest configuration that anybody of its domain has committed."""
+        """Return the newest configuration committed in the process's domain."""
         domain = _first_token(process)
         rafts = [
             machine.process.node.raft
@@ -367,43 +363,43 @@ class Scenario:
             return BLANK.configuration
         return max(known, key=lambda raft: raft.commit_index).committed_configuration
 
-    def living(self) -> list[Process]:
-        """The processes that run, or will go on."""
+    def running(self) -> list[Process]:
+        """Return the running and paused processes."""
         return [m.process for m in self.machines.values() if m.process is not None and m.process.alive]
 
     def leader(self) -> Process | None:
-        """The one that leads the highest term of the newest domain, but for those that are not healed."""
+        """Return the leader of the newest domain and term, ignoring unhealed machines."""
         leading = [
             ((_first_token(process), process.node.raft.term), process)
-            for process in self.living()
+            for process in self.running()
             if process.node.raft is not None
             and process.node.raft.role is Role.LEADER
             and not self.unhealed.out(process.machine)
         ]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
 
-    def majority_lives(self) -> bool:
-        """Whether a majority of the newest committed configuration's voters, of both halves, is alive."""
-        living = {process.node.raft.me: process for process in self.living() if process.node.raft is not None}
-        if not living:
+    def majority_alive(self) -> bool:
+        """Return whether a majority of the newest configuration is alive."""
+        running = {
+            process.node.raft.me: process for process in self.running() if process.node.raft is not None
+        }
+        if not running:
             return False
         rafts = [
             (_first_token(process), process.node.raft)
-            for process in living.values()
+            for process in running.values()
             if process.node.raft is not None
         ]
         newest = max(rafts, key=lambda pair: (pair[0], pair[1].commit_index, pair[1].last_index))[1]
         if not newest.configuration.voters:
             return False  # a learner that has not heard of its domain yet
-        return majority(living.__contains__, newest.committed_configuration, newest.configuration)
+        return majority(running.__contains__, newest.committed_configuration, newest.configuration)
 
     def majority_stays(self, without: Callable[[Process], bool]) -> bool:
-        """Whether those who live and are not told to stop are a majority `without` some of them, by every
-        configuration that any of the living goes by.
-        """
+        """Return whether every known configuration keeps a majority without these and the stopping processes."""
         staying: set[Member] = set()
         configurations: list[Configuration] = []
-        for process in self.living():
+        for process in self.running():
             raft = process.node.raft
             if raft is not None:
                 configurations += [raft.committed_configuration, raft.configuration]
@@ -414,30 +410,30 @@ class Scenario:
     # --- the run
 
     def run(self) -> None:
-        """Both phases, then everything that can only be judged at the end."""
+        """Run all phases and the final checks."""
         world, swarm = self.world, self.swarm
         if not swarm.at_once:
-            self.until(self._demands.leader_serves, SERVES_WITHIN_NS)
-        swarm.spared &= self._demands.leader_serves()
+            self.until(self._progress.leader_serves, SERVES_WITHIN_NS)
+        swarm.spared &= self._progress.leader_serves()
         self.faults.begin()
         self.operator.begin(self.faults)
         world.run(world.now + swarm.phase_ns)
         if swarm.form:
             self.operator.end_domain()
-        self._calm_down()
-        self.until(lambda: not self._anybody_stops(), STOPPED_WITHIN_NS)
-        if self._anybody_stops():
-            raise Violation("progress", "a process that was told to stop goes on")
-        self.until(self._demands.leader_serves, LEADER_WITHIN_NS + self._majority_ns)
+        self._heal()
+        self.until(lambda: not self._any_stopping(), STOPPED_WITHIN_NS)
+        if self._any_stopping():
+            raise Violation("progress", "a signalled process did not stop")
+        self.until(self._progress.leader_serves, LEADER_WITHIN_NS + self._majority_ns)
         if swarm.standalone:
             self.operator.skip_long_quarantine()
-            self.until(self._demands.leader_serves, QUARANTINED_NS)
-        if swarm.spared and not self.majority_lives():
-            raise Violation("the domain lives on", "nobody was killed whom a majority needed, and it is lost")
-        if self.majority_lives() or self._form_anew():
-            self._demands.progress()
+            self.until(self._progress.leader_serves, QUARANTINED_NS)
+        if swarm.spared and not self.majority_alive():
+            raise Violation("graceful stops keep the domain", "graceful stops alone lost the majority")
+        if self.majority_alive() or self._form_successor():
+            self._progress.require()
         if len(self.invariants.domains) > 1 and not self.swarm.standalone and not self.operator.formed:
-            raise Violation("one domain", "another one has formed though no operator asked for it")
+            raise Violation("one domain", "a second domain formed without `form`")
         self.history.domains = sorted(
             (domain.first_token, domain.formed_ns) for domain in self.invariants.domains.values()
         )
@@ -449,58 +445,58 @@ class Scenario:
 
     def _can_restart(self) -> bool:
         """Bootstrap needs healthy nodes with equal addresses. `form --first` and bad rates void the guarantee."""
-        healthy = not self.operator.moved and not any(map(self.unhealed.ails, self.machines))
+        healthy = not self.operator.moved and not any(map(self.unhealed.is_faulty, self.machines))
         return healthy and self.swarm.rates_hold and not self.history.apart
 
     def until(self, done: Callable[[], bool], within_ns: int) -> None:
-        """Goes on until something is the case, or the time is over."""
+        """Run until the condition holds or the time is up."""
         until_ns = self.world.now + within_ns
         while self.world.now < until_ns and not done():
             self.world.run(min(self.world.now + STEP_NS, until_ns))
 
-    def _anybody_stops(self) -> bool:
-        return any(p.stopping and not self.unhealed.out(p.machine) for p in self.living())
+    def _any_stopping(self) -> bool:
+        return any(p.stopping and not self.unhealed.out(p.machine) for p in self.running())
 
-    def _calm_down(self) -> None:
-        """Heals everybody, but for those that ail until the end."""
-        self.calm = True
-        self.world.say("world", "calm")
+    def _heal(self) -> None:
+        """Heal all machines except those that stay faulty."""
+        self.healing = True
+        self.world.say("world", "heal")
         self.unhealed.choose()
         self.network.heal_all()
         self.network.usual = (100_000, 1 * MS)
         self.manners.calm_down()
-        self.temper.calm_down()
+        self.loop_profile.calm_down()
         for client in self.clients:
             client.listen()
         apart_ns = self.swarm.delta_ns * 2 // 5 if self.swarm.row else 0
-        row_ns = {place.name: number * apart_ns for number, place in enumerate(self.places)}
+        row_ns = {spec.name: number * apart_ns for number, spec in enumerate(self.places)}
         for machine in list(self.machines.values()):
             self.network.power_on(machine.name)
-            machine.clock.set_wall(row_ns[machine.place.name])
+            machine.clock.set_wall(row_ns[machine.spec.name])
             if abs(machine.clock.rate_ppb) > RHO_PPB // 2:
                 machine.clock.set_rate(0)
             if machine.process is not None:
                 machine.process.resume()
             self.start(machine)
-        self.start_anew_where_nobody_is()
-        self.unhealed.strike()
-        self.calm_client = self._client(len(self.clients), Manners.well_behaved(self.world))
-        self.clients.append(self.calm_client)
+        self.restart_with_new_addresses()
+        self.unhealed.inject()
+        self.healthy_client = self._client(len(self.clients), Manners.well_behaved(self.world))
+        self.clients.append(self.healthy_client)
 
-    def _form_anew(self) -> bool:
-        """The domain is over: an operator forms another one. False where that takes more than one word."""
+    def _form_successor(self) -> bool:
+        """Form a successor domain. Return False if `form` alone cannot do that."""
         if self.swarm.standalone or self.operator.moved:
-            return False  # with other addresses in some files than in others nothing forms
+            return False  # Bootstrap needs equal configurations.
         for machine in self.machines.values():
-            machine.clock.set_wall(0)  # with clocks in a row no domain forms, and its operator is told so
+            machine.clock.set_wall(0)  # Bootstrap needs all clocks within Δ.
         first = self.swarm.form_first or not self.swarm.form
         self.operator.form(first=first)
         within_ns = LOST_WITHIN_NS + LEADER_WITHIN_NS + (0 if first else QUARANTINED_NS)
-        self.until(self._demands.leader_serves, within_ns)
+        self.until(self._progress.leader_serves, within_ns)
         for _ in range(DISTURBED_MAX):
-            # Who died while it was being formed was a founder: the next one begins as late.
-            if self.operator.disturbed and not self._demands.leader_serves():
-                self.until(self._demands.leader_serves, within_ns)
+            # A crash during bootstrap forces another attempt.
+            if self.operator.disturbed and not self._progress.leader_serves():
+                self.until(self._progress.leader_serves, within_ns)
         return True
 
 

@@ -1,4 +1,4 @@
-"""The outside of one simulated node: `ticketing.node.shell.Shell` on virtual clocks, network and disk."""
+"""The `Shell` of a simulated node, on virtual clocks, network and disk."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from ticketing.node.shell import Shell
 
 SLOW_NS = 5 * S
-ANSWERS = (b"A", b"G", b"T", b"R", b"N", b"X")
-"""Opcodes of frames that say something of the lock state."""
-FALSE_HERE = frozenset(
+LOCK_RESPONSES = (b"A", b"G", b"T", b"R", b"N", b"X")
+"""Opcodes of the responses that depend on lock state."""
+FALSE_ALARMS = frozenset(
     (
         "a peer says what cannot be true",
         "a peer's message cannot be read",
@@ -37,17 +37,15 @@ FALSE_HERE = frozenset(
         "too many peer links",
     )
 )
-"""Alarms of the node about its peers. Here no process goes back in time, no byte between peers is forged, and no frame
-is torn, so all of them are false.
-"""
+"""Log events about misbehaving peers. The simulator never rolls back a process or corrupts a frame."""
 KIND_AT = 4
-"""Where a peer frame's kind stands."""
+"""The offset of the kind byte in a peer frame."""
 WHOLE_STREAM = (PeerKind.HANDSHAKE, PeerKind.SNAPSHOT)
-"""Frames that are never lost or moved on their own: they are parts of one exchange in order."""
+"""Frame kinds that form an ordered exchange, so they are never dropped or reordered singly."""
 
 
 class Disk:
-    """The files of one `state/` folder; they outlive processes."""
+    """The files of one `state/` directory, which outlive processes."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}
@@ -66,27 +64,27 @@ class Disk:
         return bound.on_another_clock() if final else None
 
     def lose(self, *, but: str = "") -> None:
-        """Another disk, empty but for the file of that name; what was still being written went to the old one."""
+        """Replace the disk with one that has only the named file. Pending writes go to the old disk."""
         self.files = {name: content for name, content in self.files.items() if name == but}
 
 
 class SimLink(Link):
     """A peer link with its end of the connection."""
 
-    __slots__ = ("end", "shown", "takes_ns")
+    __slots__ = ("end", "takes_ns", "trace_decoder")
 
     end: End
 
     def __init__(self, address: str, *, inbound: bool, purpose: str) -> None:
         super().__init__(address, inbound=inbound, purpose=purpose)
-        self.shown = FrameDecoder()
-        """Puts together what the run's log says of it."""
+        self.trace_decoder = FrameDecoder()
+        """Reassembles frames for the trace."""
         self.takes_ns = 0
-        """The snapshot on it takes so long; 0: it is there at once."""
+        """The transfer time of this link's snapshot."""
 
 
 class SimShell:
-    """See the module. `opening` is the connection whose session is being opened."""
+    """`opening` is the connection whose session is being opened."""
 
     def __init__(
         self,
@@ -95,91 +93,89 @@ class SimShell:
         clock: Clock,
         disk: Disk,
         process: Process,
-        places: dict[str, str],
+        machine_of: dict[str, str],
     ) -> None:
         self.world = world
         self.network = network
         self.disk = disk
         self.process = process
-        self.places = places
-        """Machine by address."""
+        self.machine_of = machine_of
+        """The machine name for each address."""
         self.elapsed_ns = clock.elapsed_ns
         self.wall_ns = clock.wall_ns
         self.opening: End | None = None
         self.stopped = False
         self.replied: dict[object, int] = {}
-        """By process: when, by its elapsed clock, the newest of its probes left that is answered from here early enough
-        for a sample.
-        """
+        """By prober: the send time, on its clock, of its newest probe that got a reply fast enough for a sample."""
         self.acts = 0
-        """How often the node has had something done: sent, written, dialled, hung up, stored."""
+        """The number of sends, writes, dials, closes and stores."""
         self.on_store: Callable[[str], None] = lambda _name: None
         """Called when a file is about to be written."""
         self.disk_ns = (100_000, 20 * MS)
         self.write_buffer_bytes = 256 * 1024
         self.slow_ns = SLOW_NS
         self.snapshot_ns = 0
-        """How long a snapshot from here takes; 0: it is there at once."""
+        """The transfer time of snapshots from this node."""
         self.snapshot_fills = False
-        """Its few bytes stand for many, which fill all buffers on the way. Else these take all of it at once."""
+        """Whether a slow snapshot fills the buffers on its path, as a large one would."""
         self._bounds_prepared = self._bound_written = 0
         self._disk_free_ns = 0
-        """Files are written and removed one after another."""
+        """Disk operations run one at a time."""
         self._rng = Random(world.rng.getrandbits(64))
 
     def random_bytes(self, count: int) -> bytes:
         return self._rng.randbytes(count)
 
     def request_flush(self) -> None:
-        self.process.ask_flush()
+        self.process.request_flush()
 
     # --- client sessions
 
     def write(self, session: ClientSession, data: bytes) -> None:
         self.acts += 1
         end = self._end(session)
-        if self.process.doubtful_term:
-            self._check_doubt(session, data)
+        if self.process.unconfirmed_term:
+            self._check_confirmed(session, data)
         self.network.send(end, data)
         if end.queued_bytes > self.write_buffer_bytes and end.when_empty is None:
-            self._wait_for_room(session, end)
+            self._apply_backpressure(session, end)
 
-    def _check_doubt(self, session: ClientSession, data: bytes) -> None:
-        """After a long gap a leader answers nothing before a majority has confirmed it (spec 9)."""
+    def _check_confirmed(self, session: ClientSession, data: bytes) -> None:
+        """After a long stall, a leader must not respond until a majority has confirmed it."""
         raft = self.process.node.raft
-        leads = raft is not None and raft.role is Role.LEADER and raft.term == self.process.doubtful_term
+        leads = raft is not None and raft.role is Role.LEADER and raft.term == self.process.unconfirmed_term
         if self.process.node.settings.standalone:
             return  # it is its own majority
-        if leads and session.handshake is None and data[:1] in ANSWERS:
-            raise Violation("no answer after a gap without a majority", f"{self.process.name}: {data[:60]!r}")
+        if leads and session.handshake is None and data[:1] in LOCK_RESPONSES:
+            raise Violation("no response before confirmation", f"{self.process.name}: {data[:60]!r}")
 
     def _end(self, session: ClientSession) -> End:
         if session.io is None:
-            assert self.opening is not None, "a session that no connection belongs to"
+            assert self.opening is not None, "session without a connection"
             session.io = self.opening
         assert isinstance(session.io, End)
         return session.io
 
-    def _wait_for_room(self, session: ClientSession, end: End) -> None:
-        """A full write buffer stops the reading; whoever keeps it full for long is slow (spec 4)."""
+    def _apply_backpressure(self, session: ClientSession, end: End) -> None:
+        """Stop reading from a client whose write buffer is full, and report it as slow if that lasts."""
 
-        def read_on() -> None:
-            self.network.read_on(end)
+        def resume_reading() -> None:
+            self.network.resume_reading(end)
 
-        def look() -> None:
-            if end.when_empty is read_on and not end.ended:
+        def check_slow() -> None:
+            if end.when_empty is resume_reading and not end.ended:
                 self.process.slow(session, end)
 
-        end.when_empty = read_on
+        end.when_empty = resume_reading
         self.network.stop_reading(end)
-        self.world.after(self.slow_ns, look)
+        self.world.after(self.slow_ns, check_slow)
 
     def finish(self, session: ClientSession, last: bytes) -> None:
         self.acts += 1
         end = self._end(session)
         self.network.send(end, last)
         self.network.send(end, None)
-        self.network.read_on(end)
+        self.network.resume_reading(end)
         self.process.finishing(end)
 
     def refuse(self, session: ClientSession, last: bytes) -> None:
@@ -200,7 +196,7 @@ class SimShell:
         self.acts += 1
         link = SimLink(address, inbound=False, purpose=purpose)
         process = self.process
-        target = self.places.get(address, "nowhere")
+        target = self.machine_of.get(address, "nowhere")
         link.end = self.network.dial(process, process.machine, address, target, purpose)
         link.end.io = link
         if purpose == SNAPSHOT and self.snapshot_ns:
@@ -210,8 +206,8 @@ class SimShell:
     def send(self, link: Link, frame: bytes) -> None:
         self.acts += 1
         assert isinstance(link, SimLink)
-        if self.world.tells_messages:
-            self.process.tell("to", link.end, frame)
+        if self.world.traces_messages:
+            self.process.trace("to", link.end, frame)
         if link.takes_ns and frame[KIND_AT] == PeerKind.SNAPSHOT:
             self.network.send_slowly(link.end, frame, self._share_ns(link, frame))
         elif frame[KIND_AT] in WHOLE_STREAM:
@@ -222,7 +218,7 @@ class SimShell:
                 self._note_reply(link.end, frame)
 
     def _share_ns(self, link: SimLink, frame: bytes) -> int:
-        """How much of a snapshot's time one of its messages takes."""
+        """Return one message's share of the snapshot's transfer time."""
         sender, message = self.process.node.snapshots.sender, snapshots.decode(frame[KIND_AT + 1 :])
         assert sender is not None
         if isinstance(message, snapshots.Begin):
@@ -234,14 +230,14 @@ class SimShell:
 
     def _note_reply(self, end: End, frame: bytes) -> None:
         reply, other = clock_messages.decode(frame[KIND_AT + 1 :]), end.other
-        # It may stand there twice, or before what was sent ahead of it.
+        # The frame may be duplicated or reordered.
         due_ns = min((due_ns for due_ns, data in end.queue if data == frame), default=None)
         if not isinstance(reply, clock_messages.ClockReply) or other is None or due_ns is None:
             return
         process = self.process.peer_at(other)
         if process is None:
             return
-        # That it is read when it arrives, or at all, is not said.
+        # This is a lower bound: the reply may be read later, or never.
         round_trip_ns = due_ns - process.clock.true_ns(reply.sent_ns)
         most_ns = self.process.node.settings.delta_ns // 2 + reply.replied_ns - reply.received_ns
         if round_trip_ns <= most_ns + most_ns // 30 + MS:
@@ -260,7 +256,7 @@ class SimShell:
         link.end.io = None
         self.network.hang_up(link.end)
 
-    # --- disk and life
+    # --- disk and process
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
         self.acts += 1
@@ -311,12 +307,12 @@ class SimShell:
             self.stopped = True
             self.process.exit(status, reason)
 
-    def log(self, level: str, event: str, **facts: object) -> None:
+    def log(self, level: str, event: str, **fields: object) -> None:
         world = self.world
-        if event in FALSE_HERE or facts.get("reason") == Refusal.ROLLED_BACK:
-            raise Violation("members say what is true", f"{self.process.name}: {event}: {facts}")
+        if event in FALSE_ALARMS or fields.get("reason") == Refusal.ROLLED_BACK:
+            raise Violation("no false peer alarm", f"{self.process.name}: {event}: {fields}")
         if world.log is not None:
-            shown = " ".join(f"{name}={value}" for name, value in facts.items())
+            shown = " ".join(f"{name}={value}" for name, value in fields.items())
             world.say(self.process.name, f"{level}: {event}", shown)
 
 

@@ -1,4 +1,4 @@
-"""Histories made by hand, for the tests of the checker."""
+"""Build histories for the history checker's tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T0 = 100 * S
 
 
 class Story:
-    """A history told in seconds after its beginning."""
+    """A history builder. Times are in seconds."""
 
     def __init__(self) -> None:
         self.history = History()
@@ -49,7 +49,7 @@ class Story:
         return self.answered(request, at + took, answer)
 
     def forges(self, op: str, token: int, at: float, answer: str, *, key: bytes = KEY) -> None:
-        """A release or extension of a token that this client was never told of, for that key."""
+        """Add a release or extension with a fencing token that was not granted for this key."""
         request = Request(op, key, token, 1, ns_at(at), lease=1)
         self.history.add(request)
         self.answered(request, at + 0.1, answer)

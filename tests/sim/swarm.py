@@ -1,4 +1,4 @@
-"""Which faults a run has, and how strong: a swarm drawn from its seed, some of them off, some extreme."""
+"""Swarm testing: each seed draws which faults its run has, and how strong they are."""
 
 from __future__ import annotations
 
@@ -10,104 +10,45 @@ from ticketing.raft.types import MIB
 RHO_PPB = PPB // 1000
 
 LONG_EVERY = 32
-"""Every so manieth seed is a long run."""
+"""One seed in this many is a long run."""
 DENSER = 4
-"""How many times as often faults happen in a short run."""
+"""Faults are this many times as frequent in a short run."""
 SPARED_EVERY = 8
-"""In every so manieth run the domain has to outlive everything."""
+"""In one run in this many, the domain must survive."""
 
 LONGEST_PAUSE_NS = 8 * S
 SLEEPS_NS = (10 * S, 20 * S, 40 * S, 60 * S, 90 * S)
-"""How long a process may stand still where it is more than a pause."""
+"""The durations of long pauses."""
 
 
 class Theme(Enum):
-    """What comes together in a run, where it is more than chance."""
+    """A combination of faults that independent draws would rarely produce."""
 
     ANY = "any"
     EXTENSIONS = "extensions"
-    """Many keys that are held for long and extended all the time, while snapshots are made, slowly, in many slices."""
+    """Many long leases are extended constantly during slow snapshots."""
     TWO_LEADERS = "two leaders"
-    """Leaders that are cut off or stand still, and clients on either side of them that release and extend for each
-    other.
-    """
+    """Leaders are isolated or stalled, and clients on both sides release and extend each other's locks."""
     TORN_LOGS = "torn logs"
-    """Leaders that are cut off and go on appending, while the next one appends less and keeps hardly any log: it sends
-    a snapshot that ends within what its predecessor appended.
-    """
+    """An isolated leader keeps appending, and its successor's snapshot ends within those entries."""
     CHANGES = "changes"
-    """Members that die and come back, and leaders that are cut off as soon as they have proposed a change of them."""
+    """Members restart, and leaders are isolated as soon as they propose a change."""
     CLOCKS = "clocks"
-    """Wall clocks that are set while nobody can measure them, and while keys are handed over."""
+    """Wall clocks are stepped during hand-overs, and while they cannot be measured."""
 
 
 class Swarm:
-    """Rates are mean numbers a virtual minute.
+    """The parameters of one run. Rates are means per virtual minute.
 
-    Most bugs need one or two faults and one or two elections: short runs have them within seconds, on a cluster that
-    has just formed. What takes its time (domains that are lost, quarantines, leases and samples that run out, many
-    changes of members one after another) is left to the long ones.
+    Most bugs need only one or two faults and elections, so most runs are short. Long runs cover lost domains,
+    quarantines, expiring leases and samples, and chains of membership changes.
     """
-
-    __slots__ = (
-        "asks",
-        "at_once",
-        "blinded",
-        "clients",
-        "clock_faults",
-        "cut_changes",
-        "cuts",
-        "deaf",
-        "delta_ns",
-        "even_rates",
-        "far",
-        "form",
-        "form_first",
-        "frames",
-        "gate_swings",
-        "isolations",
-        "kills",
-        "legacy_resend",
-        "log_keep_bytes",
-        "long",
-        "long_calm",
-        "lost_disk",
-        "narrow",
-        "nodes",
-        "overtakes",
-        "pauses",
-        "phase_ns",
-        "power",
-        "rates_hold",
-        "replaces",
-        "resend",
-        "revokes",
-        "row",
-        "sleeps",
-        "slice_records",
-        "slow",
-        "snapshot_bytes_per_s",
-        "snapshot_fills",
-        "snapshot_ns",
-        "spared",
-        "spares_majority",
-        "stalls",
-        "standalone",
-        "start_within_ns",
-        "stops",
-        "theme",
-        "tight",
-        "tiny",
-        "transfers",
-        "vanish",
-        "wander",
-    )
 
     def __init__(self, world: World) -> None:
         choice, chance = world.rng.choice, world.chance
         self.long = world.seed % LONG_EVERY == 0
 
-        def a_minute(*rates: int) -> int:
+        def per_minute(*rates: int) -> int:
             return choice(rates) * (1 if self.long else DENSER)
 
         self.nodes = choice((3, 3, 5) if self.long else (3, 3, 3, 5))
@@ -117,92 +58,85 @@ class Swarm:
         """All processes start within this time."""
         self.at_once = chance(0.1)
         """Faults begin before a leader serves."""
-        self.kills = a_minute(0, 0, 4, 15, 40)
+        self.kills = per_minute(0, 0, 4, 15, 40)
         self.power = choice((0.0, 0.5))
-        """How many of the kills are losses of power."""
+        """The share of kills that are power losses."""
         self.spares_majority = not (self.long and chance(0.5))
-        """Nobody is killed or stopped whom a majority of the voters needs: without it there would be nothing to see."""
+        """Faults usually leave a majority running, so that the run stays interesting."""
         self.spared = not self.long and world.seed % SPARED_EVERY == SPARED_EVERY - 1
-        """Nobody is killed whom a majority needs, and anybody is told to stop at any time: what becomes of the majority
-        is then the members' own doing.
-        """
-        self.pauses = a_minute(0, 0, 10, 40, 120)
-        self.stalls = a_minute(0, 0, 0, 15)
-        """Leaders that stand still for somewhat longer than an election timeout, with requests in their sockets."""
-        self.cuts = a_minute(0, 0, 10, 40, 120)
-        self.slow = a_minute(0, 0, 10)
+        """Kills always leave a majority, but any node may be asked to stop at any time."""
+        self.pauses = per_minute(0, 0, 10, 40, 120)
+        self.stalls = per_minute(0, 0, 0, 15)
+        """Leader pauses slightly longer than an election timeout."""
+        self.cuts = per_minute(0, 0, 10, 40, 120)
+        self.slow = per_minute(0, 0, 10)
         self.frames = choice((0.0, 0.0, 0.02, 0.2))
-        """How often a frame between peers is lost, doubled, or overtaken."""
-        self.clock_faults = a_minute(0, 0, 5, 30)
+        """The probability that a peer frame is lost, duplicated or reordered."""
+        self.clock_faults = per_minute(0, 0, 5, 30)
         self.rates_hold = choice((True, True, True, True, False))
         self.even_rates = self.rates_hold and choice((True, True, False))
-        """No two elapsed clocks differ by more than rho: only then is nobody's rate ever found wrong."""
-        self.stops = a_minute(0, 0, 4, 15)
-        self.vanish = a_minute(0, 0, 10)
-        self.deaf = a_minute(0, 0, 0, 20)
+        """No two elapsed clocks differ by more than rho, so no rate is ever found wrong."""
+        self.stops = per_minute(0, 0, 4, 15)
+        self.vanish = per_minute(0, 0, 10)
+        self.deaf = per_minute(0, 0, 0, 20)
         """Clients that send but do not read, for a while."""
         self.narrow = chance(0.5 if self.deaf else 0.1)
-        """Kernels and write buffers hold next to nothing: who does not read is soon felt by who writes."""
+        """Tiny buffers, so that backpressure appears quickly."""
         self.log_keep_bytes = choice((300, 2_000, 20_000, 60_000))
-        """Small logs, so that snapshots are the rule."""
+        """Small, so that snapshots are common."""
         self.tiny = choice((False, False, True))
-        """Nodes' limits of a few waiters and a few kilobytes."""
+        """Limits of a few waiters and kilobytes."""
         self.far = choice((1, 1, 1, 20, 150)) * MS
-        """The greatest usual delay of every path."""
+        """The largest normal network delay."""
         self.tight = choice((False, True))
-        """Election timeouts hardly differ: elections collide."""
-        self.isolations = a_minute(0, 0, 10, 20)
-        """Leaders that no peer hears any more while clients do: what they append meanwhile is in conflict later."""
+        """Nearly equal election timeouts, which cause split votes."""
+        self.isolations = per_minute(0, 0, 10, 20)
+        """Partitions between a leader and its peers, but not its clients."""
         self.form = chance(1 / 12 if self.long else 1 / 80)
-        """All voters but a minority die at once, for good; an operator forms a new domain after that."""
+        """The majority is lost, and the operator forms a new domain."""
         self.form_first = not self.long or choice((True, True, False))
-        """With `--first`, which skips the 250 s that the new domain waits otherwise."""
+        """The operator passes `--first`."""
         self.standalone = chance(1 / 30)
-        """One node without peers."""
         self.legacy_resend = chance(1 / 8)
         self.resend: float = choice((0.5, 1.0)) if self.legacy_resend else choice((0.0, 0.0, 0.0, 0.3))
-        """How often clients ask once more, under the same owner, for what got no answer."""
-        self.revokes = a_minute(0, 0, 0, 30)
-        self.replaces = a_minute(0, 0, 0, 0, 4)
-        self.transfers = a_minute(0, 0, 0, 20)
-        self.overtakes = a_minute(0, 0, 0, 20)
-        """Leads that go away and come back at operators' words, while an answer to the former one is under way."""
+        """The probability that a client resends an unanswered request with the same owner."""
+        self.revokes = per_minute(0, 0, 0, 30)
+        self.replaces = per_minute(0, 0, 0, 0, 4)
+        self.transfers = per_minute(0, 0, 0, 20)
+        self.overtakes = per_minute(0, 0, 0, 20)
+        """Leadership transfers away and back while an old response is in flight."""
         self.lost_disk = choice((0.0, 0.0, 0.0, 0.5))
-        """How often a machine, always the same one, comes back with an empty disk."""
-        self.gate_swings = a_minute(0, 0, 0, 150)
-        """Wall clocks that are set past half of delta and back, while keys are handed over."""
-        self.long_calm = self.long and choice((False, False, False, True))
-        """Where elapsed clocks differed by more than rho: calm until that is over for every sample."""
+        """The probability that one chosen machine restarts with an empty disk."""
+        self.gate_swings = per_minute(0, 0, 0, 150)
+        """Wall clock steps past Δ/2 and back."""
+        self.long_healing = self.long and choice((False, False, False, True))
+        """Extend the healing phase until all samples of wrong clock rates have expired."""
         self.wander = 0.0
-        """How many clients turn to any node when a leader is isolated or stands still: some meet the next leader
-        while others are still with the former one, and release and extend for each other.
-        """
+        """The share of clients that switch to a random node when the leader is isolated or stalls."""
         self.blinded = 0
-        """Leaders whose messages take so long that no clock can be measured any more, but that are heard."""
+        """Periods in which the leader's links are too slow for clock samples."""
         self.cut_changes = choice((0.0, 0.0, 0.5, 1.0))
-        """How many leaders are isolated, or killed, as soon as they have proposed a change of members, or a little
-        later.
-        """
+        """The probability that a leader is isolated or killed after it proposes a change."""
         self.snapshot_bytes_per_s = choice((64 * MIB, 64 * MIB, 64 * MIB, 100_000))
         self.slice_records = choice((500, 500, 2))
-        """LockRecord keys in each slice of a snapshot: few, so that there are many slices."""
+        """Locks per snapshot slice."""
         self.snapshot_ns = choice((0,) * 21 + (1, 4, 12)) * S
-        """So long does a snapshot take, as that of a large table does, also in the calm."""
+        """The transfer time of every snapshot, which models a large table."""
         self.snapshot_fills = choice((True, False))
-        """It fills all buffers on its way."""
+        """Whether a snapshot fills the buffers on its path."""
         self.sleeps = choice((0, 0, 6)) if self.long else 0
-        """Processes that stand still for 10 to 90 s."""
+        """Pauses of 10 to 90 s."""
         self.delta_ns = choice((500,) * 9 + (2_000, 6_000, 10_000)) * MS
         """How far apart wall clocks may be."""
         self.row = chance(1 / 15)
-        """In the calm each machine's wall clock is near the next one's, and the first far from the last."""
+        """After healing, each wall clock is near the next, but the first is far from the last."""
         self.theme = choice((Theme.ANY,) * 6 + tuple(Theme)[1:])
         self.asks = choice((0.0, 0.5)) if self.stops or self.spared else 0.0
-        """How many of the stops are no signal but an operator's request, which may be refused."""
-        self._agree()
+        """The share of stops that are operator requests rather than signals."""
+        self._reconcile()
 
-    def _agree(self) -> None:
-        """Some faults show only together with others."""
+    def _reconcile(self) -> None:
+        """Apply the theme and resolve conflicting draws."""
         match self.theme:
             case Theme.EXTENSIONS:
                 self.log_keep_bytes = min(self.log_keep_bytes, 2_000)
@@ -236,7 +170,7 @@ class Swarm:
         if self.sleeps:
             self.phase_ns *= 2
         if self.form:
-            self.replaces = 0  # what has moved is not formed anew here
+            self.replaces = 0  # The simulator cannot bootstrap after a move.
         if self.standalone:
             self.nodes = 1
             self.form = False
@@ -247,8 +181,8 @@ class Swarm:
             self.form = self.at_once = False
             self.stops = max(self.stops, 60)
             self.replaces = max(self.replaces, 8)
-            # With longer snapshots not all places can be filled anew within `stop_wait`.
+            # With longer snapshots, not all nodes could rejoin within the stop timeout.
             self.snapshot_ns = min(self.snapshot_ns, S)
 
     def __str__(self) -> str:
-        return " ".join(f"{name}={getattr(self, name)}" for name in self.__slots__)
+        return " ".join(f"{name}={getattr(self, name)}" for name in sorted(vars(self)))

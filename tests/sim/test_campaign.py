@@ -1,4 +1,4 @@
-"""Long runs can be interrupted, taken up again and added up."""
+"""Campaigns can be interrupted, resumed and summed."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def result(seed: int, failure: str = "") -> Result:
         virtual_ns=2 * S,
         cpu_s=0.5,
         grants=3,
-        leads=1,
+        elections=1,
         conflicts=0,
         changes=2,
         snapshots=0,
@@ -43,11 +43,11 @@ def test_ranges_are_merged() -> None:
     ("first", "last", "left"),
     [(0, 3, [0, 3]), (1, 2, []), (2, 8, [3, 4, 7, 8]), (9, 11, [9, 11])],
 )
-def test_seeds_that_were_run_are_left_out(first: int, last: int, left: list[int]) -> None:
+def test_completed_seeds_are_skipped(first: int, last: int, left: list[int]) -> None:
     assert list(missing([(1, 2), (5, 6), (10, 10)], first, last)) == left
 
 
-def test_a_record_adds_up_what_different_sources_have_seen(tmp_path: Path) -> None:
+def test_record_sums_all_source_versions(tmp_path: Path) -> None:
     record, path = Record(), tmp_path / "record.json"
     record.entry("one").add(result(1))
     record.entry("one").add(result(2, "Violation: one holder: both"))
@@ -68,7 +68,7 @@ def test_nothing_is_run_twice_with_the_same_sources(tmp_path: Path) -> None:
     assert Record.load(path).entries[0].seeds == [(0, 9)]
 
 
-def run_in_a_group_of_its_own(path: Path, last: int) -> subprocess.Popen[str]:
+def start_campaign(path: Path, last: int) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "tests.sim", "--seeds", f"1..{last}", "--jobs", "2"]
     return subprocess.Popen(
         [*command, "--resume", str(path)],
@@ -83,16 +83,16 @@ def run_in_a_group_of_its_own(path: Path, last: int) -> subprocess.Popen[str]:
 def wait_for(path: Path) -> None:
     until_s = time.monotonic() + BEGUN_WITHIN_S
     while not path.exists():
-        assert time.monotonic() < until_s, "nothing was noted in time"
+        assert time.monotonic() < until_s, "the campaign saved nothing in time"
         time.sleep(0.05)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_run_leaves_a_true_record_and_goes_on_from_it(tmp_path: Path, number: int) -> None:
+def test_interrupted_campaign_saves_and_resumes(tmp_path: Path, number: int) -> None:
     path = tmp_path / "record.json"
 
-    process = run_in_a_group_of_its_own(path, 100_000)
+    process = start_campaign(path, 100_000)
     wait_for(path)
     os.killpg(process.pid, number)
     shown, _ = process.communicate()
@@ -102,7 +102,7 @@ def test_an_interrupted_run_leaves_a_true_record_and_goes_on_from_it(tmp_path: P
     assert f"{left.count} seeds, 0 violated" in shown
 
     last = left.seeds[-1][1] + 1
-    shown, _ = run_in_a_group_of_its_own(path, last).communicate()
+    shown, _ = start_campaign(path, last).communicate()
     whole = msgspec.json.decode(path.read_bytes(), type=Record).entries[0]
     assert whole.seeds == [(1, last)]
     assert whole.count == last
@@ -110,9 +110,9 @@ def test_an_interrupted_run_leaves_a_true_record_and_goes_on_from_it(tmp_path: P
 
 
 @pytest.mark.slow
-def test_helpers_end_with_the_process_that_has_started_them(tmp_path: Path) -> None:
-    process = run_in_a_group_of_its_own(tmp_path / "record.json", 100_000)
+def test_workers_exit_with_their_parent(tmp_path: Path) -> None:
+    process = start_campaign(tmp_path / "record.json", 100_000)
     wait_for(tmp_path / "record.json")
     process.kill()
-    # Each helper holds the pipe of the output as well: it is at its end when the last of them has ended.
+    # The workers share the output pipe, so EOF means that all have exited.
     process.communicate(timeout=BEGUN_WITHIN_S)

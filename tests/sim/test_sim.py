@@ -25,10 +25,10 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
     assert campaign.own.count == len(seeds)
 
 
-def test_runs_see_what_they_are_for() -> None:
+def test_seeds_exercise_elections_conflicts_changes_and_snapshots() -> None:
     results = [run_seed(seed) for seed in range(1, 25)]
     assert sum(result.grants for result in results) > 200
-    assert sum(result.leads for result in results) > 2 * len(results)
+    assert sum(result.elections for result in results) > 2 * len(results)
     assert any(result.conflicts for result in results)
     assert any(result.changes for result in results)
     assert any(result.snapshots for result in results)
@@ -36,7 +36,7 @@ def test_runs_see_what_they_are_for() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [7, 32])
-def test_a_seed_is_a_run_byte_for_byte_whatever_the_hash_seed(seed: int) -> None:
+def test_run_is_independent_of_the_hash_seed(seed: int) -> None:
     def digest(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.sim", "--seed", str(seed), "--no-log", "--digest"]
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}

@@ -1,7 +1,4 @@
-"""Whom the calm leaves as it is: in about half of the runs a minority stays off, still, cut off, or in another time.
-
-What the others owe then is what they owe without it: a leader, answers, grants, and their places.
-"""
+"""In some runs a minority stays faulty after healing. The majority must make full progress without it."""
 
 from __future__ import annotations
 
@@ -14,31 +11,31 @@ if TYPE_CHECKING:
     from tests.sim.scenario import Machine, Scenario
 
 
-class Ailment(Enum):
-    """What is wrong with a machine until the end."""
+class LastingFault(Enum):
+    """A fault that lasts until the end of the run."""
 
     OFF = "off"
-    STILL = "still"
-    """Its process is paused; its kernel goes on acknowledging."""
-    APART = "apart"
-    """No other node reaches it, nor it them; clients do."""
+    PAUSED = "paused"
+    """The process is paused, but its kernel still acknowledges."""
+    ISOLATED = "isolated"
+    """The machine is partitioned from the other nodes, but not from clients."""
     MUTE = "mute"
     """Nothing that it sends reaches another node."""
     DEAF = "deaf"
     """Nothing that another node sends reaches it."""
     CLOCK = "clock"
-    """Its wall clock is far off: it does all that it should, but lead for long."""
+    """Its wall clock is far off, so it cannot stay leader."""
 
 
 class Unhealed:
-    """The machines that ail; none until `choose`."""
+    """The machines that stay faulty."""
 
     def __init__(self, scenario: Scenario) -> None:
         self._scenario = scenario
-        self._ailments: dict[str, Ailment] = {}
+        self._faults: dict[str, LastingFault] = {}
 
     def choose(self) -> None:
-        """To be called as the calm begins: a majority of every configuration that may count is left to be healed."""
+        """Choose them when healing begins, leaving a majority of every relevant configuration."""
         scenario, world = self._scenario, self._scenario.world
         swarm = scenario.swarm
         if swarm.standalone or swarm.form or swarm.row or scenario.operator.moved or not world.chance(0.5):
@@ -48,46 +45,45 @@ class Unhealed:
         most = world.rng.randint(1, (swarm.nodes - 1) // 2)
         chosen: list[str] = []
         for name in names:
-            if len(chosen) < most and scenario.majority_lives() and self._leaves_majority([*chosen, name]):
+            if len(chosen) < most and scenario.majority_alive() and self._leaves_majority([*chosen, name]):
                 chosen.append(name)
         for name in chosen:
-            ailment = self._ailments[name] = world.rng.choice(list(Ailment))
-            world.say(name, "not healed", ailment.value)
+            fault = self._faults[name] = world.rng.choice(list(LastingFault))
+            world.say(name, "not healed", fault.value)
 
     def _leaves_majority(self, without: list[str]) -> bool:
         return self._scenario.majority_stays(lambda process: process.machine in without)
 
     def stays_off(self, machine: Machine) -> bool:
-        """It is not switched on again."""
-        return self._ailments.get(machine.name) is Ailment.OFF
+        return self._faults.get(machine.name) is LastingFault.OFF
 
     def out(self, machine: str) -> bool:
-        """The others have to do without it."""
-        return self._ailments.get(machine, Ailment.CLOCK) is not Ailment.CLOCK
+        """Return whether the cluster must work without this machine."""
+        return self._faults.get(machine, LastingFault.CLOCK) is not LastingFault.CLOCK
 
-    def ails(self, machine: str) -> bool:
-        """Something is wrong with it, if only its wall clock."""
-        return machine in self._ailments
+    def is_faulty(self, machine: str) -> bool:
+        """Return whether this machine has any lasting fault, including a wrong clock."""
+        return machine in self._faults
 
-    def strike(self) -> None:
-        """To be called when all others are healed."""
+    def inject(self) -> None:
+        """Inject the faults, after all other machines are healed."""
         scenario, rng = self._scenario, self._scenario.world.rng
-        for name, ailment in self._ailments.items():
+        for name, fault in self._faults.items():
             machine = scenario.machines[name]
             others = [other for other in scenario.machines if other != name]
-            match ailment:
-                case Ailment.OFF:
+            match fault:
+                case LastingFault.OFF:
                     if machine.process is not None:
                         machine.process.kill(power=True)
                     scenario.network.power_off(name)
-                case Ailment.STILL:
+                case LastingFault.PAUSED:
                     if machine.process is not None:
                         machine.process.freeze()
-                case Ailment.CLOCK:
+                case LastingFault.CLOCK:
                     machine.clock.set_wall(rng.choice((-1, 1)) * rng.choice((600 * MS, 5 * S, 3600 * S)))
                 case _:
                     for other in others:
-                        if ailment is not Ailment.DEAF:
+                        if fault is not LastingFault.DEAF:
                             scenario.network.sever(name, other)
-                        if ailment is not Ailment.MUTE:
+                        if fault is not LastingFault.MUTE:
                             scenario.network.sever(other, name)

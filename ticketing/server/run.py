@@ -32,7 +32,7 @@ from ticketing.server.net.listener import ListenError
 from ticketing.server.net.tls import TlsFilesError
 from ticketing.server.service import Listeners, LoadSettings, MakeNode, Service
 from ticketing.server.settings import ServerSettings
-from ticketing.server.state_dir import StateError, StateLock, read_facts
+from ticketing.server.state_dir import StateError, StateLock, read_state
 
 FAILURE = 1
 CONFIGURATION = 2
@@ -75,7 +75,7 @@ def run_node(
         descriptors = raise_descriptor_limit()
         check_exposure(settings, log)
         lock = StateLock(settings.state_dir)
-        stored = read_facts(settings.state_dir)
+        stored = read_state(settings.state_dir)
         settings = msgspec.structs.replace(settings, node=stored.applied_to(settings.node))
         listeners = Listeners(settings)
         make_service = partial(

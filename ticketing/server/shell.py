@@ -105,7 +105,7 @@ class AsyncioShell:
             return
         self._node.flush()
         self._arm()
-        self.turns.finished()
+        self.turns.ended()
         self.peers.next_turn()
         self.clients.intake.next_turn()
 

@@ -61,7 +61,7 @@ def _unusable(path: Path, error: OSError) -> StateError:
     return StateError(f"{path}: {error.strerror}", configuration=error.errno in _PERMANENT)
 
 
-class StateFacts(NamedTuple):
+class StoredState(NamedTuple):
     """What a starting node finds in `state/`. `NodeSettings` documents the fields."""
 
     permit: str = ""
@@ -96,7 +96,7 @@ class _Floor(msgspec.Struct):
     """Older versions omit it, and then every recorded domain counts as formed."""
 
 
-def read_facts(folder: Path) -> StateFacts:
+def read_state(folder: Path) -> StoredState:
     """Read the state files.
 
     An unreadable file raises `StateError`. Treating a damaged record as absent could form a second domain beside a
@@ -107,7 +107,7 @@ def read_facts(folder: Path) -> StateFacts:
     floor = _read(folder / FLOOR, _Floor)
     greatest = max((known.first_token for known in (record, floor) if known is not None), default=0)
     formed = floor.formed if floor is not None else None
-    return StateFacts(
+    return StoredState(
         permit.permit if permit is not None else "",
         permit.made_ms if permit is not None else 0,
         greatest,

@@ -41,7 +41,7 @@ MUTANTS = (
         "if view.committed or member in view.configuration.learners:",
         "if True:",
         "an outgoing voter may stop before its removal is committed",
-        "no leave uncounted",
+        "outgoing voter stop is counted",
     ),
     Mutant(
         "all-stop-together",
@@ -49,7 +49,7 @@ MUTANTS = (
         "or view.successors(now_ns))",
         "or True)",
         "a stopping leader counts as lost although it has no successor",
-        "the domain lives on",
+        "graceful stops keep the domain",
     ),
     Mutant(
         "optional-stop-unapproved",

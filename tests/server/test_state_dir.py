@@ -15,9 +15,9 @@ from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.state_files import REPLACE
 from ticketing.server.state_dir import (
     StateError,
-    StateFacts,
     StateLock,
-    read_facts,
+    StoredState,
+    read_state,
     remove,
     running_pid,
     write_atomically,
@@ -29,21 +29,21 @@ def write(folder: Path, name: str, value: object) -> None:
 
 
 def test_empty_directory_gives_defaults(tmp_path: Path) -> None:
-    assert read_facts(tmp_path) == StateFacts()
+    assert read_state(tmp_path) == StoredState()
 
 
 def test_permit_record_and_floor_reach_the_node(tmp_path: Path) -> None:
     write(tmp_path, "permit.json", {"permit": "abc", "made_ms": 12})
     write(tmp_path, "record.json", {"domain": "00ff", "first_token": 5, "place": "node-1", "members": []})
     write(tmp_path, "floor.json", {"first_token": "4611686018427387000"})
-    stored = read_facts(tmp_path)
-    assert stored == StateFacts("abc", 12, 4611686018427387000, 4611686018427387000, "00ff")
+    stored = read_state(tmp_path)
+    assert stored == StoredState("abc", 12, 4611686018427387000, 4611686018427387000, "00ff")
     place = NodeSpec("node-1", "h:1", "h:2", "h:3")
     settings = stored.applied_to(NodeSettings(place="node-1", places=(place,)))
     assert (settings.permit, settings.permit_made_ms) == ("abc", 12)
     assert (settings.earlier_first_token, settings.earlier_domain) == (4611686018427387000, "00ff")
     write(tmp_path, "floor.json", {"first_token": "70", "formed": "60"})
-    settings = read_facts(tmp_path).applied_to(settings)
+    settings = read_state(tmp_path).applied_to(settings)
     assert (settings.earlier_first_token, settings.earlier_formed_token) == (70, 60)
 
 
@@ -53,7 +53,7 @@ def test_permit_record_and_floor_reach_the_node(tmp_path: Path) -> None:
 def test_damaged_record_is_an_error(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "record.json").write_bytes(content)
     with pytest.raises(StateError, match=r"record\.json") as raised:
-        read_facts(tmp_path)
+        read_state(tmp_path)
     assert raised.value.configuration
 
 
@@ -128,7 +128,7 @@ def test_an_operators_command_reaches_the_node(tmp_path: Path) -> None:
     command = OperatorCommand(command_id="r1", who="ana", why="new host")
     write_atomically(tmp_path / REPLACE, msgspec.json.encode(command))
     place = NodeSpec("node-1", "h:1", "h:2", "h:3")
-    settings = read_facts(tmp_path).applied_to(NodeSettings(place="node-1", places=(place,)))
+    settings = read_state(tmp_path).applied_to(NodeSettings(place="node-1", places=(place,)))
     assert settings.operator_command == command
 
 
@@ -136,4 +136,4 @@ def test_an_operators_command_reaches_the_node(tmp_path: Path) -> None:
 def test_damaged_command_is_an_error(tmp_path: Path, content: str) -> None:
     (tmp_path / REPLACE).write_text(content)
     with pytest.raises(StateError, match=REPLACE):
-        read_facts(tmp_path)
+        read_state(tmp_path)

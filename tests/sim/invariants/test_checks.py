@@ -1,4 +1,4 @@
-"""That rules of the simulator can be broken: facts that all members share are forged behind their backs."""
+"""The invariant checks fail when their recorded observations are falsified."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from tests.sim.answers import Answers
-from tests.sim.invariants_log import check_uncommitted
+from tests.sim.invariants.log_size import check_uncommitted
+from tests.sim.invariants.observations import Domain
 from tests.sim.scenario import Scenario
-from tests.sim.seen import Domain
 from tests.sim.world import S, Violation, World
 from ticketing.raft.core import Output
 from ticketing.raft.messages import VoteAnswer
@@ -18,7 +18,7 @@ SEED = 5
 
 
 def running() -> tuple[Scenario, Domain]:
-    """A cluster of one domain that keeps hardly any log, after a few entries."""
+    """Return a cluster with a tiny log that has applied a few entries."""
     scenario = Scenario(SEED)
     scenario.swarm.log_keep_bytes = 300
     scenario._settings = scenario._raft_settings()
@@ -30,35 +30,35 @@ def running() -> tuple[Scenario, Domain]:
     return scenario, domain
 
 
-def goes_on(scenario: Scenario) -> None:
+def run_on(scenario: Scenario) -> None:
     scenario.world.run(scenario.world.now + 3 * S)
 
 
-def test_entries_are_compared_that_are_compacted_as_soon_as_they_are_applied() -> None:
+def test_immediately_compacted_entries_are_compared() -> None:
     scenario, domain = running()
     for index in range(domain.highest + 1, domain.highest + 4):
         domain.decided[index] = (99, (0, b"another"))
     with pytest.raises(Violation, match="state machine safety"):
-        goes_on(scenario)
+        run_on(scenario)
 
 
-def test_a_token_has_to_rise_with_each_grant() -> None:
+def test_fencing_token_must_rise() -> None:
     scenario, domain = running()
     domain.highest_token += 1_000
     with pytest.raises(Violation, match="tokens rise"):
-        goes_on(scenario)
+        run_on(scenario)
 
 
-def test_a_log_begins_behind_the_same_configuration_everywhere() -> None:
+def test_log_bases_must_agree() -> None:
     scenario, domain = running()
     known = domain.bases[max(domain.bases)]
     for index in range(domain.applied + 1, domain.applied + 200):
         domain.bases[index] = Configuration(known.voters, learners=known.voters)
     with pytest.raises(Violation, match="log matching"):
-        goes_on(scenario)
+        run_on(scenario)
 
 
-def test_two_votes_of_one_turn_are_seen() -> None:
+def test_two_votes_in_one_iteration_are_detected() -> None:
     scenario, _domain = running()
     machine = scenario.machines["node-1"]
     assert machine.process is not None
@@ -66,26 +66,26 @@ def test_two_votes_of_one_turn_are_seen() -> None:
     assert raft is not None
     answers, output = Answers(), Output()
     output.messages = [(Member(7, 7), VoteAnswer(9, True)), (Member(7, 7), VoteAnswer(9, True))]
-    answers.carrying_out("node-1", raft, output)
+    answers.before_output("node-1", raft, output)
     output.messages = [(Member(7, 7), VoteAnswer(10, True)), (Member(8, 8), VoteAnswer(10, True))]
     with pytest.raises(Violation, match="one vote a term"):
-        answers.carrying_out("node-1", raft, output)
+        answers.before_output("node-1", raft, output)
 
 
 @pytest.mark.parametrize(
     ("event", "reason"),
     [("bad snapshot", "a slice outside a snapshot"), ("peer link refused", "rolled_back")],
 )
-def test_alarms_about_peers_are_false_here(event: str, reason: str) -> None:
+def test_peer_alarms_fail_the_run(event: str, reason: str) -> None:
     scenario, _domain = running()
     process = scenario.machines["node-1"].process
     assert process is not None
     process.shell.log("warning", "peer link refused", reason="changed")
-    with pytest.raises(Violation, match="members say what is true"):
+    with pytest.raises(Violation, match="no false peer alarm"):
         process.shell.log("warning", event, reason=reason)
 
 
-def test_a_run_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_run_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.sim.world.EVENTS_MAX", 1_000)
     world = World(0)
 
@@ -97,7 +97,7 @@ def test_a_run_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
         world.run(S)
 
 
-def test_what_is_not_committed_is_bounded() -> None:
+def test_uncommitted_bytes_are_bounded() -> None:
     scenario, _domain = running()
     process = scenario.machines["node-1"].process
     assert process is not None
@@ -115,9 +115,9 @@ def test_what_is_not_committed_is_bounded() -> None:
         check_uncommitted("node-1", raft)
 
 
-def test_a_stamp_that_is_far_too_late_is_seen() -> None:
+def test_very_late_timestamp_is_detected() -> None:
     _scenario, domain = running()
     domain.note_late("node-1", "an entry", domain.late_ns + 7 * S, 0)
     domain.note_late("node-2", "what it was sent by node-1", domain.late_ns + 10 * S, 4 * S)
-    with pytest.raises(Violation, match="no stamp long after its grant"):
+    with pytest.raises(Violation, match="no timestamp long after its grant"):
         domain.note_late("node-3", "another entry", domain.late_ns + 10 * S, 0)

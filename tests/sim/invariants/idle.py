@@ -1,4 +1,4 @@
-"""That nothing goes round in circles: turns of a node in which nothing is done, and events of a whole run."""
+"""Check that a node does not spin."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 IDLE_MAX = 300
-"""Turns of one process in a second of true time that time alone began, in which nothing was done and after which no
-slice of anything was left. Housekeeping and Raft's own timers are 20 a second each, and 200 a leader's looks at leases
-that are over while their ends are under way. Where the log has no room for what is due its leader looks again every
-millisecond: such turns do not count.
+"""The limit on idle timer iterations per second. Housekeeping and Raft need 20 each, and polling expiries in flight
+needs 200. Iterations that wait for proposal budget are exempt.
 """
 
 
 class Idle:
-    """The idle turns of one process."""
+    """Counts one process's idle iterations."""
 
     __slots__ = ("_acts", "_applied", "_count", "_second")
 
@@ -28,8 +26,8 @@ class Idle:
         self._acts = 0
         self._applied = -1
 
-    def after_turn(self, process: Process) -> None:
-        """To be called after every turn that time began."""
+    def after_iteration(self, process: Process) -> None:
+        """Call after each iteration that a timer started."""
         node = process.node
         acts, raft = process.shell.acts, node.raft
         applied = -1 if raft is None else raft.applied_index
@@ -50,4 +48,4 @@ class Idle:
             self._second, self._count = second, 0
         self._count += 1
         if self._count > IDLE_MAX:
-            raise Violation("no idle turns", f"{process.name} had {self._count} within a second")
+            raise Violation("no busy polling", f"{process.name} had {self._count} within a second")

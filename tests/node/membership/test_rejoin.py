@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from tests.node.clocks import S
-from tests.node.place_model import ModelCluster, join_request
+from tests.node.membership.model import ModelCluster, join_request
 from ticketing.node.membership import messages
 from ticketing.node.membership.messages import (
     JoinAccepted,

@@ -17,7 +17,7 @@ every_size = pytest.mark.parametrize("size", [1, 3, 5])
 
 def acquire(cluster, lease_s, key=b"seat"):
     client = cluster.connect(cluster.leader)
-    return client, cluster.ask(client, frames.encode_q(0, lease_s, OWNER, key), b"G")[1]
+    return client, cluster.request(client, frames.encode_q(0, lease_s, OWNER, key), b"G")[1]
 
 
 def stop(machine):
@@ -66,7 +66,7 @@ def rejoin(cluster, machine):
 def test_clean_stop_without_locks_serves_at_once(size):
     cluster = formed(size)
     client, token = acquire(cluster, 200)
-    cluster.ask(client, frames.encode_release(token, b"seat"), b"R")
+    cluster.request(client, frames.encode_release(token, b"seat"), b"R")
     # The followers have not applied the release yet, so the leader's bound must supersede theirs.
     assert all(follower.up.state.table.held for follower in cluster.followers)
     end_all(cluster, stop)
@@ -102,7 +102,7 @@ def test_downtime_longer_than_the_lease_needs_no_wait(size, end):
 def test_extension_counts(end):
     cluster = formed()
     client, token = acquire(cluster, 5)
-    cluster.ask(client, frames.encode_extend(token, 100, b"seat"), b"X")
+    cluster.request(client, frames.encode_extend(token, 100, b"seat"), b"X")
     end_all(cluster, end)
     assert 99 < form(cluster) < 105
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.node.clocks import S
-from tests.node.place_model import TICK, ModelCluster, join_request
+from tests.node.membership.model import TICK, ModelCluster, join_request
 from ticketing.node.membership.commit_history import CommitHistory
 from ticketing.node.membership.messages import JoinAccepted, JoinResponse, Verdict
 from ticketing.node.membership.replacement import Done, ProposeChange, SendAccepted, Transfer, not_leading

@@ -1,10 +1,10 @@
-"""What was seen so far: of one process, and of one domain by all of its processes together."""
+"""The observations that the checks keep for each process and each domain."""
 
 from __future__ import annotations
 
 from tests.raft.invariants import Witness
+from tests.sim.invariants.idle import Idle
 from tests.sim.invariants_desk import Owed
-from tests.sim.invariants_turns import Idle
 from tests.sim.world import MS, S, Violation
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.snapshots.stream import SnapshotSender
@@ -14,14 +14,14 @@ from ticketing.raft.election import Role
 from ticketing.raft.types import Configuration, Entry, Member
 
 UNDERWAY_NS = 8 * S
-"""Entries may stand behind a cut for as long as the user timeout, and then lie unread for 3 s."""
+"""Entries may wait behind a partition for the user timeout, and then stay unread for 3 s."""
 
-Fact = tuple[int, bytes]
+Content = tuple[int, bytes]
 """Kind and data of an entry."""
 
 
-class Watched:
-    """What was seen of one process last."""
+class Observation:
+    """A process's state at its last check."""
 
     __slots__ = (
         "applied",
@@ -51,11 +51,11 @@ class Watched:
         self.raft: Raft | None = None
         self.witness: Witness | None = None
         self.facts: tuple[object, ...] = ()
-        """Where nothing of this has changed there is nothing new to be looked at."""
+        """The checks are skipped while this is unchanged."""
         self.last: Entry | None = None
         self.last_index = 0
         self.base = 0
-        """The index that the log began after."""
+        """The log's base index."""
         self.applied = 0
         self.term = self.commit = 0
         self.role = Role.FOLLOWER
@@ -63,50 +63,50 @@ class Watched:
         self.token = 0
         self.serving: ServingLeader | None = None
         self.commit_led = 0
-        """The commit index of its present lead."""
+        """Its commit index as leader of the current term."""
         self.standing: tuple[int, Role, int] | None = None
         self.skipped = 0
         self.sender: SnapshotSender | None = None
 
 
 class Domain:
-    """What is known of one domain by all its processes together."""
+    """The combined history of a domain's processes."""
 
     def __init__(self, first_token: int, formed_ns: int) -> None:
         self.first_token = first_token
         self.formed_ns = formed_ns
-        """When the first of its members knew of it."""
+        """When the first member learned of the domain."""
         self.highest_token = first_token - 1
-        """Of all that were granted."""
+        """The highest fencing token granted."""
         self.voters: dict[Member, None] = {}
-        """Everybody whom a configuration that is committed has, or had, as a voter."""
+        """Every voter of any committed configuration."""
         self.leaders: dict[int, Member] = {}
-        self.decided: dict[int, tuple[int, Fact]] = {}
-        """By index: term and content of what was committed."""
+        self.decided: dict[int, tuple[int, Content]] = {}
+        """The term and content of each committed index."""
         self.highest = 1
         self.applied = 1
         """The highest index that any of its members has applied."""
-        self.known: dict[tuple[int, int], Fact] = {}
-        """By (index, term): the one content that such an entry has."""
+        self.known: dict[tuple[int, int], Content] = {}
+        """Entry content by index and term."""
         self.behind: dict[tuple[int, int], int] = {}
-        """By (index, term): the term of the entry before it."""
+        """The preceding entry's term, by index and term."""
         self.appended_ns: dict[tuple[int, int], int] = {}
         """By (index, term): when its leader appended it."""
         self.late_ns = 0
-        """How much later than that the latest stamp is that anybody gave to an entry, or had from a snapshot."""
+        """The largest delay so far between an append and any member's timestamp for it."""
         self.bases: dict[int, Configuration] = {}
-        """By index that a log begins behind: the configuration in force there."""
+        """The configuration at each log base index."""
         self.sums: dict[int, int] = {}
         self.token_of: dict[tuple[bytes, int], int] = {}
         """By key and owner: the token of its latest grant."""
         self.granted_ns: dict[tuple[int, int], int] = {}
-        """By token and renewal: when the grant, or that extension, was appended, or earlier."""
+        """A lower bound on the append time, by fencing token and renewal."""
 
     def note_late(self, where: str, what: object, late_ns: int, snapshot_ns: int) -> None:
-        """Leases count from such a stamp: it is as late as that of whoever sent it, and what the way took."""
+        """Check that a timestamp is at most one transfer later than its sender's."""
         if late_ns > self.late_ns:
             if late_ns > self.late_ns + UNDERWAY_NS + snapshot_ns:
                 raise Violation(
-                    "no stamp long after its grant", f"{where}: {what} is {late_ns // MS} ms late"
+                    "no timestamp long after its grant", f"{where}: {what} is {late_ns // MS} ms late"
                 )
             self.late_ns = late_ns

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, Machine, formed
-from tests.node.test_leaving import voter
+from tests.node.membership.test_lifecycle import voter
 from ticketing.node.bootstrap.messages import Formed, decode_bootstrap
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
@@ -24,7 +24,7 @@ def successor_domain() -> tuple[Cluster, str]:
     for _ in range(3):
         before = cluster.leader
         assert before.up.transfer(None) is None
-        before.end_turn()
+        before.end_iteration()
         cluster.world.until(lambda before=before: cluster.serving() not in ([], [before]))  # type: ignore[misc]
         cluster.settle()
     for machine in cluster.machines[2:]:
@@ -41,7 +41,7 @@ def successor_domain() -> tuple[Cluster, str]:
     assert refusal == [None]
     cluster.settle()
     assert client.closed  # Its banner named the old domain.
-    assert client.word() == "E"
+    assert client.opcodes() == "E"
     return cluster, former.domain.domain_id
 
 
@@ -52,7 +52,7 @@ def test_survivor_joins_a_domain_with_higher_tokens() -> None:
     assert states[0] is not None
     assert states[0].domain.domain_id != former
     client = cluster.connect(cluster.leader)
-    grant = cluster.ask(client, frames.encode_q(0, 10, OWNER + 1, b"k"), b"G")
+    grant = cluster.request(client, frames.encode_q(0, 10, OWNER + 1, b"k"), b"G")
     assert grant[1] >= states[0].domain.first_token
 
 
@@ -82,7 +82,7 @@ def test_survivor_without_a_leader_refuses_requests() -> None:
     cluster.world.run(2 * SECOND)
     client.send(frames.encode_q(5, 5, OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
-    assert client.word()[-1] == "V"
+    assert client.opcodes()[-1] == "V"
     client.send(frames.encode_release(7, b"k"))
     cluster.world.run(50 * MS)
     assert client.replies[-1][0] == frames.ERROR
@@ -136,11 +136,11 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch)
     for client in clients:
         client.send(frames.encode_q(9, 9, OWNER + 1, b"k"))
         cluster.world.run(20 * MS)
-        assert client.word() == "V"
+        assert client.opcodes() == "V"
     stray = cluster.connect(leader)
     stray.send(frames.encode_release(7, b"k"))
     cluster.world.run(20 * MS)
-    assert stray.word() == "E"
+    assert stray.opcodes() == "E"
     # A process that joins now inherits the remaining wait.
     late = next(machine for machine in cluster.machines if machine is not leader)
     late.kill()
@@ -152,14 +152,14 @@ def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch)
     assert state.quarantine_left_ns(formed_ns + 249 * SECOND)
     cluster.world.run(formed_ns + 249 * SECOND - cluster.world.now_ns)
     assert cluster.serving() == []
-    assert not any(client.said(frames.LEADER) for client in clients)
+    assert not any(client.replies_with(frames.LEADER) for client in clients)
     cluster.world.run(2 * SECOND)
     cluster.settle()
     survivors = [client for client in clients if client.machine is not late]
-    assert all(client.said(frames.LEADER) for client in survivors)
-    assert cluster.ask(cluster.connect(cluster.leader), frames.encode_q(0, 9, OWNER + 2, b"k"), b"GT")[0] == (
-        frames.GRANTED_WAITED
-    )
+    assert all(client.replies_with(frames.LEADER) for client in survivors)
+    assert cluster.request(cluster.connect(cluster.leader), frames.encode_q(0, 9, OWNER + 2, b"k"), b"GT")[
+        0
+    ] == (frames.GRANTED_WAITED)
 
 
 @pytest.mark.parametrize("redialled", [False, True])
@@ -230,9 +230,9 @@ def test_standalone_tokens_rise_after_many_grants_and_a_clock_step() -> None:
         assert machine.up.state is not None
         machine.up.state.table.next_token += 1 << 19  # Stands for that many grants.
         cluster.world.run(SECOND)
-    last = cluster.ask(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 1, b"k"), b"G")[1]
+    last = cluster.request(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 1, b"k"), b"G")[1]
     machine.kill()
     machine.wall_offset_ns = -3_600 * SECOND
     machine.start()
     cluster.settle()
-    assert cluster.ask(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 2, b"k"), b"G")[1] > last
+    assert cluster.request(cluster.connect(machine), frames.encode_q(0, 9, OWNER + 2, b"k"), b"G")[1] > last

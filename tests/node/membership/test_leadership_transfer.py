@@ -3,7 +3,7 @@
 import pytest
 
 from tests.node.fake_shell import formed
-from tests.node.place_model import ModelCluster
+from tests.node.membership.model import ModelCluster
 from ticketing.node.peers.framing import PeerKind
 from ticketing.units import MS, SECOND
 

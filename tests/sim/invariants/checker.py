@@ -1,7 +1,6 @@
-"""What must hold in every node, and between all of them, after every turn: facts, and differences to the turn before.
+"""Check the invariants across all nodes after every iteration.
 
-Within a member `tests.raft.invariants` knows what must hold. Here is what only somebody can know who sees all
-processes, all machines' clocks and true time.
+`tests.raft.invariants` covers a single member. These checks need all processes, all clocks and true time.
 """
 
 from __future__ import annotations
@@ -11,13 +10,13 @@ from collections.abc import Callable
 from tests.raft.invariants import Witness, entry_at
 from tests.sim.answers import Answers
 from tests.sim.history import Request
-from tests.sim.invariants_applied import STAMP_SLACK_NS, Applied, check_configuration
-from tests.sim.invariants_clocks import Clocks
-from tests.sim.invariants_leave import Leave
-from tests.sim.invariants_log import check_compacted, check_kept, check_uncommitted
-from tests.sim.majorities import Majorities, check_pre_vote
+from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration
+from tests.sim.invariants.clocks import Clocks
+from tests.sim.invariants.log_size import check_compacted, check_kept, check_uncommitted
+from tests.sim.invariants.majorities import Majorities, check_pre_vote
+from tests.sim.invariants.observations import Domain, Observation
+from tests.sim.invariants.stops import StopChecks
 from tests.sim.process import Process
-from tests.sim.seen import Domain, Watched
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, LockCommand, Revoke
@@ -29,12 +28,14 @@ from ticketing.raft.messages import PreVoteAnswer, decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind, Member
 
 MEMBER_EVERY = 32
-"""A log that has only grown is walked from end to end after so many turns; its new entries are looked at at once."""
+"""A log that has only grown gets a full check after this many iterations. New entries are always checked."""
 
 
 class Invariants:
-    """The watch over one run. `rates_hold` is false beyond the promised rates. `every_index`: tables are compared at
-    every index. `snapshot_ns`: how long a snapshot takes.
+    """The observer of one run.
+
+    `rates_hold` is False if clock rates exceed the assumed error. `every_index` compares tables at every index, and
+    `snapshot_ns` is the snapshot transfer time.
     """
 
     def __init__(
@@ -50,92 +51,92 @@ class Invariants:
         self.domains: dict[str, Domain] = {}
         self.grants = 0
         self.snapshots = 0
-        self.leads = 0
+        self.elections = 0
         self.conflicts = 0
-        """How often a log gave way to a leader's."""
+        """How often a log's last entry was overwritten or compacted."""
         self.changes = 0
         """Configurations proposed."""
         self._rates_hold = rates_hold
-        self._watched: dict[Process, Watched] = {}
+        self._observations: dict[Process, Observation] = {}
         self._processes: dict[Member, Process] = {}
         self._answers = Answers()
         self._majorities = Majorities(self._processes, self._answers)
-        self.leave = Leave(self._processes)
+        self.stops = StopChecks(self._processes)
         self._clocks = Clocks(delta_ns)
         self._applied = Applied(
             world, rates_hold=rates_hold, every_index=every_index, snapshot_ns=snapshot_ns
         )
         self.on_change_proposed: Callable[[Process], None] = lambda _leader: None
-        """Called when a leader has appended a change of members."""
+        """Called when a leader has appended a configuration change."""
         self._proposed: dict[int, None] = {}
         """Owners of all grants that were ever appended."""
 
-    def carrying_out(self, process: Process, output: Output) -> None:
-        """What Raft has a process do, before it is done."""
+    def before_output(self, process: Process, output: Output) -> None:
+        """Check Raft's output before the node executes it."""
         raft = process.node.raft
         assert raft is not None
-        self._answers.carrying_out(process.name, raft, output)
+        self._answers.before_output(process.name, raft, output)
         for _member, message in output.messages:
             if isinstance(message, PreVoteAnswer) and message.granted:
                 check_pre_vote(process, raft)
         if output.committed:
-            self._handed_out(process, raft, output.committed)
+            self._check_committed(process, raft, output.committed)
 
-    def _handed_out(self, process: Process, raft: Raft, entries: list[Entry]) -> None:
+    def _check_committed(self, process: Process, raft: Raft, entries: list[Entry]) -> None:
         state = process.node.state
         assert state is not None
         if process.node.lead is not None:
-            watched = self._watched.get(process)
-            if watched is not None:
-                watched.owed.before_applying(process.node.lead)
+            observed = self._observations.get(process)
+            if observed is not None:
+                observed.owed.before_applying(process.node.lead)
         domain = self._domain_of(process, state)
-        self._applied.handed_out(process, domain, entries)
+        self._applied.check_committed(process, domain, entries)
         check_kept(process.name, raft)
         base = raft._replica.log.base_index
-        former: Entry | None = None
+        previous: Entry | None = None
         for entry in entries:
             if entry.index > base:
                 break
-            # When the turn ends it is in the log no more.
+            # The entry is already compacted, so the later log check would miss it.
             self._check_entry(process, raft, domain, entry)
-            if former is not None:
-                self._check_behind(process, domain, entry, former.term)
-            former = entry
+            if previous is not None:
+                self._check_predecessor(process, domain, entry, previous.term)
+            previous = entry
 
     def applied(self, process: Process, entry: Entry) -> None:
-        """One of the entries that were handed out has been applied."""
+        """Check the state after one entry."""
         state = process.node.state
         assert state is not None
         self._applied.applied(process, self._domain_of(process, state), state, entry)
 
-    def carried_out(self, process: Process) -> None:
-        """A snapshot that has just begun is summed up as it is meant to be."""
+    def after_output(self, process: Process) -> None:
+        """Record the checksum that a newly started snapshot must have."""
         node = process.node
-        sender, watched = node.snapshots.sender, self._watched.get(process)
-        if watched is None or sender is watched.sender:
+        sender, observed = node.snapshots.sender, self._observations.get(process)
+        if observed is None or sender is observed.sender:
             return
-        watched.sender = sender
+        observed.sender = sender
         state = node.state
         if sender is not None and state is not None and state.applied_index == sender.base.index:
             self._applied.check_sum(process, self._domain_of(process, state), state)
 
-    def after_turn(self, process: Process) -> None:
-        """To be called after every turn of a process."""
+    def after_iteration(self, process: Process) -> None:
+        """Check a process after an iteration."""
         node = process.node
         raft, state = node.raft, node.state
-        watched = self._watched.get(process)
-        if watched is None:
-            watched = self._watched[process] = Watched()
+        observed = self._observations.get(process)
+        if observed is None:
+            observed = self._observations[process] = Observation()
             self._clocks.started(process)
         if node.woken_by_time:
             node.woken_by_time = False
-            watched.idle.after_turn(process)
+            observed.idle.after_iteration(process)
         if raft is None or state is None:
             return
         replica, election = raft._replica, raft._election
         log, role = replica.log, election.role
-        if watched.raft is not raft:
-            self._new_raft(process, raft, watched)
+        if observed.raft is not raft:
+            self._new_raft(process, raft, observed)
         facts = (
             replica.term,
             role,
@@ -149,86 +150,90 @@ class Invariants:
             state,
             node.lead,
         )
-        if facts != watched.facts:
-            self._changed(process, raft, state, watched)
-            watched.facts = facts
+        if facts != observed.facts:
+            self._changed(process, raft, state, observed)
+            observed.facts = facts
         lead = election.lead
         if lead is not None:
             self._majorities.check_answers(process, raft)
             self._answers.after_leaders_turn(raft, lead)
-            self.leave.after_turn(process, raft)
-            if process.doubtful_term == replica.term and lead.confirmed and not node.settings.standalone:
+            self.stops.after_iteration(process, raft)
+            if process.unconfirmed_term == replica.term and lead.confirmed and not node.settings.standalone:
                 raise Violation(
-                    "no answer after a gap without a majority", f"{process.name} takes itself for confirmed"
+                    "no response before confirmation", f"{process.name} takes itself for confirmed"
                 )
         if node.worked:
             node.worked = False
             if node.lead is not None:
-                watched.owed.after_turn(process, raft, node.lead)
+                observed.owed.after_iteration(process, raft, node.lead)
 
-    def _new_raft(self, process: Process, raft: Raft, watched: Watched) -> None:
-        watched.raft = raft
-        watched.witness = Witness(raft)
-        watched.facts = ()
-        watched.last = None
-        watched.last_index = watched.base = raft._replica.log.base_index
-        watched.applied = raft.applied_index
-        watched.token = 0
-        watched.term = 0
-        watched.commit = raft.commit_index
+    def _new_raft(self, process: Process, raft: Raft, observed: Observation) -> None:
+        observed.raft = raft
+        observed.witness = Witness(raft)
+        observed.facts = ()
+        observed.last = None
+        observed.last_index = observed.base = raft._replica.log.base_index
+        observed.applied = raft.applied_index
+        observed.token = 0
+        observed.term = 0
+        observed.commit = raft.commit_index
         self._processes[raft.me] = process
 
-    def _changed(self, process: Process, raft: Raft, state: ReplicatedState, watched: Watched) -> None:
-        """Term, vote, role, leader, log, commit index or state differ from those of the turn before."""
+    def _changed(self, process: Process, raft: Raft, state: ReplicatedState, observed: Observation) -> None:
+        """Run the checks for a changed Raft or replicated state."""
         domain = self._domain_of(process, state)
         log = raft._replica.log
-        self._look_within(process, raft, watched)
-        self._check_log(process, raft, domain, watched)
-        if log.base_index != watched.base:
-            watched.base = log.base_index
-            if state is watched.state:
+        self._check_member(process, raft, observed)
+        self._check_log(process, raft, domain, observed)
+        if log.base_index != observed.base:
+            observed.base = log.base_index
+            if state is observed.state:
                 check_compacted(process.name, raft, domain)
             self._check_base(process, raft, domain)
             if log.last_index > log.base_index:
-                self._check_behind(process, domain, entry_at(log, log.base_index + 1), log.base_term)
-        self._check_role(process, raft, domain, watched)
-        if raft.commit_index > watched.commit and raft.term == watched.term and not self._led(raft, watched):
+                self._check_predecessor(process, domain, entry_at(log, log.base_index + 1), log.base_term)
+        self._check_role(process, raft, domain, observed)
+        if (
+            raft.commit_index > observed.commit
+            and raft.term == observed.term
+            and not self._led(raft, observed)
+        ):
             self._answers.check_commit(process.name, raft)
-        self._check_applied(process, raft, state, domain, watched)
+        self._check_applied(process, raft, state, domain, observed)
         if raft.role is Role.LEADER:
             self._majorities.leading(process, raft)
         else:
             self._majorities.not_leading(raft)
-        watched.role = raft.role
-        watched.term = raft.term
-        watched.commit = raft.commit_index
+        observed.role = raft.role
+        observed.term = raft.term
+        observed.commit = raft.commit_index
 
-    def _led(self, raft: Raft, watched: Watched) -> bool:
-        """In this turn, or in a part of it."""
-        return raft.role is Role.LEADER or watched.role is Role.LEADER
+    def _led(self, raft: Raft, observed: Observation) -> bool:
+        """Return whether the member was leader during any part of this iteration."""
+        return raft.role is Role.LEADER or observed.role is Role.LEADER
 
-    def _look_within(self, process: Process, raft: Raft, watched: Watched) -> None:
-        """What must hold inside a member. What has only been appended to its log is looked at in `_check_log`."""
+    def _check_member(self, process: Process, raft: Raft, observed: Observation) -> None:
+        """Run the single-member checks. `_check_log` covers appended entries."""
         log = raft._replica.log
         standing = (raft.term, raft.role, log.base_index)
-        watched.skipped += 1
-        last = watched.last
+        observed.skipped += 1
+        last = observed.last
         only_grown = last is None or (
             log.base_index < last.index <= log.last_index and entry_at(log, last.index) is last
         )
         self.conflicts += not only_grown
-        whole = standing != watched.standing or not only_grown or watched.skipped > MEMBER_EVERY
+        whole = standing != observed.standing or not only_grown or observed.skipped > MEMBER_EVERY
         if whole:
-            watched.standing = standing
-            watched.skipped = 0
-        assert watched.witness is not None
+            observed.standing = standing
+            observed.skipped = 0
+        assert observed.witness is not None
         try:
-            watched.witness.observe(whole=whole)
+            observed.witness.observe(whole=whole)
         except AssertionError as error:
             raise Violation("member", f"{process.name}: {error}") from error
 
     def _domain_of(self, process: Process, state: ReplicatedState) -> Domain:
-        """The state's domain. Where it has just formed all its tokens are above every earlier one's."""
+        """Return the state's domain. Check that a new one starts above all earlier fencing tokens."""
         known = self.domains.get(state.domain.domain_id)
         if known is not None:
             return known
@@ -244,42 +249,42 @@ class Invariants:
 
     # --- the log
 
-    def _check_log(self, process: Process, raft: Raft, domain: Domain, watched: Watched) -> None:
-        """Log matching, and who may append."""
+    def _check_log(self, process: Process, raft: Raft, domain: Domain, observed: Observation) -> None:
+        """Check log matching, and that only leaders create entries."""
         log = raft._replica.log
         last = entry_at(log, log.last_index) if log.last_index > log.base_index else None
-        if last is watched.last:
+        if last is observed.last:
             return
         index = log.last_index
         fresh: list[Entry] = []
         while index > log.base_index:
             entry = entry_at(log, index)
-            if entry is watched.last:
+            if entry is observed.last:
                 break
             fresh.append(entry)
             index -= 1
-        watched.last = last
-        former = entry_at(log, index) if fresh and index > log.base_index else None
+        observed.last = last
+        previous = entry_at(log, index) if fresh and index > log.base_index else None
         for entry in reversed(fresh):
-            if former is not None and not (
-                entry.index == former.index + 1
-                and entry.term >= former.term
-                and entry.stamp_ns >= former.stamp_ns
+            if previous is not None and not (
+                entry.index == previous.index + 1
+                and entry.term >= previous.term
+                and entry.stamp_ns >= previous.stamp_ns
             ):
-                raise Violation("member", f"{process.name}: {entry} behind {former}")
-            former = entry
+                raise Violation("member", f"{process.name}: {entry} behind {previous}")
+            previous = entry
             self._check_entry(process, raft, domain, entry)
-            self._check_behind(process, domain, entry, log.term_at(entry.index - 1))
+            self._check_predecessor(process, domain, entry, log.term_at(entry.index - 1))
         check_uncommitted(process.name, raft)
 
     def _check_entry(self, process: Process, raft: Raft, domain: Domain, entry: Entry) -> None:
-        place = (entry.index, entry.term)
-        fact = (entry.kind, entry.data)
-        known = domain.known.get(place)
+        position = (entry.index, entry.term)
+        content = (entry.kind, entry.data)
+        known = domain.known.get(position)
         if known is None:
-            domain.known[place] = fact
-            # The leader's own reading: it may have ended its turn a little later.
-            domain.appended_ns[place] = min(self.world.now, process.clock.true_ns(entry.stamp_ns))
+            domain.known[position] = content
+            # Use the leader's timestamp, because the iteration may have ended later.
+            domain.appended_ns[position] = min(self.world.now, process.clock.true_ns(entry.stamp_ns))
             if domain.leaders.get(entry.term, raft.me) != raft.me:
                 raise Violation("log matching", f"{process.name} has {entry} that its leader never had")
             if entry.kind == EntryKind.COMMANDS:
@@ -287,33 +292,34 @@ class Invariants:
             elif entry.kind == EntryKind.CONFIGURATION:
                 self.changes += 1
                 self.on_change_proposed(process)
-        elif known != fact:
+        elif known != content:
             raise Violation("log matching", f"{process.name} has another {entry}")
         if entry.kind == EntryKind.CONFIGURATION:
             check_configuration(process, decode_change(entry.data).configuration)
         if self._rates_hold:
             stamped = process.clock.true_ns(entry.stamp_ns)
-            if stamped < domain.appended_ns[place] - STAMP_SLACK_NS:
+            if stamped < domain.appended_ns[position] - STAMP_SLACK_NS:
                 raise Violation(
-                    "no stamp before its proposal",
-                    f"{process.name}: {entry} stamped {stamped}, appended {domain.appended_ns[place]}",
+                    "no timestamp before its proposal",
+                    f"{process.name}: {entry} stamped {stamped}, appended {domain.appended_ns[position]}",
                 )
-            domain.note_late(process.name, entry, stamped - domain.appended_ns[place], 0)
+            domain.note_late(process.name, entry, stamped - domain.appended_ns[position], 0)
 
-    def _check_behind(self, process: Process, domain: Domain, entry: Entry, former_term: int) -> None:
-        """An entry of an index and term stands behind the same one everywhere."""
-        known = domain.behind.setdefault((entry.index, entry.term), former_term)
-        if known != former_term:
+    def _check_predecessor(self, process: Process, domain: Domain, entry: Entry, previous_term: int) -> None:
+        """Check that an entry has the same predecessor in every log."""
+        known = domain.behind.setdefault((entry.index, entry.term), previous_term)
+        if known != previous_term:
             raise Violation(
-                "log matching", f"{process.name} has {entry} behind term {former_term}, others behind {known}"
+                "log matching",
+                f"{process.name} has {entry} behind term {previous_term}, others behind {known}",
             )
 
     def _check_base(self, process: Process, raft: Raft, domain: Domain) -> None:
-        """What a log begins behind was decided, in that term, and the same configuration is in force there."""
+        """Check that the log's base is committed, and has the same term and configuration everywhere."""
         replica = raft._replica
         index, term = replica.log.base_index, replica.log.base_term
         if not index:
-            return  # it waits to be taken in
+            return  # A learner without a snapshot.
         decided = domain.decided.get(index)
         if decided is not None and decided[0] != term:
             raise Violation(
@@ -332,7 +338,7 @@ class Invariants:
             )
 
     def _configurations_of_gate(self, process: Process, raft: Raft, domain: Domain) -> list[Configuration]:
-        """Those by which the gate may have been judged: once a turn, before or after a change is appended in it."""
+        """Return the configurations that the clock gate may have used in this iteration."""
         replica, index = raft._replica, raft.configuration_index
         if index <= replica.log.base_index:
             return [raft.configuration]
@@ -341,7 +347,7 @@ class Invariants:
         return [raft.configuration, *([replica.configurations.at(index - 1)] if fresh else [])]
 
     def _check_proposed(self, process: Process, raft: Raft, domain: Domain, entry: Entry) -> None:
-        """A leader has just appended these commands."""
+        """Check the commands that a leader has just appended."""
         commands: list[LockCommand] = [
             command.turn if isinstance(command, Revoke) else command
             for command in decode_commands(entry.data)
@@ -364,14 +370,16 @@ class Invariants:
                 if held is not None and held.token == command.expect:  # else it frees nothing
                     self._check_hand_over(process, lead, command, held.owner)
 
-    def _check_hand_over(self, process: Process, lead: ServingLeader, turn: ChangeOwner, owner: int) -> None:
-        """No key becomes free while somebody waits who could have had it. `owner`: whose it was until then.
+    def _check_hand_over(
+        self, process: Process, lead: ServingLeader, change: ChangeOwner, owner: int
+    ) -> None:
+        """Check that a key is not freed while an eligible request waits. `owner` is the outgoing holder.
 
-        Where resending is allowed the owner itself may have asked again: that waits for its barrier, not in the queue,
-        when the end is decided, and can be back in the queue by the end of the same turn.
+        A legacy resend from that owner is exempt. It may have been waiting for a barrier when the release was
+        decided, and be back in the queue now.
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
-        state = lead.lock_manager.keys.states.get(turn.key)
+        state = lead.lock_manager.keys.states.get(change.key)
         if state is None:
             return
         waiter = state.first
@@ -386,31 +394,32 @@ class Invariants:
             ):
                 raise Violation(
                     "no key free in a hand-over",
-                    f"{process.name}: {turn.key!r} freed, {waiter.owner:x} waits",
+                    f"{process.name}: {change.key!r} freed, {waiter.owner:x} waits",
                 )
             waiter = waiter.behind
 
     # --- roles and the state machine
 
-    def _check_role(self, process: Process, raft: Raft, domain: Domain, watched: Watched) -> None:
+    def _check_role(self, process: Process, raft: Raft, domain: Domain, observed: Observation) -> None:
         if raft.role is not Role.LEADER:
             return
         known = domain.leaders.setdefault(raft.term, raft.me)
         if known != raft.me:
             raise Violation("election safety", f"{known} and {raft.me} lead term {raft.term}")
-        if raft.commit_index != watched.commit_led and watched.serving is process.node.lead:
-            watched.commit_led = raft.commit_index
+        if raft.commit_index != observed.commit_led and observed.serving is process.node.lead:
+            observed.commit_led = raft.commit_index
             if raft._replica.log.term_at(raft.commit_index) != raft.term:
                 raise Violation(
-                    "commit of the own term", f"{process.name} commits {raft.commit_index} in {raft.term}"
+                    "commit only in the current term",
+                    f"{process.name} commits {raft.commit_index} in {raft.term}",
                 )
-        if watched.role is Role.LEADER and watched.serving is process.node.lead:
+        if observed.role is Role.LEADER and observed.serving is process.node.lead:
             return
-        watched.commit_led = raft.commit_index
-        watched.serving = process.node.lead
-        self.leads += 1
+        observed.commit_led = raft.commit_index
+        observed.serving = process.node.lead
+        self.elections += 1
         self.world.say(process.name, "leads", f"term {raft.term}")
-        term, fact = domain.decided.get(domain.highest, (1, (0, b"")))
+        term, content = domain.decided.get(domain.highest, (1, (0, b"")))
         if raft.term < term:
             return
         log = raft._replica.log
@@ -418,41 +427,41 @@ class Invariants:
             raise Violation("leader completeness", f"{process.name} leads without index {domain.highest}")
         if domain.highest > log.base_index and domain.highest in domain.decided:
             entry = entry_at(log, domain.highest)
-            if (entry.term, (entry.kind, entry.data)) != (term, fact):
+            if (entry.term, (entry.kind, entry.data)) != (term, content):
                 raise Violation("leader completeness", f"{process.name} leads with another {entry}")
 
     def _check_applied(
-        self, process: Process, raft: Raft, state: ReplicatedState, domain: Domain, watched: Watched
+        self, process: Process, raft: Raft, state: ReplicatedState, domain: Domain, observed: Observation
     ) -> None:
         upto = raft.applied_index
-        if upto == watched.applied and state is watched.state:
+        if upto == observed.applied and state is observed.state:
             return
-        if state is not watched.state:
-            if watched.state is not None or raft._replica.log.base_index > 1:
+        if state is not observed.state:
+            if observed.state is not None or raft._replica.log.base_index > 1:
                 self.snapshots += 1
-            watched.state = state
-            watched.token = 0
+            observed.state = state
+            observed.token = 0
             self._applied.check_stamps(process, state, domain)
             if state.applied_index in domain.sums:
                 self._applied.check_sum(process, domain, state)
-        watched.applied = upto
+        observed.applied = upto
         token = state.table.next_token
-        if token < watched.token:
-            raise Violation("tokens rise", f"{process.name}: {watched.token}, then {token}")
-        watched.token = token
+        if token < observed.token:
+            raise Violation("tokens rise", f"{process.name}: {observed.token}, then {token}")
+        observed.token = token
 
-    # --- what clients are told
+    # --- responses to clients
 
     def cancel_answered(self, owner: int, key: bytes) -> None:
-        """A client reads the answer to `C`: the owner holds nothing then, and never will again."""
-        states = [process.node.state for process in self._watched if process.node.state is not None]
+        """Check that an owner holds nothing once its cancel is confirmed."""
+        states = [process.node.state for process in self._observations if process.node.state is not None]
         newest = max(states, key=lambda state: (state.domain.first_token, state.applied_index))
         held = newest.table.held.get(key)
         if held is not None and held.owner == owner:
-            raise Violation("whose cancel is answered holds nothing", f"{owner:x}: {held}")
+            raise Violation("cancelled owner holds nothing", f"{owner:x}: {held}")
 
     def never_proposed(self, requests: list[Request]) -> None:
-        """`V` says that nothing was proposed for the request."""
+        """Check that no request that got `V` was proposed."""
         times: dict[int, int] = {}
         for request in requests:
             if request.op in "AQ":
@@ -462,9 +471,9 @@ class Invariants:
                 raise Violation("V although proposed", f"{request!r}")
 
     def final(self) -> None:
-        """Once more at the end of a run: equal indexes, equal tables."""
-        for process, watched in self._watched.items():
-            raft, state = watched.raft, process.node.state
+        """Compare the tables once more at the end of the run."""
+        for process, observed in self._observations.items():
+            raft, state = observed.raft, process.node.state
             if not process.alive or raft is None or state is None or raft is not process.node.raft:
                 continue
             self._applied.check_sum(process, self._domain_of(process, state), state)

@@ -1,6 +1,6 @@
-"""What is decided and applied: equal everywhere, entry by entry, and what grants do to tokens.
+"""Check that all members apply the same entries, and that fencing tokens rise.
 
-Entries are looked at as they are handed out: with a small log most of them are gone when the turn ends.
+Entries are checked as Raft outputs them, because a small log compacts most of them in the same iteration.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from tests.sim.seen import Domain
+from tests.sim.invariants.observations import Domain
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ChangeOwner, Extend, Revoke
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 CHECKSUM_EVERY = 16
-"""A table is summed up at every index that this divides; in some of the short runs at every one."""
+"""The default index interval between table comparisons."""
 
 STAMP_SLACK_NS = 10
-"""What integer arithmetic loses between two clocks."""
+"""The rounding error between two clocks."""
 
 
 class Applied:
-    """What all members have handed out and applied. `rates_hold` is false beyond the promised rates."""
+    """`rates_hold` is False if clock rates exceed the assumed error."""
 
     def __init__(self, world: World, *, rates_hold: bool, every_index: bool, snapshot_ns: int) -> None:
         self._world = world
@@ -35,12 +35,12 @@ class Applied:
         self._snapshot_ns = snapshot_ns
         self._sum_every = 1 if every_index else CHECKSUM_EVERY
 
-    def handed_out(self, process: Process, domain: Domain, entries: Sequence[Entry]) -> None:
-        """These are decided as far as this member knows; none of them is applied yet."""
+    def check_committed(self, process: Process, domain: Domain, entries: Sequence[Entry]) -> None:
+        """Check committed entries before they are applied."""
         for entry in entries:
-            fact = (entry.term, (entry.kind, entry.data))
-            known = domain.decided.setdefault(entry.index, fact)
-            if known != fact:
+            content = (entry.term, (entry.kind, entry.data))
+            known = domain.decided.setdefault(entry.index, content)
+            if known != content:
                 raise Violation("state machine safety", f"{process.name} applies another {entry}")
             if entry.index > domain.highest:
                 domain.highest = entry.index
@@ -48,7 +48,7 @@ class Applied:
                     domain.voters |= dict.fromkeys(decode_change(entry.data).configuration.voters)
 
     def applied(self, process: Process, domain: Domain, state: ReplicatedState, entry: Entry) -> None:
-        """One more entry has been applied."""
+        """Check the state after one entry."""
         index = entry.index
         if index % self._sum_every == 0:
             self.check_sum(process, domain, state)
@@ -58,24 +58,25 @@ class Applied:
                 self._note_grants(process, domain, state, entry)
 
     def check_sum(self, process: Process, domain: Domain, state: ReplicatedState) -> None:
-        """Equal index, equal state."""
+        """Check that equal indexes have equal states."""
         found = state.checksum()
         if domain.sums.setdefault(state.applied_index, found) != found:
             raise Violation("table equality", f"{process.name} at index {state.applied_index}")
 
     def _note_grants(self, process: Process, domain: Domain, state: ReplicatedState, entry: Entry) -> None:
-        """When the ownerships that this entry left began, or were extended, at the earliest; each new one has a token
-        above all before it. Only one command of an entry can have an effect on a key.
+        """Record when this entry's grants and extensions were proposed, and check their fencing tokens.
+
+        At most one command in an entry affects each key.
         """
         appended_ns = domain.appended_ns.get((entry.index, entry.term))
-        if appended_ns is None:  # its leader, all by itself, has appended and applied it in one turn
+        if appended_ns is None:  # A standalone leader appends and applies in one iteration.
             appended_ns = min(self._world.now, process.clock.true_ns(entry.stamp_ns))
         for decoded in decode_commands(entry.data):
             command = decoded.turn if isinstance(decoded, Revoke) else decoded
             if not isinstance(command, ChangeOwner | Extend):
                 continue
             held = state.table.held.get(command.key)
-            # What had no effect, or began nothing, says nothing of an ownership that may be far older.
+            # Skip commands that did not create or extend the current grant.
             if held is None:
                 continue
             if isinstance(command, ChangeOwner):
@@ -94,7 +95,7 @@ class Applied:
             raise Violation("tokens rise", f"{process.name}: {state.table.next_token} is next")
 
     def check_stamps(self, process: Process, state: ReplicatedState, domain: Domain) -> None:
-        """After a snapshot: no ownership is older here than it is, nor much younger."""
+        """Check that a snapshot's lease timestamps are neither early nor very late."""
         if not self._rates_hold:
             return
         for held in state.table.held.values():
@@ -103,12 +104,12 @@ class Applied:
                 continue
             stamped = process.clock.true_ns(held.stamp_ns)
             if stamped < granted - STAMP_SLACK_NS:
-                raise Violation("no stamp before its grant", f"{process.name}: {held}")
+                raise Violation("no timestamp before its grant", f"{process.name}: {held}")
             domain.note_late(process.name, held, stamped - granted, self._snapshot_ns)
 
 
 def check_configuration(process: Process, configuration: Configuration) -> None:
-    """3 or 5 voters, as many in either half of a joint configuration."""
+    """Check for 3 or 5 voters, with equally many in both halves of a joint configuration."""
     voters, outgoing = configuration.voters, configuration.outgoing
     if len(voters) not in (3, 5) or len(set(voters)) != len(voters):
         raise Violation("3 or 5 voters", f"{process.name}: {configuration}")

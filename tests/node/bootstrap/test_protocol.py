@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from tests.node.forming_cluster import START_WALL_MS, Cluster
+from tests.node.bootstrap.model import START_WALL_MS, Cluster
 from ticketing.node.bootstrap.messages import (
     Decline,
     Formed,

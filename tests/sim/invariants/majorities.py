@@ -1,7 +1,6 @@
-"""Whether what a leader believes of the others is true: only somebody who sees all logs can tell.
+"""Compare a leader's view with the real logs.
 
-A leader counts acknowledgements. Here the logs themselves are counted: what it commits has to lie with a majority of
-the voters (of both halves), and what it takes for acknowledged with the member that acknowledged it.
+Committed entries must be stored on a majority, and acknowledged entries on the member that acknowledged them.
 """
 
 from __future__ import annotations
@@ -21,30 +20,30 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 CAUGHT_UP_NS = 1200 * MS
-"""More than an election timeout: how long ago a new voter has to have been up to date."""
-TURN_MAX_NS = 100 * MS
-"""In a longer turn a gap of the own loop may have moved what is compared here."""
+"""A promoted learner must have everything committed this long ago. It exceeds an election timeout."""
+ITERATION_MAX_NS = 100 * MS
+"""In a longer iteration, stall handling may have shifted the compared timestamps."""
 
 
 class Majorities:
-    """`processes` are all that ever were members, the dead as they were when they ended."""
+    """`processes` holds every past and present member. A dead one keeps its last state."""
 
     def __init__(self, processes: Mapping[Member, Process], answers: Answers) -> None:
         self._processes = processes
         self._answers = answers
         self._promoted: dict[Raft, int] = {}
-        """The index of the newest configuration that was looked at."""
+        """The index of each leader's last checked configuration."""
         self._committed: dict[Raft, int] = {}
-        self._stood: dict[Raft, deque[tuple[int, int]]] = {}
-        """By leader: its commit index over the last `CAUGHT_UP_NS`, with the true time of each."""
+        self._commit_history: dict[Raft, deque[tuple[int, int]]] = {}
+        """Each leader's recent commit indexes, with true times."""
 
     def not_leading(self, raft: Raft) -> None:
-        """To be called after a turn of a member that does not lead."""
+        """Call after an iteration of a non-leader."""
         if self._committed.pop(raft, None) is not None:
-            self._stood.pop(raft, None)
+            self._commit_history.pop(raft, None)
 
     def leading(self, process: Process, raft: Raft) -> None:
-        """To be called after every turn of a leader in which term, log or commit index changed."""
+        """Call after an iteration that changed a leader's term, log or commit index."""
         before = self._committed.get(raft, raft.commit_index)
         self._committed[raft] = raft.commit_index
         if raft.commit_index > before:
@@ -54,7 +53,7 @@ class Majorities:
     def _check_commit(self, process: Process, raft: Raft) -> None:
         index = raft.commit_index
         configurations = raft._replica.configurations
-        # The newest one decides, committed or not; in the turn that appended it the one before it may have.
+        # The newest configuration decides, but its predecessor may have in the iteration that appended it.
         deciding = [configurations.at(index), configurations.newest]
         if not any(self._have(raft, configuration, index) for configuration in deciding):
             raise Violation(
@@ -74,7 +73,7 @@ class Majorities:
         return index < log.base_index or log.contains(index, term)
 
     def check_answers(self, process: Process, raft: Raft) -> None:
-        """To be called after every turn of a leader: what counts as answered was said, and is still true."""
+        """Check that the rounds and entries that a leader counts were really acknowledged."""
         lead = raft._election.lead
         assert lead is not None
         replica = raft._replica
@@ -84,7 +83,7 @@ class Majorities:
                 continue
             if progress.acked_round > self._answers.answered_round(member, term):
                 raise Violation(
-                    "what was answered was said",
+                    "counted rounds were acknowledged",
                     f"{process.name} counts round {progress.acked_round} of {member}",
                 )
             other = self._processes.get(member)
@@ -109,39 +108,39 @@ class Majorities:
                 )
 
     def _check_promoted(self, process: Process, raft: Raft) -> None:
-        """Whoever becomes a voter has what was committed a while ago (spec 9, Replacement)."""
+        """Check that a new voter has caught up."""
         now = process.world.now
-        stood = self._stood.setdefault(raft, deque())
-        while len(stood) > 1 and stood[1][0] <= now - CAUGHT_UP_NS:
-            stood.popleft()
+        history = self._commit_history.setdefault(raft, deque())
+        while len(history) > 1 and history[1][0] <= now - CAUGHT_UP_NS:
+            history.popleft()
         configuration = raft.configuration
-        # When it is proposed alone: until it is committed time goes on, and the voter may stop.
+        # Check only at the proposal, because the voter may stall before the commit.
         index = raft.configuration_index
         fresh = configuration.joint and index > raft.commit_index and self._promoted.get(raft) != index
         self._promoted[raft] = index
-        if fresh and stood and stood[0][0] <= now - CAUGHT_UP_NS:
+        if fresh and history and history[0][0] <= now - CAUGHT_UP_NS:
             for voter in configuration.voters:
                 other = self._processes.get(voter)
                 if voter in configuration.outgoing or other is None or other.node.raft is None:
                     continue
-                if other.node.raft.last_index < stood[0][1]:
+                if other.node.raft.last_index < history[0][1]:
                     raise Violation(
                         "no lagging voter",
-                        f"{other.name} has {other.node.raft.last_index} of {stood[0][1]} that were committed",
+                        f"{other.name} has {other.node.raft.last_index} of {history[0][1]} that were committed",
                     )
-        if not stood or stood[-1][1] != raft.commit_index:
-            stood.append((now, raft.commit_index))
+        if not history or history[-1][1] != raft.commit_index:
+            history.append((now, raft.commit_index))
 
 
 def check_pre_vote(process: Process, raft: Raft) -> None:
-    """Whether a pre-vote that this member is about to give encourages somebody against a leader that is heard."""
+    """Check that a member grants no pre-vote while it hears from a leader."""
     if raft.leader is None or raft.role is Role.LEADER:
         return
     now_ns = process.clock.elapsed_ns()
     heard_ns = raft._election._heard_ns
-    began_ns = process.turn_began_ns
+    began_ns = process.iteration_began_ns
     lease_ns = raft._replica.settings.leader_lease_ns
-    if heard_ns < began_ns and now_ns - began_ns < TURN_MAX_NS and now_ns - heard_ns < lease_ns:
+    if heard_ns < began_ns and now_ns - began_ns < ITERATION_MAX_NS and now_ns - heard_ns < lease_ns:
         raise Violation(
             "no pre-vote against a living leader",
             f"{process.name} heard {raft.leader} {(now_ns - heard_ns) // MS} ms ago",

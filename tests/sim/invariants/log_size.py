@@ -1,8 +1,8 @@
-"""How much log a member keeps: not more than its bounds, and not less than it promises to who lags a little."""
+"""Check the upper and lower bounds on a member's log size."""
 
 from __future__ import annotations
 
-from tests.sim.seen import Domain
+from tests.sim.invariants.observations import Domain
 from tests.sim.world import Violation
 from ticketing.raft.core import COMPACTED_AT_ONCE, Raft
 from ticketing.raft.log import ENTRY_OVERHEAD
@@ -10,9 +10,7 @@ from ticketing.raft.types import EntryKind
 
 
 def check_uncommitted(name: str, raft: Raft) -> None:
-    """The byte bound of what is not known to be committed (spec 9). Only a leader's first entry and changes of members
-    are appended whatever it says, and they count for nothing here.
-    """
+    """Check the limit on uncommitted bytes. A term's first entry and configuration entries are exempt."""
     replica = raft._replica
     found, limit = replica.uncommitted_bytes(), replica.settings.uncommitted_bytes_max
     if found <= limit:
@@ -25,9 +23,9 @@ def check_uncommitted(name: str, raft: Raft) -> None:
 
 
 def check_kept(name: str, raft: Raft) -> None:
-    """What is applied goes, but for `log_keep_bytes` and an eighth, or what somebody needs who gets a snapshot.
+    """Check that applied entries are compacted, unless a snapshot's receiver needs them.
 
-    To be called where entries are handed out, which is when the log is looked through.
+    Call this when Raft outputs committed entries, which is when it compacts.
     """
     replica, lead = raft._replica, raft._election.lead
     log, settings = replica.log, replica.settings
@@ -40,7 +38,7 @@ def check_kept(name: str, raft: Raft) -> None:
 
 
 def check_compacted(name: str, raft: Raft, domain: Domain) -> None:
-    """`log_keep_bytes` are kept, as far as whole entries go. To be called where the base has moved by compaction."""
+    """Check that a compaction has kept `log_keep_bytes`, to within one entry."""
     replica = raft._replica
     log = replica.log
     known = domain.known.get((log.base_index, log.base_term))

@@ -20,7 +20,7 @@ def hold(cluster: Cluster, keys: list[bytes], lease: int = 60) -> None:
         + b"".join(frames.encode_q(9, lease, OWNER + n, key) for n, key in enumerate(keys))
     )
     cluster.world.run(200 * MS)
-    assert len(client.said(frames.GRANTED_WAITED)) == len(keys)
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == len(keys)
 
 
 def listed(machine: Machine, prefix: str = "", after: str = "", limit: int = 100) -> dict[str, Any]:

@@ -32,7 +32,7 @@ def test_stalled_leader_is_silent_until_confirmed() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
-    cluster.ask(client, frames.encode_q(0, 100, OWNER + 1, b"held"), b"G")
+    cluster.request(client, frames.encode_q(0, 100, OWNER + 1, b"held"), b"G")
     leader.pause()
     client.send(frames.encode_acquire(0, 10, OWNER + 2, b"held"))  # The table alone would give T.
     cluster.world.run(450 * MS)
@@ -43,7 +43,7 @@ def test_stalled_leader_is_silent_until_confirmed() -> None:
     assert client.written == written
     drop_nothing(cluster)
     cluster.world.run(100 * MS)
-    assert client.word()[:2] == "GT"
+    assert client.opcodes()[:2] == "GT"
 
 
 def test_deposed_leader_decides_nothing_more_in_the_iteration() -> None:
@@ -58,23 +58,23 @@ def test_deposed_leader_decides_nothing_more_in_the_iteration() -> None:
     node.link_data(link, encode_frame(PeerKind.RAFT, later))
     node.session_data(session, frames.encode_q(0, 9, OWNER + 1, b"k"))
     assert node.lead is None  # The iteration has not ended yet.
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.run(5 * MS)
-    assert client.word()[:1] == "V"
+    assert client.opcodes()[:1] == "V"
 
 
 def test_stall_before_the_flush_is_detected() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
-    cluster.ask(client, frames.encode_q(0, 100, OWNER + 1, b"held"), b"G")
+    cluster.request(client, frames.encode_q(0, 100, OWNER + 1, b"held"), b"G")
     drop_acks(cluster)
     session, node = client.session, leader.up
     assert session is not None
     node.session_data(session, frames.encode_acquire(0, 10, OWNER + 2, b"held"))
     cluster.world.now_ns += 450 * MS
     written = client.written
-    leader.end_turn()
+    leader.end_iteration()
     assert node.iteration.stalls == 1
     assert client.written == written
 
@@ -92,7 +92,7 @@ def test_stall_in_an_idle_iteration_is_detected() -> None:
     node.link_data(link, encode_frame(PeerKind.RAFT, known))
     assert not node.iteration.busy
     cluster.world.now_ns += 450 * MS
-    leader.end_turn()
+    leader.end_iteration()
     assert node.iteration.stalls == 1
     assert not raft.confirmed
 
@@ -115,7 +115,7 @@ def test_unconfirmed_grant_is_never_sent() -> None:
     assert leader.up.state.table.held  # The old leader has applied the grant.
     drop_nothing(cluster)
     cluster.world.run(300 * MS)
-    assert client.word() in ("E", "M")
+    assert client.opcodes() in ("E", "M")
 
 
 def test_grant_cancelled_before_its_write_becomes_timeout() -> None:
@@ -123,14 +123,14 @@ def test_grant_cancelled_before_its_write_becomes_timeout() -> None:
     client = cluster.connect(cluster.leader)
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k") + frames.encode_cancel(OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
-    assert client.word() == "TR"
+    assert client.opcodes() == "TR"
 
 
 def test_gate_is_rechecked_after_confirmation() -> None:
     cluster = formed()
     leader = cluster.leader
     first, second = cluster.connect(leader), cluster.connect(leader)
-    token = cluster.ask(first, frames.encode_q(0, 100, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(first, frames.encode_q(0, 100, OWNER + 1, b"k"), b"G")[1]
     second.send(frames.encode_q(200, 100, OWNER + 2, b"k"))
     cluster.world.run(20 * MS)
     drop_acks(cluster)
@@ -146,7 +146,7 @@ def test_gate_is_rechecked_after_confirmation() -> None:
     for machine in cluster.machines:
         machine.resume()
     cluster.world.run(400 * MS)
-    assert second.said(drop) == []
+    assert second.replies_with(drop) == []
 
 
 def test_unconfirmed_leader_does_not_redirect_to_itself() -> None:
@@ -161,7 +161,7 @@ def test_unconfirmed_leader_does_not_redirect_to_itself() -> None:
     cluster.world.run(100 * MS)
     drop_nothing(cluster)
     cluster.world.run(100 * MS)
-    assert client.said(frames.MOVED) == []
+    assert client.replies_with(frames.MOVED) == []
 
 
 def test_deferred_requests_are_handled_in_ordered_slices() -> None:
@@ -225,13 +225,13 @@ def test_waiters_are_refused_in_slices_after_step_down() -> None:
     count = 12_000
     waiters(cluster, client, count)
     assert leader.up.transfer(None) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.until(lambda: leader.up.lead is None)
     cluster.world.run(0)
-    assert len(client.said(frames.NOT_LEADING)) < count - 1
+    assert len(client.replies_with(frames.NOT_LEADING)) < count - 1
     cluster.world.run(300 * MS)
-    assert len(client.said(frames.NOT_LEADING)) == count - 1
-    assert len(client.said(frames.GRANTED_WAITED)) == 1
+    assert len(client.replies_with(frames.NOT_LEADING)) == count - 1
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == 1
 
 
 def test_refused_proposal_is_retried() -> None:
@@ -247,7 +247,7 @@ def test_refused_proposal_is_retried() -> None:
         cluster.world.run(MS)
     drop_nothing(cluster)
     cluster.world.run(2 * SECOND)
-    assert len(client.said(frames.GRANTED_WAITED)) == count
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == count
 
 
 @pytest.mark.parametrize("less", [500, 1_000, 2_000, 5_000])
@@ -267,9 +267,9 @@ def test_batch_above_the_remaining_budget_waits(less: int) -> None:
     node.raft.propose_configuration(
         ConfigurationChange(node.raft.configuration, change.encode()), cluster.world.now_ns
     )
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.run(2 * SECOND)
-    assert len(client.said(frames.GRANTED_WAITED)) == 199
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == 199
 
 
 def test_unproposed_request_is_refused_after_a_raft_transfer() -> None:
@@ -282,9 +282,9 @@ def test_unproposed_request_is_refused_after_a_raft_transfer() -> None:
     assert node.raft is not None
     target = next(m for m in node.raft.configuration.voters if m != node.raft.me)
     assert node.raft.transfer(target, cluster.world.now_ns) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.run(500 * MS)
-    assert client.word()[0] == "V"
+    assert client.opcodes()[0] == "V"
 
 
 def test_deferred_requests_are_refused_in_slices() -> None:
@@ -298,9 +298,9 @@ def test_deferred_requests_are_refused_in_slices() -> None:
     leader.resume()
     cluster.world.until(lambda: leader.up.lead is None)
     cluster.world.run(MS + MS // 2)
-    assert 0 < len(client.said(frames.NOT_LEADING)) < count
+    assert 0 < len(client.replies_with(frames.NOT_LEADING)) < count
     cluster.world.run(100 * MS)
-    assert len(client.said(frames.NOT_LEADING)) == count
+    assert len(client.replies_with(frames.NOT_LEADING)) == count
     assert not client.closed
 
 
@@ -310,9 +310,9 @@ def test_paused_follower_does_not_extend_leases() -> None:
     leader, stopped = cluster.leader, cluster.followers[0]
     client = cluster.connect(leader)
     stopped.pause()
-    cluster.ask(client, frames.encode_q(0, 100, OWNER + 1, b"early"), b"G")
+    cluster.request(client, frames.encode_q(0, 100, OWNER + 1, b"early"), b"G")
     cluster.world.run(30 * SECOND)
-    cluster.ask(client, frames.encode_q(0, 100, OWNER + 2, b"later"), b"G")
+    cluster.request(client, frames.encode_q(0, 100, OWNER + 2, b"later"), b"G")
     cluster.world.run(30 * SECOND)
     stopped.resume()
     cluster.world.run(2 * SECOND)

@@ -1,7 +1,7 @@
-"""What a leader may do by the clocks, judged by the machines' true ones (spec 7 and 8).
+"""Check a leader's clock decisions against the true clocks.
 
-No grant while a majority's wall clocks are not known to be near the leader's, or their elapsed clocks are proved to run
-at another rate; no expiry while that is proved of the leader's own.
+A grant needs a majority whose wall clocks are known to be close and whose rates are not proven wrong. An expiry is
+forbidden while the leader's own rate is proven wrong.
 """
 
 from __future__ import annotations
@@ -18,23 +18,22 @@ if TYPE_CHECKING:
     from tests.sim.process import Process
 
 CLOCKS_KNOWN_NS = 3 * S
-"""A sample of a wall clock counts for so long (spec 8)."""
+"""The lifetime of a wall clock sample."""
 RHO_PPB = PPB // 1000
 
 
 class Clocks:
-    """Knows all processes, members or not: a founder that has not heard yet that its domain is formed has clocks."""
+    """Tracks non-members too, because an initial voter's clock counts before it learns that the domain has formed."""
 
     def __init__(self, delta_ns: int) -> None:
-        self._lives: dict[int, Process] = {}
+        self._processes: dict[int, Process] = {}
         self._delta_ns = delta_ns
 
     def started(self, process: Process) -> None:
-        """One more process life."""
-        self._lives[process.node.incarnation] = process
+        self._processes[process.node.incarnation] = process
 
     def check_grant(self, process: Process, configurations: Sequence[Configuration]) -> None:
-        """This leader has just appended a grant, which was decided under one of these configurations."""
+        """Check a grant that was decided under one of these configurations."""
         if process.node.settings.standalone:
             return
         if not any(self._is_proved(process, configuration) for configuration in configurations):
@@ -44,15 +43,15 @@ class Clocks:
         return majority(lambda voter: self._counts(process, voter), configuration)
 
     def check_expiry(self, process: Process, raft: Raft) -> None:
-        """This leader has just appended the end of a lease that is over by its own clock."""
+        """Check an expiry that the leader has just appended."""
         configuration = raft.configuration
         for voters in (configuration.voters, configuration.outgoing):
             against = sum(self._rate_is_proved(process, voter) for voter in voters if voter != raft.me)
             if against * 2 > len(voters):
-                raise Violation("no expiry by a wrong clock", f"{process.name} lets a lease end")
+                raise Violation("no expiry by a wrong clock", f"{process.name} expires a lease")
 
     def _counts(self, process: Process, voter: Member) -> bool:
-        other = self._lives.get(voter.incarnation)
+        other = self._processes.get(voter.incarnation)
         if other is process:
             return True
         if other is None:
@@ -63,23 +62,22 @@ class Clocks:
         return self._is_near(process, other) and not self._rate_is_proved(process, voter)
 
     def _is_near(self, process: Process, other: Process) -> bool:
-        # The clocks are read once a turn, which may stand still before it ends. Samples carry their error, so half of
-        # delta is kept.
+        # The iteration may stall after it reads the clocks. Samples include their error, so the limit is Δ/2.
         late_ns = process.clock.elapsed_ns() - process.decided_from_ns + 50 * MS
-        mine = process.clock.walls_of_late(late_ns)
-        theirs = other.clock.walls_of_late(CLOCKS_KNOWN_NS + late_ns)
-        # A sample is carried on by our elapsed clock: right as far as that runs like the other's wall clock.
+        mine = process.clock.recent_walls(late_ns)
+        theirs = other.clock.recent_walls(CLOCKS_KNOWN_NS + late_ns)
+        # Our elapsed clock extrapolates the sample, so allow for its drift against the peer's wall clock.
         carried_ns = CLOCKS_KNOWN_NS + late_ns
         rates = process.clock.rates_since(process.world.now - carried_ns)
         slack_ns = 4 * MS + carried_ns * max(abs(other.clock.wall_ppb - rate) for rate in rates) // PPB
         return any(abs(a - b) <= self._delta_ns // 2 + slack_ns for a in mine for b in theirs)
 
     def _rate_is_proved(self, process: Process, voter: Member) -> bool:
-        """Whether the samples that this process had when it decided prove that the true rates differ by more than rho.
+        """Return whether the process's samples proved a rate difference above rho.
 
-        Of any two samples that lie a third of their span apart the widths are the error; the widest are taken here.
+        The error estimate is pessimistic: it assumes the widest samples, a third of the span apart.
         """
-        other = self._lives.get(voter.incarnation)
+        other = self._processes.get(voter.incarnation)
         peer = process.node.clock._peers.get(voter.incarnation)
         if other is None or peer is None:
             return False

@@ -1,4 +1,4 @@
-"""How a run's log writes what members say to each other: one line a message, as the scripts of `tests/raft` have it."""
+"""Format peer messages for the trace, one per line, as `tests/raft` does."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ticketing.raft import messages
 from ticketing.raft.types import Member
 
 SHOWN = 400
-"""Characters of one message; snapshots are long."""
+"""The character limit per message."""
 
 DECODERS = {
     PeerKind.FORMING: decode_bootstrap,
@@ -31,7 +31,6 @@ DECODERS = {
 
 
 def show_frames(frames: Iterable[tuple[int, bytes]]) -> Iterator[str]:
-    """What frames of a peer link say."""
     for kind, payload in frames:
         yield _show_frame(kind, payload)[:SHOWN]
 
@@ -53,7 +52,7 @@ def _show_data(data: bytes) -> str:
 
 
 def _show_command(command: LockCommand) -> str:
-    """`key:12>` gives up token 12, `key:12>owner` hands over, `key:0>owner` grants; tokens are as in clients' lines."""
+    """`key:12>` releases fencing token 12, `key:12>owner` hands over, and `key:0>owner` grants."""
     match command:
         case ChangeOwner():
             heir = f"{command.owner:x}" if command.owner else ""

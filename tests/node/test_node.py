@@ -21,14 +21,14 @@ def test_first_node_leads_without_an_election_timeout() -> None:
 def test_a_free_key_is_granted_and_handed_to_the_head_of_its_queue() -> None:
     cluster = formed()
     first, second = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
-    grant = cluster.ask(first, frames.encode_q(10, 10, OWNER + 1, b"k"), b"G")
+    grant = cluster.request(first, frames.encode_q(10, 10, OWNER + 1, b"k"), b"G")
     second.send(frames.encode_q(10, 10, OWNER + 2, b"k"))
     cluster.world.run(SECOND)
     assert second.replies == []
     first.send(frames.encode_release(grant[1], b"k"))
     cluster.world.run(20 * MS)
-    assert first.word() == "GR"
-    (handed,) = second.said(frames.GRANTED_WAITED)
+    assert first.opcodes() == "GR"
+    (handed,) = second.replies_with(frames.GRANTED_WAITED)
     assert handed[1] == grant[1] + 1
     assert 1_000 <= handed[3] <= 1_010
 
@@ -38,7 +38,7 @@ def test_a_standalone_node_serves() -> None:
     client = cluster.connect(cluster.leader)
     assert client.handshake.leader == cluster.leader.place.client
     cluster.world.run(5 * SECOND)
-    assert cluster.ask(client, frames.encode_acquire(0, 10, OWNER + 1, b"k"), b"A")[2] == OWNER + 1
+    assert cluster.request(client, frames.encode_acquire(0, 10, OWNER + 1, b"k"), b"A")[2] == OWNER + 1
 
 
 def test_standalone_node_defers_requests_until_it_serves() -> None:
@@ -49,8 +49,8 @@ def test_standalone_node_defers_requests_until_it_serves() -> None:
     client.machine.world.until(lambda: client.ready)
     assert client.handshake.leader == machine.place.client
     client.send(frames.encode_q(0, 10, OWNER + 1, b"k"))
-    cluster.world.until(lambda: client.said(frames.GRANTED_WAITED))
-    assert client.word() == "G"
+    cluster.world.until(lambda: client.replies_with(frames.GRANTED_WAITED))
+    assert client.opcodes() == "G"
 
 
 def test_large_batch_is_split_into_entries() -> None:
@@ -62,7 +62,7 @@ def test_large_batch_is_split_into_entries() -> None:
     assert before is not None
     index = before.last_index
     client.send(b"".join(frames.encode_q(10, 10, OWNER + n, key) for n, key in enumerate(keys)))
-    cluster.world.until(lambda: len(client.said(frames.GRANTED_WAITED)) == count)
+    cluster.world.until(lambda: len(client.replies_with(frames.GRANTED_WAITED)) == count)
     raft = cluster.leader.up.raft
     assert raft is not None
     assert 2 <= raft.last_index - index <= 10
@@ -73,7 +73,7 @@ def test_killed_leader_is_replaced_quickly_and_leases_continue() -> None:
     cluster = formed()
     leader = cluster.leader
     client = cluster.connect(leader)
-    token = cluster.ask(client, frames.encode_q(0, 10, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(client, frames.encode_q(0, 10, OWNER + 1, b"k"), b"G")[1]
     granted_ns = cluster.world.now_ns
     leader.kill()
     before_ns = cluster.world.now_ns
@@ -81,6 +81,6 @@ def test_killed_leader_is_replaced_quickly_and_leases_continue() -> None:
     assert cluster.world.now_ns - before_ns < 300 * MS
     cluster.settle()
     other = cluster.connect(cluster.leader)
-    grant = cluster.ask(other, frames.encode_q(30, 10, OWNER + 2, b"k"), b"G")
+    grant = cluster.request(other, frames.encode_q(30, 10, OWNER + 2, b"k"), b"G")
     assert grant[1] > token
     assert 10 * SECOND <= cluster.world.now_ns - granted_ns + 10 * MS < 11 * SECOND

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.node.forming_cluster import Cluster
+from tests.node.bootstrap.model import Cluster
 from ticketing.units import SECOND
 
 Event = Callable[[Cluster, Random], object]

@@ -38,7 +38,7 @@ class TestRevoke:
         cluster.world.run(100 * MS)
         token = client.token()
         assert revoke(cluster, b"k", token) == [{"revoked": True, "next_token": str(token + 1)}]
-        assert [reply[1] for reply in client.said(frames.GRANTED_WAITED)] == [token, token + 1]
+        assert [reply[1] for reply in client.replies_with(frames.GRANTED_WAITED)] == [token, token + 1]
         for machine in cluster.machines:
             (line,) = audits(machine, "lock revoked")
             assert (line["who"], line["why"], line["key"]) == ("ana", "stuck", "k")
@@ -71,7 +71,7 @@ class TestRevoke:
             leader.up.operations.revoke(
                 b"k", client.token(), command_id="one", who="", why="", done=lambda _answer: None
             )
-        leader.end_turn()
+        leader.end_iteration()
         assert refused.value.code == "id_used"
 
     def test_lost_leadership_leaves_the_outcome_unknown(self) -> None:
@@ -97,7 +97,7 @@ def replace(cluster: Cluster, place: str, command_id: str = "r1", **more: Any) -
     try:
         return leader.up.operations.replace(place, command_id=command_id, who="ana", why="new host", **more)
     finally:
-        leader.end_turn()
+        leader.end_iteration()
 
 
 class TestReplace:
@@ -147,7 +147,7 @@ class TestReplace:
         assert leader.up.operations.undo(old.place.name, command_id="", who="ana", why="no") == {
             "undone": True
         }
-        leader.end_turn()
+        leader.end_iteration()
         cluster.world.run(200 * MS)
         assert leader.up.reports.members()["changes"] == []
         fresh = self.newcomer(cluster, old, "r1")
@@ -166,7 +166,7 @@ class TestReplace:
             leader.up.operations.undo(old.place.name, command_id="", who="", why="")
         assert refused.value.code == "no_undo"
         assert leader.up.operations.undo(old.place.name, command_id="r9", who="", why="") == {"undone": True}
-        leader.end_turn()
+        leader.end_iteration()
         cluster.world.run(200 * MS)
         assert leader.up.state is not None
         assert leader.up.state.members.undone == ("r9",)
@@ -195,7 +195,7 @@ class TestReplace:
         follower = cluster.followers[0]
         with pytest.raises(CannotError) as refused:
             follower.up.operations.replace("a", command_id="r", who="", why="")
-        follower.end_turn()
+        follower.end_iteration()
         assert refused.value.code == "not_leader"
 
     def test_a_standalone_node_has_nothing_to_replace(self) -> None:
@@ -301,7 +301,7 @@ class TestStopping:
         cluster = formed()
         with pytest.raises(CannotError) as refused:
             cluster.machines[0].up.operations.leave("b", lambda *_: None)
-        cluster.machines[0].end_turn()
+        cluster.machines[0].end_iteration()
         assert refused.value.code == "other_place"
         assert refused.value.node == {"place": "b", "client": "b:5225", "admin": "b:7225"}
 
@@ -318,7 +318,7 @@ def test_transfer_goes_to_the_named_node() -> None:
     leader, target = cluster.leader, cluster.followers[0]
     with pytest.raises(CannotError) as refused:
         leader.up.operations.transfer("z")
-    leader.end_turn()
+    leader.end_iteration()
     assert refused.value.code == "no_transfer"
     leader.call(lambda: leader.up.operations.transfer(target.place.name))
     cluster.world.until(lambda: cluster.serving() == [target])
