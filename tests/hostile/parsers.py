@@ -47,7 +47,7 @@ from ticketing.protocol.handshake import (
 from ticketing.raft import messages
 from ticketing.raft.types import BLANK, Configuration, ConfigurationChange, Member
 from ticketing.server.net.tls import describe_not_tls, first_record_complete
-from ticketing.server.state_dir import StateError, read_facts
+from ticketing.server.state_dir import StateError, read_state
 
 NONCE = new_nonce(bytes(32))
 UNREADABLE = (msgspec.DecodeError, RecursionError)
@@ -191,7 +191,7 @@ def state_files(data: bytes) -> None:
         with tempfile.TemporaryDirectory() as folder:
             (Path(folder) / name).write_bytes(data)
             try:
-                facts = read_facts(Path(folder))
+                facts = read_state(Path(folder))
             except StateError:
                 continue
             assert 0 <= facts.earlier_first_token < 1 << 62

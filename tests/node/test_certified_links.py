@@ -90,7 +90,7 @@ def test_node_moves_with_a_certificate_that_also_names_its_old_host(certify: Cer
     certify(new, ("new",))
     for link in [link for link in new.links if not link.inbound]:
         new.up.peers.close(link, cluster.world.now_ns)
-    new.end_turn()
+    new.end_iteration()
     cluster.world.run(2 * SECOND)
     assert has_inbound_link(cluster.leader, place)
 

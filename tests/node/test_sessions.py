@@ -14,7 +14,7 @@ needs_sources = pytest.mark.skipif(is_compiled(), reason="replaces a method to c
 
 
 def reason(client: Client) -> bytes:
-    (reply,) = client.said(frames.ERROR)
+    (reply,) = client.replies_with(frames.ERROR)
     return reply[4]
 
 
@@ -55,7 +55,7 @@ def test_a_client_may_call_itself_what_it_likes() -> None:
     client = cluster.connect(cluster.leader)
     client.send(b"H\xff\xfe\n" + frames.encode_q(0, 9, OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
-    assert client.word() == "G"
+    assert client.opcodes() == "G"
     assert client.session is not None
     assert client.session.name == "\ufffd\ufffd"
 
@@ -103,7 +103,7 @@ def test_frames_behind_the_answer_in_one_segment_are_requests() -> None:
     send = client.send
     client.send = lambda data: send(data + frames.encode_q(0, 5, OWNER + 1, b"k"))  # type: ignore[method-assign]
     cluster.world.run(50 * MS)
-    assert client.word() == "G"
+    assert client.opcodes() == "G"
 
 
 # --- requests
@@ -112,7 +112,7 @@ def test_frames_behind_the_answer_in_one_segment_are_requests() -> None:
 def test_every_request_of_a_session_is_answered_by_its_own_frame() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
-    token = cluster.ask(client, frames.encode_acquire(0, 5, OWNER + 1, b"k"), b"A")[1]
+    token = cluster.request(client, frames.encode_acquire(0, 5, OWNER + 1, b"k"), b"A")[1]
     client.send(
         frames.encode_extend(token, 9, b"k")
         + frames.encode_q(0, 5, OWNER + 2, b"k")
@@ -121,8 +121,8 @@ def test_every_request_of_a_session_is_answered_by_its_own_frame() -> None:
         + frames.encode_release(token, b"k")
     )
     cluster.world.run(50 * MS)
-    assert sorted(client.word()[1:]) == sorted("XTBNR")
-    assert cluster.ask(client, frames.encode_cancel(OWNER + 9, b"k"), b"RN")[0] == frames.NOT_HELD
+    assert sorted(client.opcodes()[1:]) == sorted("XTBNR")
+    assert cluster.request(client, frames.encode_cancel(OWNER + 9, b"k"), b"RN")[0] == frames.NOT_HELD
 
 
 def test_a_fault_ends_the_session_behind_the_answers_to_what_came_before() -> None:
@@ -130,7 +130,7 @@ def test_a_fault_ends_the_session_behind_the_answers_to_what_came_before() -> No
     client = cluster.connect(cluster.leader)
     client.send(frames.encode_q(9, 0, OWNER + 1, b"k") + b"?")
     cluster.world.run(50 * MS)
-    assert client.word() == "BE"
+    assert client.opcodes() == "BE"
     assert reason(client) == b"bad_frame"
     assert client.closed
 
@@ -142,21 +142,21 @@ def test_a_grant_whose_answer_was_never_handed_to_a_transport_is_released() -> N
     cluster.world.run(LATENCY_NS)
     client.close()  # its grant is on its way through the log
     cluster.world.run(20 * MS)
-    assert cluster.ask(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.GRANTED_WAITED
+    assert cluster.request(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.GRANTED_WAITED
 
 
 def test_a_grant_that_was_told_stays_when_its_session_ends() -> None:
     cluster = formed()
     client, other = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
-    cluster.ask(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")
+    cluster.request(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")
     hanging_up(cluster, client)
-    assert cluster.ask(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.TIMEOUT
+    assert cluster.request(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.TIMEOUT
 
 
 def test_waiters_of_a_session_that_ends_leave_the_queue() -> None:
     cluster = formed()
     holder, gone, next_one = (cluster.connect(cluster.leader) for _ in range(3))
-    token = cluster.ask(holder, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(holder, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     gone.send(frames.encode_q(99, 5, OWNER + 2, b"k"))
     cluster.world.run(5 * MS)
     next_one.send(frames.encode_q(99, 5, OWNER + 3, b"k"))
@@ -164,7 +164,7 @@ def test_waiters_of_a_session_that_ends_leave_the_queue() -> None:
     gone.close()
     holder.send(frames.encode_release(token, b"k"))
     cluster.world.run(20 * MS)
-    assert next_one.word() == "G"
+    assert next_one.opcodes() == "G"
 
 
 # --- not leading
@@ -175,8 +175,8 @@ def test_a_follower_answers_acquires_with_not_leading_and_names_the_leader() -> 
     client = cluster.connect(cluster.followers[0])
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k") + frames.encode_acquire(9, 9, OWNER + 2, b"k"))
     cluster.world.run(50 * MS)
-    assert client.word() == "VLBL"
-    assert client.said(frames.LEADER)[0][4].decode() == cluster.leader.place.client
+    assert client.opcodes() == "VLBL"
+    assert client.replies_with(frames.LEADER)[0][4].decode() == cluster.leader.place.client
     assert not client.closed
 
 
@@ -190,8 +190,8 @@ def test_a_follower_sends_a_session_that_wants_to_release_to_the_leader() -> Non
         client = cluster.connect(cluster.followers[0])
         client.send(request + frames.encode_q(9, 9, OWNER + 2, b"k"))
         cluster.world.run(50 * MS)
-        assert client.word() == "M"
-        assert client.said(frames.MOVED)[0][4].decode() == cluster.leader.place.client
+        assert client.opcodes() == "M"
+        assert client.replies_with(frames.MOVED)[0][4].decode() == cluster.leader.place.client
         assert client.closed
 
 
@@ -200,21 +200,21 @@ def test_sessions_are_told_of_a_new_leader_once_it_serves() -> None:
     clients = [cluster.connect(machine) for machine in cluster.machines]
     before = cluster.leader
     assert before.up.transfer(None) is None
-    before.end_turn()
+    before.end_iteration()
     cluster.world.until(lambda: before.up.lead is None)
     cluster.settle()
     cluster.world.run(20 * MS)
     address = cluster.leader.place.client
     assert address != before.place.client
     for client in clients:
-        assert [reply[4].decode() for reply in client.said(frames.LEADER)] == [address]
+        assert [reply[4].decode() for reply in client.replies_with(frames.LEADER)] == [address]
 
 
 def test_a_lost_lead_answers_what_was_never_proposed_and_ends_only_who_has_something_in_flight() -> None:
     cluster = formed()
     leader = cluster.leader
     waiting, queued, releasing, idle = (cluster.connect(leader) for _ in range(4))
-    token = cluster.ask(releasing, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(releasing, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
     waiting.send(frames.encode_q(99, 5, OWNER + 2, b"k"))
     cluster.world.run(5 * MS)
     queued.send(frames.encode_q(99, 5, OWNER + 3, b"k") + frames.encode_acquire(99, 5, OWNER + 4, b"k"))
@@ -225,12 +225,12 @@ def test_a_lost_lead_answers_what_was_never_proposed_and_ends_only_who_has_somet
     cluster.world.run(10 * MS)
     cluster.world.until(lambda: leader.up.lead is None)
     cluster.world.run(20 * MS)
-    assert waiting.word() == "E"  # it was proposed as the next one
-    assert queued.word() == "VB"
+    assert waiting.opcodes() == "E"  # it was proposed as the next one
+    assert queued.opcodes() == "VB"
     assert not queued.closed
-    assert releasing.word() == "GE"
+    assert releasing.opcodes() == "GE"
     assert reason(releasing) == b"no_leader"
-    assert idle.word() == ""
+    assert idle.opcodes() == ""
     assert not idle.closed
 
 
@@ -240,15 +240,15 @@ def test_a_new_leader_holds_requests_until_its_first_entry_is_applied() -> None:
     target = cluster.followers[0]
     client = cluster.connect(target)
     assert leader.up.transfer(target.place.name) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k"))
     cluster.world.run(100 * MS)
-    assert client.word() == ""
+    assert client.opcodes() == ""
     target.drops = lambda _place, _kind, _payload: False
     cluster.world.run(200 * MS)
-    assert client.word() in ("GL", "LG")
+    assert client.opcodes() in ("GL", "LG")
 
 
 @pytest.mark.parametrize("ending", ["release", "cancel"])
@@ -258,9 +258,9 @@ def test_a_release_that_a_new_leader_holds_outlives_its_session(ending: str) -> 
     leader = cluster.leader
     target = cluster.followers[0]
     client = cluster.connect(target)
-    token = cluster.ask(cluster.connect(leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(cluster.connect(leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
     assert leader.up.transfer(target.place.name) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
     said = (
@@ -291,8 +291,8 @@ def rest_of(cluster: Cluster, client: Client, *pieces: bytes) -> None:
 def test_of_what_was_read_before_a_session_broke_only_that_which_frees_keys_is_taken(ending: str) -> None:
     cluster = formed()
     client, watcher = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
-    token = cluster.ask(client, frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
-    kept = cluster.ask(client, frames.encode_q(9, 200, OWNER + 2, b"kept"), b"G")[1]
+    token = cluster.request(client, frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
+    kept = cluster.request(client, frames.encode_q(9, 200, OWNER + 2, b"kept"), b"G")[1]
     written = len(client.replies)
     free = (
         frames.encode_release(token, b"k") if ending == "release" else frames.encode_cancel(OWNER + 1, b"k")
@@ -308,7 +308,7 @@ def test_of_what_was_read_before_a_session_broke_only_that_which_frees_keys_is_t
     )
     rest_of(cluster, client, *(rest[at : at + 20] for at in range(0, len(rest), 20)))
     for key in (b"k", b"other", b"another"):
-        assert cluster.ask(watcher, frames.encode_q(0, 9, OWNER + 5 + len(key), key), b"G")
+        assert cluster.request(watcher, frames.encode_q(0, 9, OWNER + 5 + len(key), key), b"G")
     assert cluster.leader.up.state is not None
     assert cluster.leader.up.state.table.held[b"kept"].token == kept
     assert len(client.replies) == written
@@ -318,9 +318,11 @@ def test_what_was_read_before_a_session_broke_is_held_where_the_leader_may_not_a
     cluster = formed(limits=Limits(held_back=2))
     leader, target = cluster.leader, cluster.followers[0]
     asking, client = cluster.connect(leader), cluster.connect(target)
-    tokens = [cluster.ask(asking, frames.encode_q(9, 200, OWNER + n, b"k%d" % n), b"G")[1] for n in range(3)]
+    tokens = [
+        cluster.request(asking, frames.encode_q(9, 200, OWNER + n, b"k%d" % n), b"G")[1] for n in range(3)
+    ]
     assert leader.up.transfer(target.place.name) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
     cluster.world.run(20 * MS)
@@ -336,7 +338,9 @@ def test_what_was_read_before_a_session_broke_is_held_where_the_leader_may_not_a
 
 def test_what_was_read_of_a_broken_session_is_void_on_a_node_that_does_not_lead() -> None:
     cluster = formed()
-    token = cluster.ask(cluster.connect(cluster.leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
+    token = cluster.request(cluster.connect(cluster.leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[
+        1
+    ]
     client = cluster.connect(cluster.followers[0])
     rest_of(cluster, client, frames.encode_release(token, b"k") + frames.encode_q(0, 9, OWNER + 2, b"k"))
     assert cluster.leader.up.state is not None
@@ -350,15 +354,15 @@ def test_requests_held_beyond_the_bound_are_answered_at_once() -> None:
     target = cluster.followers[0]
     client = cluster.connect(target)
     assert leader.up.transfer(target.place.name) is None
-    leader.end_turn()
+    leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
     client.send(b"".join(frames.encode_q(9, 9, OWNER + n, b"k%d" % n) for n in range(1, 6)))
     cluster.world.run(100 * MS)
-    assert client.word() == "VV"
+    assert client.opcodes() == "VV"
     target.drops = lambda _place, _kind, _payload: False
     cluster.world.run(200 * MS)
-    assert len(client.said(frames.GRANTED_WAITED)) == 3
+    assert len(client.replies_with(frames.GRANTED_WAITED)) == 3
 
 
 # --- keep-alives and probes

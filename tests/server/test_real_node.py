@@ -23,7 +23,7 @@ from ticketing.server.log import Log
 from ticketing.server.net.listener import split_address
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings, TlsFiles
-from ticketing.server.state_dir import read_facts
+from ticketing.server.state_dir import read_state
 
 Run = Callable[[Any], Any]
 TOKEN = "a client token"
@@ -70,7 +70,7 @@ class Client:
 @contextlib.asynccontextmanager
 async def running(settings: ServerSettings) -> AsyncIterator[Service]:
     log = Log(io.StringIO(), form="text")
-    facts = read_facts(settings.state_dir)
+    facts = read_state(settings.state_dir)
     settings = ServerSettings(
         node=facts.applied_to(settings.node),
         listen_client=settings.listen_client,

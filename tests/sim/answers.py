@@ -56,7 +56,7 @@ class Answers:
         acked = self._acked.get(member)
         return 0 if acked is None else acked.rounds.get(term, 0)
 
-    def carrying_out(self, name: str, raft: Raft, output: Output) -> None:
+    def before_output(self, name: str, raft: Raft, output: Output) -> None:
         """Record the member's outgoing messages, and check the barriers that it reports as passed."""
         for member, message in output.messages:
             if isinstance(message, VoteAnswer):

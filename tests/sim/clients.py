@@ -120,7 +120,7 @@ class Client:
         session = self._session
         if self.alive and session is not None and not session.end.reads:
             self.world.say(self.name, "resumes reading")
-            self.network.read_on(session.end)
+            self.network.resume_reading(session.end)
 
     def wander(self) -> None:
         """Switch to another node, and wait there briefly for it to lead or to name a new leader."""

@@ -107,7 +107,7 @@ class ServingNotes:
         self._present: dict[Process, tuple[ServingLeader, Stretch]] = {}
         self._leads = 0
 
-    def after_turn(self, process: Process) -> None:
+    def after_iteration(self, process: Process) -> None:
         """Observe a process after each of its iterations."""
         lead = process.node.lead
         if lead is not None and lead.serving:

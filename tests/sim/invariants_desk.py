@@ -88,7 +88,7 @@ class Owed:
                 if waiter is not None and waiter.session.ended:
                     self._undelivered[state.key] = _Undelivered(waiter)
 
-    def after_turn(self, process: Process, raft: Raft, lead: ServingLeader) -> None:
+    def after_iteration(self, process: Process, raft: Raft, lead: ServingLeader) -> None:
         """Check a leader after each iteration that did any work."""
         if lead is not self._lead:
             self._lead = lead

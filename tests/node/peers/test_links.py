@@ -62,7 +62,7 @@ def test_newer_link_replaces_the_older_one() -> None:
     own.other = None  # its FIN does not arrive
     follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
-    follower.end_turn()
+    follower.end_iteration()
     cluster.world.run(SECOND)
     assert not old.open
     assert inbound_of(leader, follower.place.name).open
@@ -147,7 +147,7 @@ def test_unauthenticated_connections_keep_no_peer_out() -> None:
     own = next(link for link in follower.links if link is inbound_of(leader, follower.place.name).other)
     follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
-    follower.end_turn()
+    follower.end_iteration()
     cluster.world.run(SECOND)
     assert leader.logged("too many peer links") == 0
     assert inbound_of(leader, follower.place.name).open

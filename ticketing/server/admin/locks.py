@@ -107,7 +107,7 @@ class LockRoutes:
         )
 
         async def action() -> Result:
-            outcome: Result | None = await await_callback(lambda done: revoke(told=done), REVOKE_TIMEOUT_S)
+            outcome: Result | None = await await_callback(lambda done: revoke(done=done), REVOKE_TIMEOUT_S)
             if outcome is None:
                 raise ApiError(
                     503,
