@@ -131,7 +131,7 @@ def test_run_without_any_lock_fails(
 def test_unreachable_cluster_exits_7(
     fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ticketing.cli.commands.bench.CONNECT_S", 0.05)
+    monkeypatch.setattr("ticketing.cli.locking.connection.CONNECT_S", 0.05)
     assert run_cli("bench")[0] == 7
 
 

@@ -11,7 +11,7 @@ from tests.cli.nodes.test_stop_and_restart import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.bench_load import Result
-from ticketing.client import TicketError
+from ticketing.client import LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 
 scenario = Scenarios(
@@ -157,13 +157,17 @@ class _Broker:
             raise self._answer
         return self._answer
 
-    async def settled(self, _within_s: float) -> bool:
-        return False
+    def lock(self, *_, **__):
+        return self
+
+    def connection_errors(self):
+        return {}
 
     async def aclose(self) -> None: ...
 
 
 def _fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
+    s.patch.setattr("ticketing.cli.locking.connection.CONNECT_S", 0)
     s.patch.setattr(
         "ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: _Broker(answer, ready=ready)
     )
@@ -187,7 +191,7 @@ def _acquire_kinds() -> None:
     for code, kind in _KINDS.items():
 
         def arrange(s, kind: str = kind):
-            _fake_broker(s, TicketError(kind, "details"))
+            _fake_broker(s, LockTimeout("details") if kind == "timeout" else TicketError(kind, "details"))
             s.admin.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0})
             return ["k"]
 
@@ -200,7 +204,7 @@ _acquire_kinds()
 @scenario("acquire", 7)
 def _(s):
     _fake_broker(s, ready=False)
-    return ["k"]
+    return ["k", "--wait", "0"]
 
 
 @scenario("release", 0)

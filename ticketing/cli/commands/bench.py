@@ -11,7 +11,7 @@ import typer
 from ticketing.cli.arguments import client_access, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.bench_load import Load, Result, report, run_load
-from ticketing.cli.locking.connection import CONNECT_S, open_broker, wait_for_leader
+from ticketing.cli.locking.connection import open_broker, wait_for_leader
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import Access, ConnectionFlags, read_client_file
@@ -77,7 +77,7 @@ def bench(
 
 async def _run(access: Access, load: Load, *, debug: bool) -> Result:
     async with open_broker(access, debug=debug, name="ticketing-bench") as broker:
-        await wait_for_leader(broker, access, CONNECT_S)
+        await wait_for_leader(broker, access)
         say(f"Running {load.clients} clients on {load.keys} keys for {load.seconds:g} s.")
         return await run_load(broker, load, time.perf_counter_ns)
 

@@ -13,13 +13,13 @@ from typing import NoReturn
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.cluster import DevCluster, DevNode
-from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
+from ticketing.cli.locking.connection import open_broker
 from ticketing.cli.options import example, new_app
 from ticketing.cli.output import write_line
 from ticketing.cli.polling import attempts
 from ticketing.client import Ticket, TicketBroker
 from ticketing.fencing import StaleTokenError, advance_mark, create_marks
-from ticketing.inputs.client_file import Access, read_client_file
+from ticketing.inputs.client_file import read_client_file
 
 KEY = "event/7/seat/A-12"
 LEASE_S = 30
@@ -60,14 +60,14 @@ async def _run_steps(cluster: DevCluster) -> None:
         open_broker(access, name="carla") as carla,
     ):
         shop = Shop(cluster.folder / "shop.db")
-        first = await _acquire_and_sell(anna, access, shop)
-        second = await _queue_and_hand_over(ben, access, first)
-        third = await _lose_the_leader(cluster, carla, access, second)
+        first = await _acquire_and_sell(anna, shop)
+        second = await _queue_and_hand_over(ben, first)
+        third = await _lose_the_leader(cluster, carla, second)
         await _refuse_the_stale_write(shop, second, third)
 
 
-async def _acquire_and_sell(anna: TicketBroker, access: Access, shop: Shop) -> Ticket:
-    ticket = await request_lock(anna, access, _ask(LEASE_S))
+async def _acquire_and_sell(anna: TicketBroker, shop: Shop) -> Ticket:
+    ticket = await _acquire(anna, LEASE_S)
     write_line(f"2. Anna acquired {KEY}; her fencing token is {ticket.token}.")
     shop.write("anna", ticket)
     _check(shop.read() == ("anna", ticket.token), "Anna's write is in the database")
@@ -75,8 +75,8 @@ async def _acquire_and_sell(anna: TicketBroker, access: Access, shop: Shop) -> T
     return ticket
 
 
-async def _queue_and_hand_over(ben: TicketBroker, access: Access, first: Ticket) -> Ticket:
-    waiting = asyncio.create_task(request_lock(ben, access, _ask(SHORT_LEASE_S)))
+async def _queue_and_hand_over(ben: TicketBroker, first: Ticket) -> Ticket:
+    waiting = asyncio.create_task(_acquire(ben, SHORT_LEASE_S))
     done, _ = await asyncio.wait([waiting], timeout=1.0)
     _check(not done, "Ben waits while Anna holds the key")
     write_line("3. Ben asked for the same key and queued behind her.")
@@ -91,9 +91,7 @@ async def _queue_and_hand_over(ben: TicketBroker, access: Access, first: Ticket)
     return ticket
 
 
-async def _lose_the_leader(
-    cluster: DevCluster, carla: TicketBroker, access: Access, second: Ticket
-) -> Ticket:
+async def _lose_the_leader(cluster: DevCluster, carla: TicketBroker, second: Ticket) -> Ticket:
     leader = await asyncio.to_thread(_leader, cluster)
     leader.send(signal.SIGKILL)
     write_line(f"5. Ben stalled, with {second.conservative_remaining():.1f} s of his lease left.")
@@ -101,7 +99,7 @@ async def _lose_the_leader(
     killed_s = time.monotonic()
     after = await asyncio.to_thread(_leader, cluster, leader)
     write_line(f"   {after.name} became the leader {(time.monotonic() - killed_s) * 1000:.0f} ms later.")
-    ticket = await request_lock(carla, access, _ask(LEASE_S))
+    ticket = await _acquire(carla, LEASE_S)
     _check(second.conservative_remaining() == 0, "nobody held the key before Ben's lease was over")
     _check(ticket.token > second.token, "Carla's token is larger than Ben's")
     write_line(
@@ -160,8 +158,8 @@ def _create(connection: sqlite3.Connection) -> None:
     connection.execute("INSERT INTO seat VALUES ('nobody', 0)")
 
 
-def _ask(lease_s: int) -> LockRequest:
-    return LockRequest(key=KEY, wait_s=WAIT_S, lease_s=lease_s, budget_s=0)
+async def _acquire(broker: TicketBroker, lease_s: int) -> Ticket:
+    return await broker.lock(KEY, wait=WAIT_S, lease=lease_s, auto_extend=False).acquire()
 
 
 def _leader(cluster: DevCluster, killed: DevNode | None = None) -> DevNode:

@@ -15,7 +15,7 @@ from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.process_control import caught_signals
-from ticketing.config.places import count_fault
+from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import PORT_MAX
 from ticketing.inputs.client_file import read_client_file
 
@@ -45,8 +45,8 @@ def dev(
             raise usage_error("--top cannot be combined with JSON output")
         require_terminal()
     count = whole_number(nodes, "--nodes", 0, 1000)
-    if fault := count_fault(count):
-        raise usage_error(f"--nodes: {fault}")
+    if problem := size_error(count):
+        raise usage_error(f"--nodes: {problem}")
     first = whole_number(client_port, "--client-port", 0, PORT_MAX - count)
     with (
         caught_signals() as stop,

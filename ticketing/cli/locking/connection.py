@@ -1,34 +1,40 @@
-"""Getting a lock for a command: reaching the cluster, asking anew where that is safe, and leaving the queue."""
+"""Use the client library from a command: connect, request a lock, and turn its errors into exit codes."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
-import math
 import time
 from argparse import Namespace
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, with_diagnosis
 from ticketing.cli.output import printable
-from ticketing.client import Ticket, TicketBroker, TicketError
+from ticketing.client import LockTimeout, Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
 CONNECT_S = 5.0
-"""However short the wait: a cluster that may still answer gets this long to be reached, since that is no waiting for
-the lock.
-"""
-REACH_STEP_S = 0.25
-_CERTIFICATE_REFUSED = "certificate is refused"
-"""In the library's words: it goes on trying, since a node may get another one, and raises nothing."""
+"""The least time allowed for reaching a leader, because connecting and elections are not waiting for the lock."""
+
+_POLL_S = 0.25
+_STATUS_HINT = "run `ticketing status` to see the cause and the next step"
+_FAILURES = {
+    "busy": (ExitCode.BUSY, f"the lock was not acquired; {_STATUS_HINT}"),
+    "indeterminate": (ExitCode.INDETERMINATE, _STATUS_HINT),
+    "insufficient_lease": (ExitCode.INSUFFICIENT_LEASE, "use a longer --lease or a smaller --budget"),
+    "invalid_input": (ExitCode.USAGE, ""),
+    "auth": (ExitCode.REFUSED, "give a client token with --token-file, TICKETING_TOKEN or client.toml"),
+    "protocol": (ExitCode.UNREACHABLE, "check that the address is a node's client port"),
+    "not_connected": (ExitCode.UNREACHABLE, _STATUS_HINT),
+    "io": (ExitCode.UNREACHABLE, _STATUS_HINT),
+}
 
 
 class LockRequest(NamedTuple):
-    """One acquire. Seconds."""
+    """The lock that a command asks for."""
 
     key: str
     wait_s: float
@@ -38,30 +44,12 @@ class LockRequest(NamedTuple):
     quiet: bool = False
 
 
-class _Reasons(logging.Handler):
-    """Keeps why there is no session with an address, as the library last told it."""
-
-    def __init__(self) -> None:
-        super().__init__(logging.DEBUG)
-        self.by_address: dict[str, str] = {}
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """Told by the library."""
-        address, _, text = record.getMessage().partition(": ")
-        reason, failed, _ = text.partition("; next try")
-        if failed:
-            self.by_address[address] = reason
-        elif text.startswith("session open"):
-            self.by_address.pop(address, None)
-
-
-_reasons = _Reasons()
-
-
 def find_cluster(options: Namespace) -> Access:
     """Find the cluster from a lock command's options."""
     return client_access(
-        ConnectionFlags(options.config, None, options.addr or (), options.token_file, options.tls)
+        ConnectionFlags(
+            config=options.config, addrs=options.addr or (), token_file=options.token_file, tls=options.tls
+        )
     )
 
 
@@ -69,15 +57,9 @@ def find_cluster(options: Namespace) -> Access:
 async def open_broker(
     access: Access, *, debug: bool = False, name: str = "ticketing"
 ) -> AsyncIterator[TicketBroker]:
-    """The client library for a cluster; nothing is connected yet. What it logs is shown with `debug` alone."""
-    logger = logging.getLogger("ticketing.client")
-    logger.addHandler(_reasons)
-    logger.propagate = False
-    logger.setLevel(logging.DEBUG)
-    if debug:
-        shown = logging.StreamHandler()
-        shown.setLevel(logging.WARNING)
-        logger.addHandler(shown)
+    """Yield a broker, and turn a `TicketError` from the block into `CommandFailed`. Only `debug` shows its log."""
+    logger = logging.getLogger("ticketing.cli")
+    logger.disabled = not debug
     try:
         broker = TicketBroker(
             list(access.addrs), token=access.token, tls=access.tls, name=name, logger=logger
@@ -85,106 +67,49 @@ async def open_broker(
         async with contextlib.aclosing(broker):
             yield broker
     except TicketError as error:
-        raise failure(error, access) from None
+        code, hint = _FAILURES.get(error.kind, (ExitCode.FAILURE, ""))
+        if error.kind == "auth" and access.token_from:
+            hint = f"check that the client token from {access.token_from} belongs to this cluster"
+        failure = CommandFailed(str(error) or error.kind, code, hint=hint)
+        if code in (ExitCode.BUSY, ExitCode.INDETERMINATE, ExitCode.UNREACHABLE):
+            failure = with_diagnosis(failure, access)
+        raise failure from error
 
 
-async def wait_for_leader(broker: TicketBroker, access: Access, within_s: float) -> None:
-    """Until a session to a serving leader stands; `CommandFailed` where the time is up or we are not let in.
-
-    Where every address has refused a session the time is `within_s`, else at least `CONNECT_S`.
-    """
-    further_s = max(CONNECT_S - within_s, 0.0)
-    steps = [within_s, *[REACH_STEP_S] * math.ceil(further_s / REACH_STEP_S)]
-    waited_s = 0.0
-    try:
-        for step_s in steps:
-            if await broker.wait_ready(step_s):
-                return
-            waited_s += step_s
-            if all(addr in _reasons.by_address for addr in access.addrs):
-                break
-    except TicketError as error:
-        raise failure(error, access) from None
-    else:
-        raise with_diagnosis(_unreached(access, waited_s), access)
+async def wait_for_leader(
+    broker: TicketBroker, access: Access, within_s: float | None = None, *, quiet: bool = False
+) -> None:
+    """Wait for a session with a serving leader: for `within_s`, and at least `CONNECT_S` if a node may respond."""
+    started_s, within_s = time.monotonic(), CONNECT_S if within_s is None else within_s
+    while not await broker.wait_ready(_POLL_S):
+        waited_s = time.monotonic() - started_s
+        if waited_s >= within_s and (
+            waited_s >= CONNECT_S or broker.connection_errors().keys() >= set(access.addrs)
+        ):
+            raise _unreachable(broker, access)
+        if waited_s >= CONNECT_S and not quiet:
+            quiet = True
+            failure = _unreachable(broker, access)
+            say(f"Still waiting: {failure}\nhint: {failure.hint}")
 
 
-def _unreached(access: Access, waited_s: float) -> CommandFailed:
-    """No session, with each address's reason. Certificates that are refused everywhere are no outage."""
-    whys = {addr: _reasons.by_address.get(addr, "does not lead") for addr in access.addrs}
-    told = ", ".join(f"{addr} ({why})" for addr, why in whys.items())
-    if all(_CERTIFICATE_REFUSED in why for why in whys.values()):
-        return CommandFailed(
-            f"no node's certificate is trusted: {told}",
-            ExitCode.REFUSED,
-            hint=f"the CA comes from {access.tls_from}: is it this cluster's? `ticketing cert show` tells where a"
-            " certificate has ended",
-        )
-    return CommandFailed(
-        f"no leader was reached within {waited_s:g} s at {told}",
-        ExitCode.UNREACHABLE,
-        hint="`ticketing status` tells how the nodes are",
+async def request_lock(broker: TicketBroker, access: Access, request: LockRequest) -> Ticket:
+    """Acquire a lock through `broker.lock`, which repeats a request that an election lost."""
+    deadline_s = time.monotonic() + request.wait_s
+    await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
+    lock = broker.lock(
+        request.key,
+        wait=max(deadline_s - time.monotonic(), 0),
+        lease=request.lease_s,
+        min_work_budget=request.budget_s,
+        auto_extend=False,
+        on_retry=None if request.quiet else lambda _: say("Lost contact with the leader; still waiting."),
     )
-
-
-async def request_lock(
-    broker: TicketBroker, access: Access, ask: LockRequest, clock_s: Callable[[], float] = time.monotonic
-) -> Ticket:
-    """The lock, within the wait; `CommandFailed` with the code for why not.
-
-    A request that was lost (an election) is asked anew within the wait, once the cancel of the lost one was
-    answered: until then it might still be granted. A wait of 0 is one try.
-    """
-    deadline_s = clock_s() + ask.wait_s
-    await wait_for_leader(broker, access, ask.wait_s)
-    told = ask.quiet
-    while True:
-        left_s = max(deadline_s - clock_s(), 0.0)
-        if ask.wait_s and not left_s:
-            raise _not_acquired(access, ask)
-        try:
-            return await broker.acquire(ask.key, left_s, ask.lease_s, ask.budget_s)
-        except asyncio.CancelledError:
-            # Of the library's errors, the one that is this as well: we are leaving the queue.
-            raise
-        except TicketError as error:
-            if error.kind == "timeout":
-                raise _not_acquired(access, ask) from None
-            left_s = max(deadline_s - clock_s(), 0.0)
-            if not left_s or not await _may_ask_again(broker, error, left_s):
-                raise failure(error, access) from None
-            if not told:
-                say("the cluster is electing a leader; still waiting")
-                told = True
-
-
-def failure(error: TicketError, access: Access) -> CommandFailed:
-    """An error of the library as the end of a command."""
-    kind = str(error.kind)
-    code, hint = _CODES.get(kind, (ExitCode.FAILURE, ""))
-    if kind == "auth" and access.token_from:
-        hint = f"the token comes from {access.token_from}: is it this cluster's?"
-    return CommandFailed(f"{str(error) or kind}", code, hint=hint)
-
-
-_CODES: dict[str, tuple[ExitCode, str]] = {
-    "timeout": (ExitCode.NOT_ACQUIRED, ""),
-    "busy": (
-        ExitCode.BUSY,
-        "it was not acquired; `ticketing status` tells whether a bound or the clocks refuse",
-    ),
-    "indeterminate": (ExitCode.INDETERMINATE, "if it was granted nevertheless, it ends with its lease"),
-    "insufficient_lease": (ExitCode.INSUFFICIENT_LEASE, "ask for a longer --lease or a smaller --budget"),
-    "invalid_input": (ExitCode.USAGE, ""),
-    "auth": (ExitCode.REFUSED, "no token was given: --token-file, TICKETING_TOKEN or client.toml names one"),
-    "protocol": (ExitCode.UNREACHABLE, "is that the cluster's client port, and not another one?"),
-    "not_connected": (ExitCode.UNREACHABLE, "`ticketing status` tells how the nodes are"),
-    "io": (ExitCode.UNREACHABLE, ""),
-    "closed": (ExitCode.FAILURE, ""),
-}
-
-
-def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
+    try:
+        return await lock.acquire()
+    except LockTimeout:
+        if not await broker.wait_ready(0):
+            raise _unreachable(broker, access) from None
     key, holder = printable(request.key), describe_holder(access, request.key)
     message = f"{key} is held by {holder or 'another client'}"
     if request.wait_s:
@@ -192,10 +117,22 @@ def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
         message = f"{key} was not granted within {request.wait_s:g} s" + (
             holder and f": it is held by {holder}"
         )
-    return CommandFailed(message, ExitCode.NOT_ACQUIRED)
+    failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
+    raise failure if holder else with_diagnosis(failure, access)
 
 
-async def _may_ask_again(broker: TicketBroker, error: TicketError, within_s: float) -> bool:
-    if error.kind == "not_connected":
-        return await broker.wait_ready(within_s)
-    return error.kind == "indeterminate" and await broker.settled(within_s)
+def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
+    errors = broker.connection_errors()
+    details = "".join(
+        f"\n  {addr}: {errors[addr].detail if addr in errors else 'not serving'}" for addr in access.addrs
+    )
+    if all(addr in errors and errors[addr].kind == "tls" for addr in access.addrs):
+        return CommandFailed(
+            f"no node's certificate is trusted{details}",
+            ExitCode.REFUSED,
+            hint=f"check the CA from {access.tls_from}; `ticketing cert show` lists expiry dates",
+        )
+    failure = CommandFailed(
+        f"cannot reach a serving leader{details}", ExitCode.UNREACHABLE, hint=_STATUS_HINT
+    )
+    return with_diagnosis(failure, access)

@@ -7,7 +7,7 @@ from argparse import Namespace
 
 from ticketing.cli.arguments import Invocation, fencing_token, parse_key, wants_json
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
-from ticketing.cli.locking.connection import CONNECT_S, find_cluster, open_broker, wait_for_leader
+from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
 from ticketing.cli.output import printable, write_json, write_line
 from ticketing.inputs.client_file import Access
 
@@ -34,5 +34,5 @@ def execute(options: Namespace, invocation: Invocation) -> int:
 
 async def _release(access: Access, key: str, token: int, *, debug: bool) -> bool:
     async with open_broker(access, debug=debug) as broker:
-        await wait_for_leader(broker, access, CONNECT_S)
+        await wait_for_leader(broker, access)
         return await broker.release(key, token)
