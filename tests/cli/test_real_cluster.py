@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import TIMEOUT_S, Ticketing, alive, command, until
+from tests.cli.processes import TIMEOUT_S, Ticketing, command, until
 from ticketing.cli.local.cluster import DevCluster, free_ports
 from ticketing.cli.local.processes import start_detached
 from ticketing.server.state_dir import running_pid
@@ -149,48 +148,6 @@ def test_waiting_command_survives_a_leader_crash(ticketing: Ticketing, cluster: 
     code, out, _ = ticketing.run("status", "--check", "-o", "json")
     assert code == 9
     assert [node["reachable"] for node in json.loads(out)["nodes"]].count(False) == 1
-
-
-def test_dev_prints_its_addresses_and_cleans_up() -> None:
-    dev = subprocess.Popen(
-        command("dev", "--nodes", "1", "-o", "json"),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        text=True,
-    )
-    assert dev.stdout is not None
-    try:
-        result = json.loads(dev.stdout.readline())
-        assert set(result) == {"domain", "config", "admin_config", "token", "tls", "nodes"}
-        (node,) = result["nodes"]
-        assert (result["tls"], node["place"], node["peer"]) == ("off", "node-1", None)
-        assert isinstance(node["node_id"], str)
-        assert Ticketing(result["config"]).run("acquire", "k", "--", "true")[0] == 0
-        dev.send_signal(signal.SIGTERM)
-        assert dev.wait(TIMEOUT_S) == 0
-    finally:
-        dev.kill()
-        dev.wait()
-        dev.stdout.close()
-    assert not Path(result["config"]).parent.parent.exists()
-    assert not Path(f"/proc/{node['pid']}").exists()
-
-
-def test_nodes_die_when_dev_is_killed() -> None:
-    dev = subprocess.Popen(
-        command("dev", "--nodes", "1", "-o", "json"),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        text=True,
-    )
-    assert dev.stdout is not None
-    result = json.loads(dev.stdout.readline())
-    dev.kill()
-    dev.wait()
-    dev.stdout.close()
-    pid = result["nodes"][0]["pid"]
-    until(lambda: not alive(pid))
-    shutil.rmtree(Path(result["config"]).parent.parent)
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import threading
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,7 +26,7 @@ def test_stop_asks_the_node_and_waits(
 ) -> None:
     waited = skip_exit_wait(monkeypatch)
     fake_admin.on("POST", "/v1/leave", {"leave": True, "stopping": True})
-    assert run_cli("node", "stop", "--node", "2", "--reason", "new kernel") == (0, "node-2 has stopped\n", "")
+    assert run_cli("node", "stop", "2", "--reason", "new kernel") == (0, "node-2 has stopped\n", "")
     (command,) = fake_admin.commands()
     assert command.place == "node-2"
     assert command.body == {"place": "node-2", "reason": "new kernel", "id": command.body["id"]}
@@ -120,7 +119,7 @@ def can_stop_reply(asked: Asked) -> Reply:
 def test_can_stop_reports_each_node(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/can-stop", can_stop_reply)
     assert run_cli("node", "can-stop") == (9, CAN_STOP, "")
-    code, out, _ = run_cli("node", "can-stop", "--node", "1", "-o", "json")
+    code, out, _ = run_cli("node", "can-stop", "1", "-o", "json")
     row = {"place": "node-1", "can_stop": True, "reason": None, "redundancy_after": 0}
     assert (code, json.loads(out)) == (0, {"nodes": [row]})
 
@@ -135,7 +134,7 @@ def transfers_to(fake_admin: FakeAdmin, to: int) -> Any:
 
 def test_transfer_waits_for_the_new_leader(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("POST", "/v1/transfer", transfers_to(fake_admin, 3))
-    assert run_cli("node", "transfer-leader", "--to", "3") == (0, "node-3 is now the leader\n", "")
+    assert run_cli("node", "transfer-leader", "3") == (0, "node-3 is now the leader\n", "")
     assert fake_admin.commands()[0].body["to"] == "node-3"
     code, out, _ = run_cli("node", "transfer-leader", "--to", "node-3", "-o", "json")
     assert (code, json.loads(out)) == (0, {"leader": "node-3", "before": "node-3"})
@@ -192,7 +191,7 @@ def test_rolling_restart_takes_the_leader_last(
     code, out, _ = run_cli("node", "restart", "--rolling", "--supervised")
     assert (code, out) == (0, "restarted node-2, node-3, node-1\n")
     assert rolling.order == ["node-2", "node-3", "transfer", "node-1"]
-    code, out, _ = run_cli("node", "restart", "--node", "3", "-o", "json")
+    code, out, _ = run_cli("node", "restart", "node-3", "-o", "json")
     assert [(row["place"], row["node_id"]) for row in json.loads(out)["restarted"]] == [("node-3", "23")]
 
 
@@ -240,19 +239,6 @@ def test_rolling_restart_ends_if_a_node_does_not_rejoin(
     assert code == 7
     assert rolling.order == ["node-2"]
     assert "error: node-2" in err
-
-
-def test_local_node_is_started_by_the_command(
-    fake_admin: FakeAdmin, run_cli: RunCli, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    RestartingNodes(fake_admin, monkeypatch)
-    started: list[Path] = []
-    monkeypatch.setattr(
-        "ticketing.cli.commands.node.restart.running_directory", lambda folder, place: folder / place
-    )
-    monkeypatch.setattr("ticketing.cli.commands.node.restart.start_detached", started.append)
-    assert run_cli("node", "restart", "--node", "2")[0] == 0
-    assert [path.name for path in started] == ["node-2"]
 
 
 @pytest.mark.parametrize("then", ["nobody", "another"])

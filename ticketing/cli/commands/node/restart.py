@@ -1,7 +1,14 @@
-"""`ticketing node restart`."""
+"""`ticketing node restart`.
+
+Invariant: this command never leaves a local node stopped without a marker file in its directory, and the next run
+starts marked nodes before it stops any other.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
 import time
 from pathlib import Path
 from typing import Annotated, Any
@@ -13,10 +20,16 @@ from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.models import CanStop, parse
 from ticketing.cli.arguments import seconds, wants_json
-from ticketing.cli.commands.node.stop import stop_node
+from ticketing.cli.commands.node.stop import stop_node, wait_until_unlocked
 from ticketing.cli.commands.node.transfer_leader import require_leader, transfer
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
-from ticketing.cli.local.processes import running_directory, start_detached
+from ticketing.cli.local.processes import (
+    NodeProcess,
+    node_pid,
+    running_directory,
+    start_detached,
+    start_nodes,
+)
 from ticketing.cli.options import (
     AdminConfig,
     Config,
@@ -30,8 +43,13 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.polling import attempts
+from ticketing.cli.process_control import caught_signals
+from ticketing.config.directory.journal import lock_directory
+from ticketing.config.load import load_node
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.raft.quorum import majority
+
+MARKER = "restarting"
 
 CAN_STOP_S = 60.0
 """Long enough for a replacement or an election to finish."""
@@ -57,21 +75,47 @@ def restart(
     A node that runs from this cluster directory is started again in the background, and logs to node.log in its
     directory. Any other node exits with 13, and the command waits for its supervisor or for you to start it.
 
-    Exits with 9 if the cluster is unhealthy, and with 7 if a node does not rejoin in time.
+    Exits with 9 if the cluster is unhealthy, and with 7 if a node does not rejoin in time. If the command is
+    interrupted, run it again.
     """
     as_json, wait_s = wants_json(output), seconds(wait, "--wait", 1, 86_400)
     access, cluster = admin_access_and_directory(ConnectionFlags(config=config, admin_config=admin_config))
     if rolling == (node is not None):
         raise usage_error("give either a node or --rolling", hint="for example: ticketing node restart 2")
     names = list(dict(access.nodes if node is None else [find_node(access, node)]))
-    leader = _require_healthy(access).leader
-    names.sort(key=lambda name: name == leader)
-    folders = {name: None if supervised else running_directory(cluster, name) for name in names}
-    done = [_restart(access, name, folder, wait_s, reason) for name, folder in folders.items()]
+    with contextlib.nullcontext() if supervised else lock_directory(cluster):
+        done = [] if supervised else _resume(access, cluster, wait_s)
+        leader = _require_healthy(access).leader
+        names = sorted(set(names) - {row["place"] for row in done}, key=lambda name: (name == leader, name))
+        # Check that every local node can be started again before stopping the first.
+        successors = {name: None if supervised else _successor(cluster, name) for name in names}
+        done += [_restart(access, name, successor, wait_s, reason) for name, successor in successors.items()]
     if as_json:
         write_json({"restarted": done})
     else:
         write_line(f"restarted {', '.join(row['place'] for row in done)}")
+
+
+def _resume(access: AdminAccess, cluster: Path, wait_s: float) -> list[dict[str, Any]]:
+    """Finish the work of an interrupted run, and return the nodes that had to be started."""
+    done = []
+    for name, _ in access.nodes:
+        if os.access(marker := cluster / name / MARKER, os.F_OK):
+            say(f"Finishing the interrupted restart of {name}.")
+            require_leader(access)
+            started_s = time.monotonic()
+            if stopped := running_directory(cluster, name) is None:
+                start_detached(cluster / name)
+            row = _wait_until_rejoined(access, name, None, wait_s, started_s)
+            done += [row] if stopped else []
+            marker.unlink()
+    return done
+
+
+def _successor(cluster: Path, name: str) -> NodeProcess | None:
+    """Prepare the next process of a local node. Fail if its configuration is invalid."""
+    folder = running_directory(cluster, name)
+    return None if folder is None else NodeProcess(name, load_node(folder).file, detach=True)
 
 
 def _require_healthy(access: AdminAccess) -> ClusterHealth:
@@ -89,7 +133,7 @@ def _require_healthy(access: AdminAccess) -> ClusterHealth:
 
 
 def _restart(
-    access: AdminAccess, name: str, folder: Path | None, wait_s: float, reason: str
+    access: AdminAccess, name: str, successor: NodeProcess | None, wait_s: float, reason: str
 ) -> dict[str, Any]:
     started_s = time.monotonic()
     health = cluster_health(fetch_statuses(access))
@@ -97,13 +141,24 @@ def _restart(
     if health.leader == name:
         say(f"Transferred leadership from {name} to {transfer(access, name, None, reason)}.")
     _wait_until_stoppable(access, name)
-    stop_node(access, name, old.admin, reason=reason, supervised=folder is None)
-    if folder is None:
+    if successor is None:
+        stop_node(access, name, old.admin, reason=reason, supervised=True)
         say(f"Stopped {name}. Waiting for it to be started on its host.")
-    else:
-        start_detached(folder)
-        say(f"Restarted {name}. Waiting for it to rejoin.")
-    return _wait_until_rejoined(access, name, old.node_id, wait_s, started_s)
+        return _wait_until_rejoined(access, name, old.node_id, wait_s, started_s)
+    folder = successor.file.parent
+    pid = node_pid(folder)
+    with contextlib.suppress(FileExistsError):
+        (folder / MARKER).touch(exist_ok=False)  # This form does not follow a symbolic link.
+    with caught_signals() as interrupted:
+        stop_node(access, name, old.admin, reason=reason)
+        wait_until_unlocked(folder, pid)
+        start_nodes([successor])
+    say(f"Restarted {name}. Waiting for it to rejoin.")
+    if interrupted:
+        signal.raise_signal(interrupted[0])
+    row = _wait_until_rejoined(access, name, old.node_id, wait_s, started_s)
+    (folder / MARKER).unlink()
+    return row
 
 
 def _wait_until_stoppable(access: AdminAccess, name: str) -> None:

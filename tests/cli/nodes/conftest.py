@@ -1,0 +1,34 @@
+import os
+import signal
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.cli.processes import Ticketing
+from ticketing.cli.local.cluster import DevCluster
+from ticketing.cli.local.processes import node_pid
+from ticketing.config.directory.create import write_cluster
+
+
+class Cluster(Ticketing):
+    """A fresh three-node cluster directory, and commands that run beside it."""
+
+    def __init__(self, parent):
+        super().__init__(cwd=parent)
+        self.path = parent / "ticketing-cluster"
+        self.plan = DevCluster(3).cluster
+        write_cluster(self.plan, self.path)
+
+    def pids(self):
+        return [node_pid(self.path / f"node-{number}") for number in (1, 2, 3)]
+
+
+@pytest.fixture
+def cluster():
+    # Not tmp_path, whose parent another user cannot enter.
+    with tempfile.TemporaryDirectory() as parent:
+        made = Cluster(Path(parent))
+        yield made
+        for pid in set(made.pids()) - {None, 0, os.getpid()}:
+            os.kill(pid, signal.SIGKILL)

@@ -1,0 +1,56 @@
+"""`ticketing dev`."""
+
+import contextlib
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cli.fake_admin import facts
+from tests.cli.processes import TIMEOUT_S, Ticketing, alive, until
+from ticketing.cli.local.cluster import DevCluster, DevNode
+
+
+@contextlib.contextmanager
+def dev(*options):
+    with Ticketing().start("dev", "--nodes", "1", "--json", *options) as process:
+        try:
+            yield process, json.loads(process.stdout.readline())
+        finally:
+            process.kill()
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("options", "code_without_token"), [([], 8), (["--no-auth"], 0)])
+def test_dev_prints_its_addresses_and_cleans_up(isolated, options, code_without_token):
+    with dev(*options) as (process, result):
+        assert set(result) == {"domain", "config", "admin_config", "token", "tls", "nodes"}
+        (node,) = result["nodes"]
+        assert (result["tls"], node["place"], node["peer"], node["node_id"]) == ("off", "node-1", None, "1")
+        assert node["client"].startswith("127.0.0.1:")
+        Ticketing(result["config"]).ok("acquire", "k", "--", "true")
+        assert Ticketing().run("acquire", "k", "--addr", node["client"])[0] == code_without_token
+        process.terminate()
+        assert process.wait(TIMEOUT_S) == 0
+    assert not Path(result["config"]).parent.parent.exists()
+    assert not alive(node["pid"])
+
+
+@pytest.mark.process
+def test_nodes_die_when_dev_is_killed(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with dev() as (_, result):
+        pid = result["nodes"][0]["pid"]
+        assert alive(pid)
+    until(lambda: not alive(pid))
+
+
+def test_cluster_is_not_announced_before_every_node_has_an_id(monkeypatch):
+    statuses = {"node-1": facts(1), "node-2": facts(2), "node-3": facts(3, node_id=None)}
+    monkeypatch.setattr(DevNode, "start", lambda _: None)
+    monkeypatch.setattr(DevNode, "pid", None)
+    monkeypatch.setattr(DevCluster, "statuses", lambda _: statuses)
+    with DevCluster(3) as cluster:
+        assert cluster.view() is None
+        statuses["node-3"] = facts(3)
+        assert [node["node_id"] for node in cluster.view()["nodes"]] == ["1", "2", "3"]
