@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::address;
 use crate::clock::{Nanos, SECOND};
 use crate::error::TicketError;
-use crate::protocol::fields::{LEASE_MAX, LEASE_MIN, TOKEN_END, WAIT_MAX, address_problem, escaped, key_problem};
+use crate::protocol::fields::{LEASE_MAX, LEASE_MIN, TOKEN_END, WAIT_MAX, escaped, key_problem};
 
 const SHOWN_BYTES_MAX: usize = 160;
 
@@ -75,21 +76,30 @@ pub(crate) fn fencing_token(token: u64) -> Result<u64, TicketError> {
     if token < TOKEN_END { Ok(token) } else { Err(invalid("token", token.to_string(), "0 to 2^62 - 1")) }
 }
 
-/// Validates addresses and removes duplicates, keeping the order.
+/// Parses addresses and removes duplicates, keeping the order.
 pub(crate) fn addresses(given: Vec<String>) -> Result<Vec<String>, TicketError> {
-    if given.is_empty() {
-        return Err(invalid("addrs", "an empty list", "at least one host:port"));
-    }
-    let mut addresses: Vec<String> = Vec::with_capacity(given.len());
-    for address in given {
-        if let Some(problem) = address_problem(address.as_bytes()) {
-            return Err(invalid("addrs", quoted(&address), format!("a list of host:port ({problem})")));
-        }
+    let mut addresses = Vec::new();
+    for text in given.iter().flat_map(|list| address::split_list(list)) {
+        // Never echo a password.
+        let shown = text.rfind('@').map_or(text, |at| &text[at..]);
+        let address = address::parse(text)
+            .map_err(|problem| invalid("addrs", quoted(shown), format!("host:port ({problem})")))?;
         if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
+    if addresses.is_empty() {
+        return Err(invalid("addrs", "[]", "at least one host:port"));
+    }
     Ok(addresses)
+}
+
+/// Returns the client token without padding, then the exact token if that differs.
+///
+/// A deployed token may really end in a space.
+pub(crate) fn token_spellings(token: String) -> Vec<String> {
+    let trimmed = token.trim_matches(address::is_padding).to_owned();
+    if trimmed.is_empty() || trimmed == token { vec![token] } else { vec![trimmed, token] }
 }
 
 pub(crate) fn no_runtime() -> TicketError {
@@ -141,7 +151,7 @@ mod tests {
         assert!(range.contains("1 to 128 bytes") && range.contains("it contains a space"), "{range}");
         assert!(rejection(key(&"좌".repeat(100))).1.len() < 200);
         assert_eq!(rejection(addresses(vec![])).0, "addrs");
-        assert_eq!(rejection(addresses(vec!["host".into()])).1, "'host'");
+        assert_eq!(rejection(addresses(vec!["me:secret@host".into()])).1, "'@host'");
         let twice = ["b:1", "a:1", "b:1"].map(str::to_owned).to_vec();
         assert_eq!(addresses(twice), Ok(vec!["b:1".to_owned(), "a:1".to_owned()]));
         assert_eq!(fencing_token((1 << 62) - 1), Ok((1 << 62) - 1));

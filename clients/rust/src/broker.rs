@@ -275,7 +275,8 @@ pub struct TicketBrokerBuilder {
 }
 
 impl TicketBrokerBuilder {
-    /// Sets the node addresses: `host:port` or `[ipv6]:port`.
+    /// Sets the node addresses: `host:port`, `[ipv6]:port` or `tcp://host:port`. The port defaults to 5225, and one
+    /// string may hold a comma-separated list.
     ///
     /// The broker keeps one connection per address, or two if there is only one address. It resolves names for
     /// every connection attempt and tries all their IP addresses.
@@ -290,6 +291,8 @@ impl TicketBrokerBuilder {
     }
 
     /// Sets one of the servers' `client_tokens`. The broker never sends or logs the token itself.
+    ///
+    /// It tries the token without surrounding whitespace first, and exactly as given if a node rejects that.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = token.into();
@@ -350,7 +353,7 @@ impl TicketBrokerBuilder {
     fn build(self, addresses: Vec<String>, tls: Option<Connector>, unusable: Option<TicketError>) -> TicketBroker {
         let settings = Settings {
             addresses,
-            token: self.token,
+            tokens: arguments::token_spellings(self.token),
             hello: hello(&self.name),
             verified: tls.as_ref().is_some_and(|tls| tls.verified),
             allow_future_domain: self.allow_future_domain,

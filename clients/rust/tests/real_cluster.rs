@@ -15,7 +15,7 @@ fn broker(cluster: &Cluster) -> TicketBroker {
 }
 
 #[test]
-fn the_documents_example_runs_as_printed() {
+fn the_introductory_example_runs_against_any_node() {
     // The example has no client token, which nodes allow only on loopback.
     let without_token = |config: String| {
         let lines = config
@@ -23,13 +23,16 @@ fn the_documents_example_runs_as_printed() {
             .map(|line| if line.starts_with("client_tokens = ") { "client_tokens = []" } else { line });
         lines.collect::<Vec<_>>().join("\n")
     };
-    let Some(cluster) = Cluster::start_with(1, &[], without_token) else { return };
+    let Some(mut cluster) = Cluster::start_with(3, &[], without_token) else { return };
     let own = std::env::current_exe().expect("the path of this test");
     let example = own.ancestors().nth(2).expect("the folder of the build").join("examples/document");
-    let done = Command::new(example).arg(&cluster.nodes[0].address).output().expect("the example");
-    let output = String::from_utf8_lossy(&done.stdout);
-    assert!(done.status.success(), "{}\n{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
-    assert!(output.trim().parse::<u64>().is_ok_and(|token| token > 0), "{output:?}");
+    cluster.leader();
+    for address in cluster.addresses() {
+        let done = Command::new(&example).arg(address).output().expect("the example");
+        let output = String::from_utf8_lossy(&done.stdout);
+        assert!(done.status.success(), "{}\n{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
+        assert!(output.trim().parse::<u64>().is_ok_and(|token| token > 0), "{output:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,6 +20,8 @@ pub(super) struct Endpoint {
     pub(super) refusal: Option<CloseReason>,
     /// Consecutive attempts that opened no session.
     pub(super) failures: u32,
+    /// How often this address rejected the client token. It selects the next spelling to try.
+    pub(super) rejections: usize,
     pub(super) backoff: Nanos,
     pub(super) last_error: Option<CloseReason>,
     /// When the session that just closed had opened.

@@ -12,6 +12,7 @@ use super::endpoint::Endpoint;
 use super::leader::{LeaderTracker, Sessions};
 use super::requests::{ConnectionId, SessionId};
 use super::session::{CloseKind, CloseReason, Item, Role, Session, StatusEvent};
+use crate::address::is_loopback;
 use crate::clock::Nanos;
 use crate::random::Random;
 
@@ -23,7 +24,8 @@ const HINTED_FAILURES_MAX: u32 = 5;
 /// A broker's options. This has no `Debug`, because the client token is a secret.
 pub(crate) struct Settings {
     pub(crate) addresses: Vec<String>,
-    pub(crate) token: String,
+    /// The spellings of the client token, in the order to try them.
+    pub(crate) tokens: Vec<String>,
     /// The client description sent in `H`.
     pub(crate) hello: Vec<u8>,
     /// Whether TLS verifies server names.
@@ -153,8 +155,14 @@ impl Pool {
         self.connections.push(connection);
     }
 
-    fn dial_hinted(&mut self, address: &str) {
-        if !self.settings.verified || self.closing || self.connections.iter().any(|one| one.address == address) {
+    /// Dials a hinted address if TLS will verify it, or if the hint leads from one loopback address to another.
+    fn dial_hinted(&mut self, source: SessionId, address: &str) {
+        let local =
+            is_loopback(address) && self.sessions.get(&source).is_some_and(|one| is_loopback(&one.address));
+        if !(self.settings.verified || local)
+            || self.closing
+            || self.connections.iter().any(|one| one.address == address)
+        {
             return;
         }
         // Hinted connections follow the configured ones, oldest first.
@@ -175,7 +183,8 @@ impl Pool {
         let session_id = self.new_id();
         let connection = find(&mut self.connections, id)?;
         connection.session = Some(session_id);
-        let (token, hello) = (self.settings.token.clone(), self.settings.hello.clone());
+        let token = self.settings.tokens[connection.rejections % self.settings.tokens.len()].clone();
+        let hello = self.settings.hello.clone();
         self.sessions.insert(session_id, Session::new(id, connection.address.clone(), token, hello, now));
         Some(session_id)
     }
@@ -190,6 +199,13 @@ impl Pool {
         let connection = find(&mut self.connections, id)?;
         connection.last_error = error.or(connection.last_error.take());
         let delay = connection.back_off(self.settings.backoff, &mut self.random, now);
+        if connection.refusal.as_ref().is_some_and(|reason| reason.kind == CloseKind::Auth) {
+            connection.rejections += 1;
+            if connection.rejections < self.settings.tokens.len() {
+                connection.refusal = None;
+                return Some(0);
+            }
+        }
         if !connection.configured
             && connection.failures >= HINTED_FAILURES_MAX
             && self.leader.address() != Some(&connection.address)
@@ -267,8 +283,13 @@ impl Pool {
     }
 
     fn on_ready(&mut self, id: SessionId, now: Nanos) {
-        let Some(session) = self.sessions.get(&id) else { return };
+        let Some(session) = self.sessions.get_mut(&id) else { return };
         let Some(connection) = find(&mut self.connections, session.connection) else { return };
+        if !connection.configured && !self.settings.verified && session.domain.as_ref() != self.domains.current() {
+            // Behind an SSH tunnel, the hinted local port may belong to another cluster. Count this as a failed dial.
+            session.opened = None;
+            return self.close_session(id, CloseKind::Io, "the hinted address belongs to another cluster");
+        }
         log::debug!(
             "{}: session open, leader {}",
             session.address,
@@ -287,7 +308,7 @@ impl Pool {
             return;
         }
         if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now) {
-            self.dial_hinted(address);
+            self.dial_hinted(id, address);
         }
         // The hint may have shortened the deadlines of other sessions.
         self.events.extend(self.connections.iter().map(|connection| PoolEvent::Wake(connection.wake.clone())));

@@ -92,9 +92,7 @@ fn a_dropped_ticket_is_released_even_after_its_broker_is_dropped() {
 fn an_unresolvable_host_affects_only_its_own_connection() {
     let server = LockServer::start();
     let long = "x".repeat(64);
-    for host in
-        ["a..b", ".", "-", "%", "\\x", "xn--", "[::1%nowhere]", "[:]", "1.2.3.4.5", "0x7f.1", &long, "*", "@"]
-    {
+    for host in ["a..b", ".", "-", "%", "\\x", "xn--", "[::1%nowhere]", "[:]", "1.2.3.4.5", "0x7f.1", &long, "*"] {
         runtime().block_on(async {
             for mode in [TlsMode::Off, TlsMode::InsecureSkipVerify] {
                 let strange = TicketBroker::builder().addrs([format!("{host}:1")]).tls(mode).connect().unwrap();
@@ -250,7 +248,7 @@ fn runtime_shutdown_fails_calls_waiting_on_other_runtimes() {
 #[test]
 fn every_call_reports_an_invalid_address() {
     runtime().block_on(async {
-        let broker = TicketBroker::connect(["localhost"]);
+        let broker = TicketBroker::connect(["localhost:0"]);
         assert!(!broker.wait_ready(SECOND).await);
         for error in [
             acquire(&broker, "k").await.unwrap_err(),

@@ -112,7 +112,7 @@ impl Harness {
     pub(super) fn with(addresses: &[&str], adjust: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings {
             addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
-            token: "s3cret".to_owned(),
+            tokens: vec!["s3cret".to_owned()],
             hello: b"test".to_vec(),
             verified: false,
             allow_future_domain: false,

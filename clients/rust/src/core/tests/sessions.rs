@@ -106,6 +106,17 @@ fn hinted_remote_addresses_need_verified_tls_and_are_limited_to_eight() {
 }
 
 #[test]
+fn without_tls_a_hint_is_followed_only_from_loopback_to_loopback() {
+    for (source, hint, followed) in
+        [("localhost:1", "127.0.0.1:2", true), ("a:1", "127.0.0.1:2", false), ("127.0.0.1:1", "a:2", false)]
+    {
+        let mut harness = Harness::new(&[source]);
+        harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "127.0.0.1:1"), &format!("L{hint}\n"));
+        assert_eq!(harness.dialled.contains(&hint.to_owned()), followed, "{source} to {hint}");
+    }
+}
+
+#[test]
 fn a_hinted_address_is_dropped_after_five_failures_unless_it_is_the_leader() {
     let mut harness = Harness::with(&["a:1"], |settings| settings.verified = true);
     let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "Lb:1\n");

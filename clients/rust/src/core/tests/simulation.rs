@@ -85,7 +85,7 @@ impl World {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let settings = Settings {
             addresses: (0..NODES).map(address).collect(),
-            token: String::new(),
+            tokens: vec![String::new()],
             hello: Vec::new(),
             verified: false,
             allow_future_domain: false,
