@@ -36,14 +36,9 @@ def python_library() -> Library:
 def rust_library() -> Library:
     named = os.environ.get("TICKETING_RUST_DRIVER")
     target = PROJECT / "clients" / "rust" / "target"
-    found = (
-        [Path(named)]
-        if named
-        else [target / kind / "examples" / "conformance_driver" for kind in ("release", "debug")]
-    )
-    for path in found:
-        if path.is_file():
-            return Library("rust", (str(path),))
+    candidates = [Path(named)] if named else target.glob("*/examples/conformance_driver")
+    if built := [path for path in candidates if path.is_file()]:
+        return Library("rust", (str(max(built, key=os.path.getmtime)),))
     reason = "the Rust driver is not built: cargo build --example conformance_driver in clients/rust"
     return Library("rust", (), reason)
 

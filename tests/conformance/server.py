@@ -207,6 +207,11 @@ class Server:
         self.changed = asyncio.Event()
         """Set whenever a connection opens, sends data or closes."""
 
+    @property
+    def remote_address(self) -> str:
+        """A spelling that reaches this server, but that clients do not classify as loopback."""
+        return self.address.replace("127.0.0.1", "0.0.0.0")
+
     async def start(self) -> None:
         sock = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{sock.getsockname()[1]}"

@@ -173,7 +173,7 @@ pub(crate) fn refused(end: &CloseReason) -> TicketError {
     match end.kind {
         CloseKind::Auth => TicketError::Auth { detail },
         CloseKind::Protocol => TicketError::Protocol { detail },
-        CloseKind::Tls | CloseKind::Io | CloseKind::Closed => TicketError::Io { detail },
+        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => TicketError::Io { detail },
     }
 }
 

@@ -73,6 +73,8 @@ impl TicketBroker {
     /// work needs, including pauses and the database commit, from 0 up to the lease. The call returns no ticket
     /// with less time left.
     ///
+    /// While a new broker makes its first connection, a wait of 0 waits up to three seconds for it.
+    ///
     /// Locks are not reentrant: a second acquire of the same key queues behind the first.
     ///
     /// # Cancellation

@@ -24,3 +24,8 @@ pub use broker::{Closing, TicketBroker, TicketBrokerBuilder};
 pub use error::{TicketError, TicketErrorKind};
 pub use ticket::Ticket;
 pub use tls::TlsMode;
+
+/// Compiles the examples in the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/rust.md")]
+struct Guide;

@@ -90,11 +90,12 @@ async def an_invalid_key_is_refused(ctx: Context) -> None:
 @scenario("client-library")
 async def an_invalid_address_is_refused(ctx: Context) -> None:
     for address in (
-        "127.0.0.1",
+        "https://localhost:5225",
+        "tcp://user:password@localhost:5225",
         "host:0",
         "host:65536",
         ":5225",
-        "a b:5225",
+        "a+b:5225",
         "::1:5225",
         "x" * 121 + ":1",
         "",
@@ -112,3 +113,19 @@ async def bad_input_is_refused_without_a_session_too(ctx: Context) -> None:
     broker = await ctx.broker(addrs=["127.0.0.1:1"])
     assert_invalid(await broker.acquire("a b").failure(), "key", "1", "128")
     assert_invalid(await broker.acquire(wait=256).failure(), "wait", "0", "255")
+
+
+@scenario("client-library")
+async def common_address_spellings_are_accepted(ctx: Context) -> None:
+    for spelling in ("tcp://{0}", "TCP://{0}/", "\ufeff {0}\n", "{0},", "{0}, tcp://{0}"):
+        server = await ctx.server()
+        broker = await ctx.broker(addrs=[spelling.format(server.address)])
+        assert (await ctx.held(server, broker)).key == "key", spelling
+
+
+@scenario("client-library")
+async def a_padded_client_token_matches_the_trimmed_or_the_exact_one(ctx: Context) -> None:
+    padded = "\ufeffsecret \n"
+    for accepted in ("secret", padded):
+        broker = await ctx.broker(await ctx.server(tokens=(accepted,)), token=padded)
+        assert await broker.ready(), accepted

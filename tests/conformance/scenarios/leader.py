@@ -225,9 +225,9 @@ async def a_late_auth_failed_is_auth(ctx: Context) -> None:
 
 
 @scenario("client-library")
-async def an_unconfigured_leader_is_not_dialled_without_tls(ctx: Context) -> None:
+async def an_unconfigured_remote_leader_is_not_dialled_without_tls(ctx: Context) -> None:
     other = await ctx.server()
-    server = await ctx.server(leader=other.address)
+    server = await ctx.server(leader=other.remote_address)
     broker = await ctx.broker(server)
     assert not await broker.ready(1)
     assert not other.sessions
@@ -237,8 +237,8 @@ async def an_unconfigured_leader_is_not_dialled_without_tls(ctx: Context) -> Non
 async def an_unconfigured_leader_is_dialled_over_verified_tls(ctx: Context) -> None:
     issuer = ctx.ca()
     leader = await ctx.server(tls=tls_context(issuer))
-    server = await ctx.server(tls=tls_context(issuer), leader=leader.address)
-    broker = await ctx.broker(server, tls=str(issuer.ca))
+    server = await ctx.server(leader=leader.address, tls=tls_context(issuer, "0.0.0.0"))
+    broker = await ctx.broker(addrs=[server.remote_address], tls=str(issuer.ca))
     assert await broker.ready()
     acquire = broker.acquire()
     (await leader.next("Q")).answer("B")
@@ -246,10 +246,10 @@ async def an_unconfigured_leader_is_dialled_over_verified_tls(ctx: Context) -> N
 
 
 @scenario("client-library")
-async def an_unconfigured_leader_is_not_dialled_over_unverified_tls(ctx: Context) -> None:
+async def an_unconfigured_remote_leader_is_not_dialled_over_unverified_tls(ctx: Context) -> None:
     issuer = ctx.ca()
     leader = await ctx.server(tls=tls_context(issuer))
-    server = await ctx.server(tls=tls_context(issuer), leader=leader.address)
+    server = await ctx.server(tls=tls_context(issuer), leader=leader.remote_address)
     broker = await ctx.broker(server, tls="insecure-skip-verify")
     assert not await broker.ready(1)
     assert not leader.sessions

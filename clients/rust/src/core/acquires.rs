@@ -46,7 +46,7 @@ impl Acquires {
 
     /// Queues an unsent request on a session, lets it wait for one, or fails it.
     ///
-    /// A try-acquire goes only to the leader and does not wait for a session.
+    /// A try-acquire goes only to the leader and waits for a session only while the pool is starting.
     pub(super) fn route(&mut self, env: &mut Env, id: RequestId) {
         let Some(request) = self.requests.get_mut(&id).filter(|one| matches!(one.state, State::Queued(_))) else {
             return;
@@ -59,11 +59,11 @@ impl Acquires {
             self.complete(env.effects, id, Outcome::Closed);
         } else if let Some(reason) = env.pool.refusal() {
             self.complete(env.effects, id, Outcome::Refused(reason.clone()));
-        } else if request.wait_end == 0 {
+        } else if request.wait_end == 0 && !env.pool.is_starting() {
             self.complete(env.effects, id, Outcome::NoSession);
         } else {
             self.waiting.insert(id);
-            env.effects.wake_by(request.wait_end);
+            env.effects.wake_by(request.deadline());
         }
     }
 
@@ -155,11 +155,11 @@ impl Acquires {
 
     /// Fails the requests whose wait expired before they got a session.
     pub(super) fn expire(&mut self, env: &mut Env) {
-        let expired = self.waiting.iter().copied().filter(|id| env.now >= self.requests[id].wait_end);
+        let expired = self.waiting.iter().copied().filter(|id| env.now >= self.requests[id].deadline());
         for id in expired.collect::<Vec<_>>() {
             self.complete(env.effects, id, Outcome::WaitExpired);
         }
-        env.effects.schedule_scan(self.waiting.iter().map(|id| self.requests[id].wait_end), env.now);
+        env.effects.schedule_scan(self.waiting.iter().map(|id| self.requests[id].deadline()), env.now);
     }
 }
 

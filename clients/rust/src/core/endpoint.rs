@@ -15,6 +15,10 @@ pub(super) struct Endpoint {
     pub(super) address: String,
     /// False for an address learned from a leader hint.
     pub(super) configured: bool,
+    /// The node that the latest session reached. Behind a load balancer it differs from `address`.
+    pub(super) node: Option<String>,
+    /// Whether the first attempt has succeeded or failed.
+    pub(super) attempted: bool,
     pub(super) session: Option<SessionId>,
     /// Set if the last attempt failed for a reason that retrying cannot fix.
     pub(super) refusal: Option<CloseReason>,
@@ -34,6 +38,10 @@ impl Endpoint {
     pub(super) fn back_off(&mut self, (first, longest): (Nanos, Nanos), random: &mut Random, now: Nanos) -> Nanos {
         self.session = None;
         let lasted = self.opened.take().map(|opened| now.saturating_sub(opened));
+        if self.last_error.as_ref().is_some_and(|error| error.kind == CloseKind::Redial) {
+            // The redial timer has already paced this attempt.
+            return 0;
+        }
         // A shorter session does not reset the back-off, so a flapping server is not flooded.
         if lasted.is_some_and(|lasted| lasted >= SECOND) {
             self.backoff = first;

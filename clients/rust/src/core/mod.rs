@@ -12,6 +12,7 @@ mod env;
 mod leader;
 mod pending;
 mod pool;
+mod redial;
 pub(crate) mod requests;
 mod retries;
 pub(crate) mod session;
@@ -100,6 +101,7 @@ impl Core {
                 PoolEvent::Wake(task) => env.effects.push(Deferred::Notify(task)),
                 PoolEvent::RoutesChanged => {
                     self.dispatcher.on_routes_changed(env);
+                    env.effects.wake_by(env.pool.seek_leader(now));
                     env.effects.notify_all(env.effects.readiness.clone());
                 }
                 PoolEvent::Unavailable => {
@@ -214,6 +216,7 @@ impl Core {
             self.step(now, |dispatcher, env| {
                 dispatcher.acquires.expire(env);
                 dispatcher.retries.expire(env);
+                env.effects.wake_by(env.pool.seek_leader(now));
             });
         }
         if self.pool.closing && self.bound() {
@@ -263,7 +266,7 @@ impl Core {
         if self.dispatcher.exit_session.take().is_some() {
             self.effects.push(Deferred::Rebound);
         }
-        self.step(now, |_, env| env.pool.start());
+        self.step(now, |_, env| env.pool.start(now));
         self.timer_task = self.pool.new_id();
         self.tasks.insert(self.timer_task);
         self.effects.push(Deferred::StartTimer(runtime, self.timer_task));

@@ -75,6 +75,11 @@ impl Pending {
         !(self.open.is_empty() && self.extensions.is_empty() && self.abandoned.is_empty())
     }
 
+    /// Whether no live request waits for a reply.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open.is_empty() && !self.extensions.values().flatten().any(|attempt| attempt.wanted)
+    }
+
     /// Records an attempt. Returns false if its frame must not be sent, because it is already in flight or the
     /// token has too many unanswered extensions.
     pub(crate) fn sending(&mut self, id: RetryId, retry: &Retry, now: Nanos, reply_by: Nanos) -> bool {

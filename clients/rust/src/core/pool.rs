@@ -10,16 +10,19 @@ use tokio::sync::Notify;
 use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
 use super::leader::{LeaderTracker, Sessions};
+use super::redial::RedialTimer;
 use super::requests::{ConnectionId, SessionId};
 use super::session::{CloseKind, CloseReason, Item, Role, Session, StatusEvent};
 use crate::address::is_loopback;
-use crate::clock::Nanos;
+use crate::clock::{NEVER, Nanos, SECOND};
 use crate::random::Random;
 
 /// Limit on connections to addresses learned from leader hints.
 const HINTED_MAX: usize = 8;
 /// A hinted address is dropped after this many consecutive failures, unless it is the current leader.
 const HINTED_FAILURES_MAX: u32 = 5;
+/// The longest time for which a try-acquire waits for the broker's first leader connection.
+const STARTUP: Nanos = 3 * SECOND;
 
 /// A broker's options. This has no `Debug`, because the client token is a secret.
 pub(crate) struct Settings {
@@ -59,6 +62,9 @@ pub(crate) struct Pool {
     pub(super) leader: LeaderTracker,
     /// Set while every configured address rejects this client.
     refusal: Option<CloseReason>,
+    /// Set until the first search for the leader succeeds or fails.
+    startup_deadline: Option<Nanos>,
+    redial: RedialTimer,
     events: VecDeque<PoolEvent>,
     random: Random,
     next_id: u64,
@@ -74,6 +80,8 @@ impl Pool {
             sessions: Sessions::new(),
             leader: LeaderTracker::default(),
             refusal: None,
+            startup_deadline: None,
+            redial: RedialTimer::default(),
             events: VecDeque::new(),
             random,
             next_id: 0,
@@ -97,6 +105,10 @@ impl Pool {
 
     pub(super) fn is_running(&self) -> bool {
         !self.connections.is_empty()
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.startup_deadline.is_some()
     }
 
     /// Whether a session reaches a serving leader.
@@ -129,7 +141,9 @@ impl Pool {
     // --- connections
 
     /// Dials every configured address.
-    pub(super) fn start(&mut self) {
+    pub(super) fn start(&mut self, now: Nanos) {
+        self.startup_deadline = Some(now + STARTUP);
+        self.update_routes();
         let mut addresses = self.settings.addresses.clone();
         if addresses.len() == 1 {
             // A spare connection takes over if the first one fails silently.
@@ -206,6 +220,8 @@ impl Pool {
                 return Some(0);
             }
         }
+        connection.attempted = true;
+        self.events.push_back(PoolEvent::RoutesChanged);
         if !connection.configured
             && connection.failures >= HINTED_FAILURES_MAX
             && self.leader.address() != Some(&connection.address)
@@ -277,6 +293,44 @@ impl Pool {
         self.update_routes();
     }
 
+    /// Ends start-up and redials load balancers when due. Returns when to call it again.
+    pub(super) fn seek_leader(&mut self, now: Nanos) -> Nanos {
+        let ready = self.is_ready();
+        let exhausted = self.leader.address().is_none() && self.connections.iter().all(|one| one.attempted);
+        if self.startup_deadline.take_if(|deadline| ready || exhausted || now >= *deadline).is_some() {
+            self.events.push_back(PoolEvent::Unavailable);
+        }
+        if ready {
+            self.redial = RedialTimer::default();
+        } else if self.indirect_sessions().next().is_none() {
+            self.redial.pause();
+        } else if self.redial.tick(self.leader.address(), &mut self.random, now) {
+            self.redial_one();
+        }
+        self.redial.due().min(self.startup_deadline.unwrap_or(NEVER))
+    }
+
+    /// Open sessions, oldest first, whose node has another address than the configured one that was dialled.
+    fn indirect_sessions(&self) -> impl Iterator<Item = (&SessionId, &Session)> {
+        let configured = |id| self.connections.iter().any(|one| one.id == id && one.configured);
+        self.sessions
+            .iter()
+            .filter(move |(_, one)| one.open && one.node() != one.address && configured(one.connection))
+    }
+
+    fn redial_one(&mut self) {
+        let reached_leader =
+            |one: &Endpoint| self.leader.address() == Some(one.node.as_ref().unwrap_or(&one.address));
+        if self.connections.iter().any(|one| one.configured && reached_leader(one)) {
+            // That connection reconnects by itself.
+            return;
+        }
+        let idle = self.indirect_sessions().find(|(_, session)| session.is_idle()).map(|(id, _)| *id);
+        if let Some(id) = idle {
+            self.close_session(id, CloseKind::Redial, "reached a node that is not the leader");
+        }
+    }
+
     fn update_routes(&mut self) {
         self.leader.update(&self.sessions, &self.domains);
         self.events.push_back(PoolEvent::RoutesChanged);
@@ -295,6 +349,8 @@ impl Pool {
             session.address,
             session.leader.as_deref().unwrap_or("unknown")
         );
+        connection.attempted = true;
+        connection.node = Some(session.node().to_owned());
         connection.refusal = None;
         self.refusal = None;
         // A banner's domain counts only once its node names a serving leader.

@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use tokio::sync::oneshot;
 
-use crate::clock::{Nanos, SECOND};
+use crate::clock::{NEVER, Nanos, SECOND};
 use crate::lease::LeaseState;
 
 /// A validated key.
@@ -85,6 +85,13 @@ pub(crate) struct Acquire {
     pub(crate) leader_only: bool,
     pub(crate) state: State,
     pub(crate) waker: Option<Waker>,
+}
+
+impl Acquire {
+    /// When to stop waiting for a session. The pool's start-up deadline limits a try-acquire instead.
+    pub(crate) fn deadline(&self) -> Nanos {
+        if self.wait_end == 0 { NEVER } else { self.wait_end }
+    }
 }
 
 /// The result of a retryable request.

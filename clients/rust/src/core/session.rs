@@ -56,6 +56,8 @@ pub(crate) enum CloseKind {
     Io,
     /// The broker was closed.
     Closed,
+    /// The pool closed the session to look for the leader behind a load balancer.
+    Redial,
 }
 
 /// A node's role according to leader hints.
@@ -488,6 +490,11 @@ impl Session {
     /// Whether the server still owes a reply, even to an abandoned request.
     pub(crate) fn expects_reply(&self) -> bool {
         !self.acquires.is_empty() || self.pending.expects_reply()
+    }
+
+    /// Whether closing the session would affect no request.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.acquires.is_empty() && self.pending.is_idle()
     }
 
     #[cfg(test)]

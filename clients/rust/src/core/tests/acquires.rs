@@ -2,6 +2,7 @@
 
 use super::super::UNSENT_MAX;
 use super::super::requests::Outcome;
+use super::super::session::{CloseKind, CloseReason};
 use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::protocol::fields::OWNER_TOP_BIT;
@@ -262,9 +263,24 @@ fn a_retry_after_not_leading_waits_for_a_leader_hint() {
 }
 
 #[test]
-fn a_try_acquire_needs_a_session_to_the_leader() {
+fn a_first_try_acquire_fails_once_every_address_has_failed() {
     let mut harness = Harness::new(&["a:1", "a:2"]);
     let request = harness.acquire("k", 0);
+    for number in [0, 1] {
+        assert_eq!(harness.outcome(request), None);
+        let id = harness.core.pool.connections[number].id;
+        harness.core.disconnected(id, Some(CloseReason::new(CloseKind::Io, "refused")), harness.now);
+    }
+    assert_eq!(harness.outcome(request), Some(Outcome::NoSession));
+}
+
+#[test]
+fn a_try_acquire_waits_for_the_leader_only_during_the_first_three_seconds() {
+    let mut harness = Harness::new(&["a:1", "a:2"]);
+    let request = harness.acquire("k", 0);
+    harness.advance(2_950 * MILLISECOND);
+    assert_eq!(harness.outcome(request), None);
+    harness.advance(50 * MILLISECOND);
     assert_eq!(harness.outcome(request), Some(Outcome::NoSession));
     // A node with an unknown role does not qualify.
     harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "\n");

@@ -263,3 +263,30 @@ fn runtime_shutdown_flushes_cleanup_and_the_next_runtime_reconnects() {
     harness.acquire("k", 5);
     assert_eq!(harness.written(session).len(), 1);
 }
+
+#[test]
+fn a_load_balancer_is_redialled_quickly_at_first_and_then_slowly() {
+    let mut harness = Harness::new(&["lb:1"]);
+    let follower = banner(&domain(FIRST_TOKEN, 1), "a:1");
+    let id = harness.core.pool.connections[0].id;
+    for redial in 0..25 {
+        let session = harness.open(0, &follower, "La:2\n");
+        let half = if redial < 20 { 25 } else { 500 } * MILLISECOND;
+        harness.advance(half - 1);
+        assert!(!harness.is_closed(session), "{redial}");
+        harness.advance(half + 1);
+        assert!(harness.is_closed(session), "{redial}");
+        assert_eq!(harness.core.disconnected(id, None, harness.now), Some(0));
+    }
+}
+
+#[test]
+fn aliased_followers_stay_connected_while_the_leaders_connection_recovers() {
+    let mut harness = Harness::new(&["alias:1", "alias:2"]);
+    let name = domain(FIRST_TOKEN, 1);
+    let leader = harness.open(0, &banner(&name, "a:1"), "La:1\n");
+    let follower = harness.open(1, &banner(&name, "a:2"), "La:1\n");
+    harness.core.transport_lost(leader, "reset", harness.now);
+    harness.advance(5 * SECOND);
+    assert!(!harness.is_closed(follower));
+}

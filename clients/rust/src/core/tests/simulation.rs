@@ -399,7 +399,7 @@ impl World {
     fn wait(&mut self, request: RequestId, key: String, drop_at: Option<Nanos>) -> Caller {
         if drop_at.is_some_and(|at| at <= self.now) {
             self.core.cancel(request, self.now);
-            self.count("left");
+            self.count("dropped");
             return Caller::Idle;
         }
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -455,7 +455,7 @@ impl World {
         self.core.dispatcher.retries.unwatch(watch);
         match settled {
             Some(true) => {}
-            Some(false) => return self.count("in doubt"),
+            Some(false) => return self.count("unsettled"),
             None => return,
         }
         let mut theirs = HashSet::new();
@@ -545,7 +545,7 @@ fn settled_implies_no_orphaned_lock_or_waiter() {
     for seed in first..=last {
         let mut world = World::new(seed);
         // Outages and leases both outlast the retry timeout.
-        (world.rounds, world.outage, world.lease) = (300, 9_000, 9);
+        (world.rounds, world.outage, world.lease) = (900, 9_000, 9);
         while world.rounds > 0 || world.callers.iter().any(|caller| !matches!(caller, Caller::Idle)) {
             world.step();
         }
@@ -554,17 +554,17 @@ fn settled_implies_no_orphaned_lock_or_waiter() {
         let limit = world.now + 60 * SECOND;
         while !world.outcomes.contains("settled") {
             world.step();
-            assert!(world.now < limit, "seed {seed}: in doubt for ever");
+            assert!(world.now < limit, "seed {seed}: never settled");
         }
     }
-    assert!(outcomes.contains("in doubt"), "seeds {first} to {last}: {outcomes:?}");
+    assert!(outcomes.contains("unsettled"), "seeds {first} to {last}: {outcomes:?}");
 }
 
 #[test]
 fn drops_and_disconnects_leave_no_lock_held() {
     let (first, last) = seeds(12);
     let outcomes: BTreeSet<&str> = (first..=last).flat_map(|seed| World::new(seed).run(seed)).collect();
-    for what in ["held", "left", "indeterminate", "not leading"] {
+    for what in ["held", "dropped", "indeterminate", "not leading"] {
         assert!(outcomes.contains(what), "seeds {first} to {last}: {outcomes:?}");
     }
 }
