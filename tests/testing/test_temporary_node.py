@@ -1,0 +1,79 @@
+"""`ticketing.testing`, used as an application's tests would use it."""
+
+import asyncio
+import os
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ticketing.testing import TemporaryNode
+
+pytestmark = pytest.mark.process
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/testing.md"
+FROM_CONFIG = """
+from ticketing import TicketBroker
+
+def test_from_config_finds_the_node(ticketing_node):
+    with TicketBroker.from_config() as broker, broker.acquire_sync("key", 5, 30, 0) as ticket:
+        assert ticketing_node.expire("key") == ticket.token
+"""
+
+
+@pytest.fixture(scope="module")
+def node():
+    with TemporaryNode() as running:
+        yield running
+
+
+@pytest.mark.parametrize("key", ["seat", "a/b/revoke", "좌석?#%2F", "..", "{user}:1"])
+async def test_expire_hands_the_key_to_the_next_caller(node, key):
+    broker = node.broker()
+    first = await broker.acquire(key, 30, 250, 0)
+    waiter = asyncio.ensure_future(broker.acquire(key, 30, 250, 0))
+    assert node.expire(key) == first.token
+    async with await waiter as second:
+        assert second.token > first.token
+        assert not first.lost
+        assert not await first.extend()
+        assert not await first.release()
+    with pytest.raises(LookupError):
+        node.expire(key)
+
+
+def test_nodes_are_independent_and_clean_up_after_an_error(node):
+    other = TemporaryNode()
+    with pytest.raises(ZeroDivisionError), other:  # noqa: PT012
+        config, (host, port) = other.config, other.address.split(":")
+        with node.broker().acquire_sync("key", 5, 30, 0), other.broker().acquire_sync("key", 5, 30, 0):
+            raise ZeroDivisionError
+    assert not config.parent.exists()
+    socket.create_server((host, int(port))).close()
+    with pytest.raises(RuntimeError):
+        other.broker()
+
+
+def test_the_guide_runs_in_another_project_despite_inherited_settings(tmp_path, node):
+    examples = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    (tmp_path / "test_app.py").write_text("\n".join([*examples, FROM_CONFIG]))
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "ticketing.testing.plugin"],
+        cwd=tmp_path,
+        env=os.environ | {"TICKETING_ADDRS": node.address, "TICKETING_TOKEN": node.token},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert result.returncode == 0, result.stdout
+    assert "4 passed" in result.stdout
+
+
+def test_loading_the_plugin_imports_no_server_dependency():
+    program = "import sys, ticketing.testing.plugin; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"msgspec", "aiohttp", "typer", "cryptography", "ticketing.cli"} & set(loaded)
