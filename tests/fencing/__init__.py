@@ -1,1 +1,1 @@
-"""Tests of the fencing guards."""
+"""Tests of database fencing."""

@@ -1,4 +1,4 @@
-"""A PostgreSQL server of the test's own: in a folder that is thrown away, on a Unix socket alone."""
+"""A temporary PostgreSQL server that listens only on a Unix socket."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ START_S = 30.0
 
 
 def binaries() -> Path | None:
-    """The folder with `initdb` and `postgres`, of the newest version that there is."""
+    """Return the directory of the newest installed `initdb` and `postgres`."""
     found = sorted(
         Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]), reverse=True
     )
@@ -30,7 +30,7 @@ def binaries() -> Path | None:
 
 
 class Postgres:
-    """Runs as whoever runs the tests; where that is root, which PostgreSQL refuses, as an unprivileged user."""
+    """Runs as the current user, or as an unprivileged one if that is root, which PostgreSQL refuses."""
 
     def __init__(self, bin_folder: Path, connections: int = 20) -> None:
         self._bin = bin_folder
@@ -64,7 +64,7 @@ class Postgres:
 
     def stop(self) -> None:
         if self._process is not None and self._process.poll() is None:
-            self._process.send_signal(signal.SIGINT)  # ends sessions and stops
+            self._process.send_signal(signal.SIGINT)  # Fast shutdown.
             try:
                 self._process.wait(20)
             except subprocess.TimeoutExpired:
@@ -73,7 +73,7 @@ class Postgres:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def new_database(self) -> str:
-        """Empties the database and returns its name."""
+        """Empty the database and return its name."""
         with psycopg.connect(f"host={self.folder} dbname={DATABASE} user={USER}") as connection:
             connection.execute("DROP SCHEMA IF EXISTS public, shop CASCADE")
             connection.execute("CREATE SCHEMA public")
@@ -105,4 +105,4 @@ def _unprivileged() -> pwd.struct_passwd:
             return pwd.getpwnam(name)
         except KeyError:
             continue
-    raise RuntimeError("neither a user postgres nor a user nobody to run PostgreSQL as")
+    raise RuntimeError("cannot run PostgreSQL as root, and there is no postgres or nobody user")

@@ -1,323 +1,232 @@
-"""One shop over each driver: a stock that is sold from under the mark of a key. All tests run on all of them."""
+"""The same fenced transaction on every driver.
 
-from __future__ import annotations
+Each `open_*` function yields a connection and a function that runs SQL on it, and commits on success.
+"""
 
 import asyncio
 import sqlite3
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any, Protocol
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager, nullcontext
+from functools import partial
 
 import asyncpg
+import django
 import psycopg
-import sqlalchemy
-from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
-from sqlalchemy.pool import NullPool
+import psycopg2.extras
+import pymysql
+from django import db
+from django.conf import settings
+from django.db import transaction
+from psycopg.rows import dict_row
+from sqlalchemy import MetaData, NullPool, Table, create_engine, text
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import scoped_session, sessionmaker
 
-from tests.fencing.postgres import USER, Postgres
 from ticketing.fencing import advance_mark, advance_mark_async, create_marks, create_marks_async
 
 KEY = "stock/42"
-CREATE = "CREATE TABLE stock (sold INTEGER)"
-FILL = "INSERT INTO stock VALUES (0)"
-SELL = "UPDATE stock SET sold = sold + 1"
-READ = "SELECT sold FROM stock"
+STOCK = Table("stock", MetaData())
 
 
-class Shop(Protocol):
-    """A database with a stock."""
+@contextmanager
+def open_sqlite(url, autocommit, row_factory=None):
+    options = {"isolation_level": None} if autocommit else {}
+    with closing(sqlite3.connect(url.database, timeout=20, **options)) as connection, connection:
+        connection.row_factory = row_factory
+        yield connection, connection.execute
 
-    def sell(
-        self,
-        token: int,
-        key: str = KEY,
-        fail: bool = False,
-        before_commit: Callable[[], object] = lambda: None,
-    ) -> None:
-        """One transaction: advances the mark, sells one; with `fail` it is rolled back by an error."""
 
-    def sold(self) -> int:
-        """How many were sold, by a fresh connection."""
+@contextmanager
+def open_psycopg(url, autocommit, pipeline=False, **options):
+    with (
+        psycopg.connect(str(url), autocommit=autocommit, **options) as connection,
+        connection.pipeline() if pipeline else nullcontext(),
+    ):
+        yield connection, connection.execute
+
+
+@contextmanager
+def open_psycopg2(url, autocommit):
+    with closing(psycopg2.connect(str(url), cursor_factory=psycopg2.extras.RealDictCursor)) as connection:
+        connection.autocommit = autocommit
+        yield connection, connection.cursor().execute
+        connection.commit()
+
+
+@contextmanager
+def open_pymysql(url, autocommit, begin=False, **options):
+    with pymysql.connect(
+        database=url.database, autocommit=autocommit or begin, ssl_disabled=True, **url.query, **options
+    ) as connection:
+        if begin and not autocommit:
+            connection.begin()
+        yield connection, connection.cursor().execute
+        connection.commit()
+
+
+@contextmanager
+def open_django(url, autocommit, proxy=True):
+    if not settings.configured:
+        settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None)
+        django.setup()
+    pymysql.install_as_MySQLdb()
+    options = {
+        "ENGINE": "django.db.backends." + url.get_backend_name().replace("sqlite", "sqlite3"),
+        "NAME": url.database,
+        "USER": url.username,
+        "HOST": "".join(url.query.values()),
+    }
+    wrapper = db.connections["default"] = db.ConnectionHandler({"default": options})["default"]
+    wrapper.force_debug_cursor = True  # As with DEBUG, which formats every query for the log.
+    try:
+        with nullcontext() if autocommit else transaction.atomic():
+            yield db.connection if proxy else wrapper, lambda sql: wrapper.cursor().execute(sql)
+    finally:
+        wrapper.close()
+        del db.connections["default"]
+
+
+def new_engine(url, driver=None, autocommit=False, create=create_engine):
+    name = driver or url.drivername.replace("postgresql", "postgresql+psycopg")
+    return create(
+        url.set(drivername=name), poolclass=NullPool, isolation_level="AUTOCOMMIT" if autocommit else None
+    )
+
+
+@contextmanager
+def open_engine(url, autocommit, driver=None):
+    with new_engine(url, driver, autocommit).begin() as connection:
+        yield connection, connection.exec_driver_sql
+
+
+@contextmanager
+def open_session(url, autocommit, scoped=False):
+    engine = new_engine(url, autocommit=autocommit)
+    scope = scoped_session(sessionmaker(engine) if scoped else sessionmaker(binds={STOCK: engine}))
+    with scope() as session, session.begin():
+        yield (
+            scope if scoped else session,
+            lambda sql: session.execute(text(sql), bind_arguments={"bind": engine}),
+        )
+
+
+@asynccontextmanager
+async def open_asyncpg(url, autocommit):
+    async with (
+        asyncpg.create_pool(str(url), min_size=1, max_size=1) as pool,
+        pool.acquire() as connection,
+        nullcontext() if autocommit else connection.transaction(),
+    ):
+        yield connection, connection.execute
+
+
+@asynccontextmanager
+async def open_async_psycopg(url, autocommit, pipeline=False):
+    async with (
+        await psycopg.AsyncConnection.connect(str(url), autocommit=autocommit or pipeline) as connection,
+        connection.pipeline() if pipeline else nullcontext(),
+        connection.transaction() if pipeline and not autocommit else nullcontext(),
+    ):
+        await connection.execute("SELECT 1")
+        yield connection, connection.execute
+
+
+@asynccontextmanager
+async def open_async_engine(url, autocommit, driver=None):
+    async with new_engine(url, driver, autocommit, create_async_engine).begin() as connection:
+        yield connection, connection.exec_driver_sql
+
+
+@asynccontextmanager
+async def open_async_session(url, autocommit, driver, scoped=True):
+    engine = new_engine(url, driver, autocommit, create_async_engine)
+    scope = async_scoped_session(async_sessionmaker(binds={STOCK: engine}), asyncio.current_task)
+    bind = {"bind": engine.sync_engine}
+    async with scope() as session, session.begin():
+        yield scope if scoped else session, lambda sql: session.execute(text(sql), bind_arguments=bind)
+
+
+_PORTABLE = {"django": open_django, "sqlalchemy": open_engine, "session-binds": open_session}
+DRIVERS = {
+    "sqlite": {
+        **_PORTABLE,
+        "sqlite3": open_sqlite,
+        "dict-rows": partial(open_sqlite, row_factory=lambda cursor, row: dict(sqlite3.Row(cursor, row))),
+        "scalar-rows": partial(open_sqlite, row_factory=lambda _, row: row[0]),
+        "django-alias": partial(open_django, proxy=False),
+        "scoped-session": partial(open_session, scoped=True),
+        "async-scoped-session": partial(open_async_session, driver="sqlite+aiosqlite"),
+    },
+    "postgresql": {
+        **_PORTABLE,
+        "psycopg": open_psycopg,
+        "raw-cursor": partial(open_psycopg, row_factory=dict_row, cursor_factory=psycopg.RawCursor),
+        "pipeline": partial(open_psycopg, pipeline=True),
+        "psycopg2": open_psycopg2,
+        "sqlalchemy-psycopg2": partial(open_engine, driver="postgresql+psycopg2"),
+        "asyncpg": open_asyncpg,
+        "async-psycopg": open_async_psycopg,
+        "async-pipeline": partial(open_async_psycopg, pipeline=True),
+        "async-sqlalchemy": open_async_engine,
+        "async-session": partial(open_async_session, driver="postgresql+asyncpg", scoped=False),
+    },
+    "mysql": {
+        **_PORTABLE,
+        "pymysql": open_pymysql,
+        "explicit-begin": partial(open_pymysql, begin=True, cursorclass=pymysql.cursors.SSDictCursor),
+        "async-scoped-session": partial(open_async_session, driver="mysql+aiomysql"),
+    },
+}
+SHOPS = [(database, driver) for database, drivers in DRIVERS.items() for driver in drivers]
 
 
 class BusinessError(Exception):
-    """The business had an error of its own."""
+    """An application error that rolls back the transaction."""
 
 
-class SqliteShop:
-    def __init__(self, path: Path, **options: Any) -> None:
-        self._path = path
-        self._options = options
-        connection = self._open()
-        create_marks(connection)
-        connection.execute(CREATE)
-        connection.execute(FILL)
-        connection.commit()
-        connection.close()
+class Shop:
+    """A table of sales. Every call uses a new connection."""
 
-    def _open(self) -> sqlite3.Connection:
-        connection: sqlite3.Connection = sqlite3.connect(self._path, timeout=10, **self._options)
-        return connection
-
-    def sell(
-        self,
-        token: int,
-        key: str = KEY,
-        fail: bool = False,
-        before_commit: Callable[[], object] = lambda: None,
-    ) -> None:
-        connection = self._open()
-        try:
-            if connection.isolation_level is None:
-                connection.execute("BEGIN IMMEDIATE")
-            advance_mark(connection, key, token)
-            connection.execute(SELL)
-            if fail:
-                raise BusinessError
-            before_commit()
-            connection.commit()
-        finally:
-            connection.close()
-
-    def sold(self) -> int:
-        connection = self._open()
-        try:
-            return int(connection.execute(READ).fetchone()[0])
-        finally:
-            connection.close()
-
-
-class PsycopgShop:
-    def __init__(self, where: str) -> None:
-        self._where = where
-        with psycopg.connect(where) as connection:
-            create_marks(connection)
-            connection.execute(CREATE)
-            connection.execute(FILL)
-
-    def sell(
-        self,
-        token: int,
-        key: str = KEY,
-        fail: bool = False,
-        before_commit: Callable[[], object] = lambda: None,
-    ) -> None:
-        with psycopg.connect(self._where) as connection:
-            advance_mark(connection, key, token)
-            connection.execute(SELL)
-            if fail:
-                raise BusinessError
-            before_commit()
-
-    def sold(self) -> int:
-        with psycopg.connect(self._where) as connection:
-            row = connection.execute(READ).fetchone()
-            assert row is not None
-            return int(row[0])
-
-
-class SqlalchemyShop:
-    """By connections, or by sessions of the ORM."""
-
-    def __init__(self, url: sqlalchemy.URL, by_session: bool) -> None:
-        self._engine = sqlalchemy.create_engine(url, poolclass=NullPool)
-        self._by_session = by_session
-        with self._engine.begin() as connection:
-            create_marks(connection)
-            connection.execute(text(CREATE))
-            connection.execute(text(FILL))
-
-    def sell(
-        self,
-        token: int,
-        key: str = KEY,
-        fail: bool = False,
-        before_commit: Callable[[], object] = lambda: None,
-    ) -> None:
-        if self._by_session:
-            with Session(self._engine) as session, session.begin():
-                advance_mark(session, key, token)
-                session.execute(text(SELL))
-                if fail:
-                    raise BusinessError
-                before_commit()
-        else:
-            with self._engine.begin() as connection:
-                advance_mark(connection, key, token)
-                connection.execute(text(SELL))
-                if fail:
-                    raise BusinessError
-                before_commit()
-
-    def sold(self) -> int:
-        with self._engine.connect() as connection:
-            return int(connection.execute(text(READ)).scalar_one())
-
-
-class AwaitableShop:
-    """What asynchronous shops have in common: each call is a loop of its own."""
-
-    def __init__(self) -> None:
-        asyncio.run(self.create())
-
-    def sell(
-        self,
-        token: int,
-        key: str = KEY,
-        fail: bool = False,
-        before_commit: Callable[[], object] = lambda: None,
-    ) -> None:
-        async def work(do: Callable[[str], Any]) -> None:
-            await do(SELL)
-            if fail:
-                raise BusinessError
-            before_commit()
-
-        asyncio.run(self.transact(key, token, work))
-
-    def sold(self) -> int:
-        return asyncio.run(self.read())
-
-    async def create(self) -> None:
-        raise NotImplementedError
-
-    async def transact(self, key: str, token: int, work: Callable[[Callable[[str], Any]], Any]) -> None:
-        raise NotImplementedError
-
-    async def read(self) -> int:
-        raise NotImplementedError
-
-
-class AsyncpgShop(AwaitableShop):
-    def __init__(self, host: str, database: str) -> None:
-        self._where = {"host": host, "database": database, "user": USER}
-        super().__init__()
-
-    async def create(self) -> None:
-        connection = await asyncpg.connect(**self._where)
-        await create_marks_async(connection)
-        await connection.execute(CREATE)
-        await connection.execute(FILL)
-        await connection.close()
-
-    async def transact(self, key: str, token: int, work: Callable[[Callable[[str], Any]], Any]) -> None:
-        # What a pool hands out is a proxy of the connection.
-        async with (
-            asyncpg.create_pool(**self._where, min_size=1, max_size=1) as pool,
-            pool.acquire() as connection,
-            connection.transaction(),
-        ):
-            await advance_mark_async(connection, key, token)
-            await work(connection.execute)
-
-    async def read(self) -> int:
-        connection = await asyncpg.connect(**self._where)
-        try:
-            return int(await connection.fetchval(READ))
-        finally:
-            await connection.close()
-
-
-class AsyncPsycopgShop(AwaitableShop):
-    def __init__(self, where: str) -> None:
-        self._where = where
-        super().__init__()
-
-    async def create(self) -> None:
-        async with await psycopg.AsyncConnection.connect(self._where) as connection:
-            await create_marks_async(connection)
-            await connection.execute(CREATE)
-            await connection.execute(FILL)
-
-    async def transact(self, key: str, token: int, work: Callable[[Callable[[str], Any]], Any]) -> None:
-        async with await psycopg.AsyncConnection.connect(self._where) as connection:
-            await advance_mark_async(connection, key, token)
-            await work(lambda statement: connection.execute(statement.encode()))
-
-    async def read(self) -> int:
-        async with await psycopg.AsyncConnection.connect(self._where) as connection:
-            row = await (await connection.execute(READ)).fetchone()
-            assert row is not None
-            return int(row[0])
-
-
-class AsyncSqlalchemyShop(AwaitableShop):
-    def __init__(self, url: sqlalchemy.URL, by_session: bool) -> None:
+    def __init__(self, url, driver):
         self._url = url
-        self._by_session = by_session
-        super().__init__()
+        self._open = partial(DRIVERS[url.get_backend_name()][driver], url)
+        self._transact(
+            False, (create_marks, create_marks_async), (), "CREATE TABLE stock (sold INTEGER)", lambda: None
+        )
 
-    def _engine(self) -> Any:
-        return create_async_engine(self._url, poolclass=NullPool)
+    def sell(self, token, key=KEY, fail=False, before_commit=lambda: None, autocommit=False):
+        """Advance the mark and record one sale. With `fail`, roll back."""
 
-    async def create(self) -> None:
-        engine = self._engine()
-        async with engine.begin() as connection:
-            await create_marks_async(connection)
-            await connection.execute(text(CREATE))
-            await connection.execute(text(FILL))
-        await engine.dispose()
+        def finish():
+            if fail:
+                raise BusinessError
+            before_commit()
 
-    async def transact(self, key: str, token: int, work: Callable[[Callable[[str], Any]], Any]) -> None:
-        engine = self._engine()
-        try:
-            if self._by_session:
-                async with AsyncSession(engine) as session, session.begin():
-                    await advance_mark_async(session, key, token)
-                    await work(lambda statement: session.execute(text(statement)))
-            else:
-                async with engine.begin() as connection:
-                    await advance_mark_async(connection, key, token)
-                    await work(lambda statement: connection.execute(text(statement)))
-        finally:
-            await engine.dispose()
+        self._transact(
+            autocommit,
+            (advance_mark, advance_mark_async),
+            (key, token),
+            "INSERT INTO stock VALUES (1)",
+            finish,
+        )
 
-    async def read(self) -> int:
-        engine = self._engine()
-        try:
-            async with engine.connect() as connection:
-                return int((await connection.execute(text(READ))).scalar_one())
-        finally:
-            await engine.dispose()
+    def sold(self):
+        with new_engine(self._url).connect() as connection:
+            return connection.scalar(text("SELECT count(*) FROM stock"))
 
+    def _transact(self, autocommit, functions, arguments, sql, finish):
+        blocking, awaitable = functions
+        manager = self._open(autocommit)
 
-SQLITE_SHOPS = ("sqlite3", "sqlite3 autocommit", "sqlalchemy sqlite", "sqlalchemy session sqlite")
-POSTGRES_SHOPS = (
-    "psycopg",
-    "sqlalchemy psycopg",
-    "sqlalchemy session psycopg",
-    "asyncpg",
-    "psycopg async",
-    "sqlalchemy asyncpg",
-    "sqlalchemy session asyncpg",
-    "sqlalchemy psycopg async",
-)
+        async def run():
+            async with manager as (connection, execute):
+                await awaitable(connection, *arguments)
+                await execute(sql)
+                finish()
 
-
-def sqlite_shop(kind: str, path: Path) -> Shop:
-    """A new one."""
-    url = sqlalchemy.URL.create("sqlite", database=str(path))
-    if kind == "sqlite3":
-        return SqliteShop(path)
-    if kind == "sqlite3 autocommit":
-        return SqliteShop(path, isolation_level=None)
-    return SqlalchemyShop(url, "session" in kind)
-
-
-def postgres_shop(kind: str, server: Postgres) -> Shop:
-    """A new one, in a database of its own."""
-    host, name = str(server.folder), server.new_database()
-    if kind == "asyncpg":
-        return AsyncpgShop(host, name)
-    where = f"host={host} dbname={name} user={USER}"
-    if kind == "psycopg":
-        return PsycopgShop(where)
-    if kind == "psycopg async":
-        return AsyncPsycopgShop(where)
-    driver = "asyncpg" if "asyncpg" in kind else "psycopg"
-    url = sqlalchemy.URL.create(f"postgresql+{driver}", USER, database=name, query={"host": host})
-    if "async" in kind:
-        return AsyncSqlalchemyShop(url, "session" in kind)
-    return SqlalchemyShop(url, "session" in kind)
+        if isinstance(manager, AbstractAsyncContextManager):
+            asyncio.run(run())
+            return
+        with manager as (connection, execute):
+            blocking(connection, *arguments)
+            execute(sql)
+            finish()

@@ -1,4 +1,4 @@
-"""The guard on every driver, on SQLite and on a real PostgreSQL server: what passes, what is refused, what stays."""
+"""Fencing behaves the same on every supported driver and database."""
 
 from __future__ import annotations
 
@@ -6,26 +6,40 @@ import pickle
 import random
 import threading
 from functools import partial
-from pathlib import Path
-from typing import cast
 
 import pytest
 
-from tests.fencing.postgres import Postgres
-from tests.fencing.shops import POSTGRES_SHOPS, SQLITE_SHOPS, BusinessError, Shop, postgres_shop, sqlite_shop
-from ticketing.fencing import StaleTokenError, advance_mark, advance_mark_async, marks_schema
+from tests.fencing.shops import SHOPS, BusinessError, Shop
+from ticketing.fencing import (
+    NoTransactionError,
+    StaleTokenError,
+    advance_mark,
+    advance_mark_async,
+    marks_schema,
+)
 
 GREATEST = (1 << 62) - 1
 
 
-@pytest.fixture(params=[*SQLITE_SHOPS, *POSTGRES_SHOPS])
-def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Shop:
-    if request.param in SQLITE_SHOPS:
-        return sqlite_shop(request.param, tmp_path / "shop.db")
-    return postgres_shop(request.param, request.getfixturevalue("postgres"))
+@pytest.fixture(
+    params=[
+        pytest.param(pair, id="-".join(pair), marks=() if pair[0] == "sqlite" else pytest.mark.slow)
+        for pair in SHOPS
+    ]
+)
+def shop(request: pytest.FixtureRequest) -> Shop:
+    database, driver = request.param
+    return Shop(request.getfixturevalue(f"{database}_url"), driver)
 
 
-def test_a_stale_token_is_refused_and_its_write_is_not_there(shop: Shop) -> None:
+def test_autocommit_is_refused_before_the_mark_changes(shop: Shop) -> None:
+    with pytest.raises(NoTransactionError):
+        shop.sell(99, autocommit=True)
+    shop.sell(10)
+    assert shop.sold() == 1
+
+
+def test_a_stale_token_is_refused_and_writes_nothing(shop: Shop) -> None:
     shop.sell(11)
     with pytest.raises(StaleTokenError) as refused:
         shop.sell(10)
@@ -33,7 +47,7 @@ def test_a_stale_token_is_refused_and_its_write_is_not_there(shop: Shop) -> None
     assert shop.sold() == 1
 
 
-def test_one_ticket_may_write_twice_and_a_later_one_after_it(shop: Shop) -> None:
+def test_equal_and_higher_tokens_pass(shop: Shop) -> None:
     for token in (10, 10, 12, GREATEST):
         shop.sell(token)
     assert shop.sold() == 4
@@ -41,24 +55,32 @@ def test_one_ticket_may_write_twice_and_a_later_one_after_it(shop: Shop) -> None
         shop.sell(GREATEST - 1)
 
 
-def test_marks_of_different_keys_do_not_meet(shop: Shop) -> None:
+def test_keys_are_compared_as_bytes(shop: Shop) -> None:
     shop.sell(12)
     shop.sell(10, "stock/43")
     shop.sell(10, "STOCK/42")
     shop.sell(10, "좌석/42")
     shop.sell(10, "stock/42'; DROP TABLE stock; --")
-    assert shop.sold() == 5
+    for token, key in (
+        (9, "stöck/42"),
+        (8, "🎟"),
+        (7, "🎫"),
+        (6, "%s:token\\"),
+        (5, "x" * 128),
+        (4, "x" * 127),
+    ):
+        shop.sell(token, key)
+    assert shop.sold() == 11
 
 
-def test_a_mark_that_was_rolled_back_refuses_nobody(shop: Shop) -> None:
+def test_rollback_restores_the_mark(shop: Shop) -> None:
     with pytest.raises(BusinessError):
         shop.sell(99, fail=True)
     shop.sell(10)
     assert shop.sold() == 1
 
 
-def test_a_stale_writer_waits_for_the_one_before_it_and_is_refused(shop: Shop) -> None:
-    """Both are in their transactions at once: the stale one cannot slip in before the other's commit."""
+def test_a_concurrent_stale_writer_blocks_and_is_then_refused(shop: Shop) -> None:
     shop.sell(5)
     refused: list[int] = []
 
@@ -81,10 +103,10 @@ def test_a_stale_writer_waits_for_the_one_before_it_and_is_refused(shop: Shop) -
     assert shop.sold() == 2
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "sqlalchemy psycopg"])
-def test_writers_in_any_order_never_let_the_mark_fall(kind: str, postgres: Postgres) -> None:
-    """What was sold is the number of writers that were not refused, and refused is who came after a greater one."""
-    shop = postgres_shop(kind, postgres)
+@pytest.mark.slow
+@pytest.mark.parametrize(("database", "driver"), [("postgresql", "psycopg"), ("mysql", "pymysql")])
+def test_concurrent_writers_commit_in_token_order(database, driver, request) -> None:
+    shop = Shop(request.getfixturevalue(f"{database}_url"), driver)
     rng = random.Random(4)
     tokens = list(range(1, 41))
     rng.shuffle(tokens)
@@ -103,7 +125,7 @@ def test_writers_in_any_order_never_let_the_mark_fall(kind: str, postgres: Postg
         thread.start()
     for thread in threads:
         thread.join()
-    # The mark is held from its advance to the commit, so the order of these is the order of the commits.
+    # The mark's row stays locked until the commit, so this is the commit order.
     assert passed == sorted(passed)
     assert all(mark is not None and mark > token for token, mark in refused)
     assert len(passed) + len(refused) == 40
@@ -112,36 +134,31 @@ def test_writers_in_any_order_never_let_the_mark_fall(kind: str, postgres: Postg
 
 
 @pytest.mark.parametrize("token", [0, -1, 1 << 62, True, "7", 7.0, None])
-def test_what_is_no_token_is_refused(token: object, tmp_path: Path) -> None:
-    shop = sqlite_shop("sqlite3", tmp_path / "shop.db")
+def test_an_invalid_token_is_refused(token, sqlite_url) -> None:
+    shop = Shop(sqlite_url, "sqlite3")
     with pytest.raises(ValueError, match="token"):
-        shop.sell(cast("int", token))
+        shop.sell(token)
     assert shop.sold() == 0
 
 
 @pytest.mark.parametrize("table", ["", "1x", "a b", "a;b", "a.b.c", 'a"', "x" * 64, "a\n"])
-def test_what_is_no_name_of_a_table_is_refused(table: str) -> None:
+def test_an_invalid_table_name_is_refused(table: str) -> None:
     with pytest.raises(ValueError, match="table"):
         marks_schema("sqlite", table)
 
 
 def test_other_databases_and_connections_are_refused() -> None:
-    with pytest.raises(ValueError, match="mysql"):
-        marks_schema("mysql")
+    with pytest.raises(ValueError, match="oracle"):
+        marks_schema("oracle")
     with pytest.raises(TypeError, match=r"builtins\.object"):
         advance_mark(object(), "key", 7)  # type: ignore[arg-type]
 
 
-async def test_blocking_connections_are_refused_where_one_has_to_await() -> None:
+async def test_the_async_function_refuses_other_connections() -> None:
     with pytest.raises(TypeError, match="advance_mark"):
         await advance_mark_async(object(), "key", 7)
 
 
-def test_the_error_can_go_between_processes() -> None:
+def test_the_error_can_be_pickled() -> None:
     error = pickle.loads(pickle.dumps(StaleTokenError("key", 1, 2)))
-    assert (error.key, error.token, error.mark, str(error)) == (
-        "key",
-        1,
-        2,
-        "token 1 for 'key' is stale: 2 has written already",
-    )
+    assert (error.key, error.token, error.mark) == ("key", 1, 2)

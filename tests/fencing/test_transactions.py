@@ -1,27 +1,25 @@
-"""A mark that would be committed apart from its write is refused, on every driver; tables of one's own."""
+"""Driver-specific transaction states, session binds and custom tables."""
 
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import asyncpg
 import psycopg
+import pymysql
 import pytest
 import sqlalchemy
-from psycopg.rows import dict_row
 from sqlalchemy import text
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import Session
 
-from tests.fencing.postgres import USER, Postgres
 from ticketing.fencing import (
+    TABLE,
     NoTransactionError,
     StaleTokenError,
     advance_mark,
-    advance_mark_async,
     create_marks,
-    create_marks_async,
     marks_schema,
 )
 
@@ -29,11 +27,11 @@ KEY = "stock/42"
 
 
 @pytest.fixture
-def where(postgres: Postgres) -> str:
-    return f"host={postgres.folder} dbname={postgres.new_database()} user={USER}"
+def dsn(postgresql_url) -> str:
+    return str(postgresql_url)
 
 
-def test_sqlite_without_a_transaction() -> None:
+def test_sqlite_needs_an_explicit_begin_in_autocommit_mode() -> None:
     connection = sqlite3.connect(":memory:", isolation_level=None)
     create_marks(connection)
     with pytest.raises(NoTransactionError):
@@ -45,7 +43,7 @@ def test_sqlite_without_a_transaction() -> None:
     connection.close()
 
 
-def test_sqlite_that_begins_by_itself() -> None:
+def test_sqlite_begins_a_transaction_implicitly() -> None:
     connection = sqlite3.connect(":memory:")
     create_marks(connection)
     advance_mark(connection, KEY, 10)
@@ -55,8 +53,8 @@ def test_sqlite_that_begins_by_itself() -> None:
     connection.close()
 
 
-def test_psycopg_with_autocommit(where: str) -> None:
-    with psycopg.connect(where, autocommit=True) as connection:
+def test_psycopg_needs_a_transaction_block_in_autocommit_mode(dsn: str) -> None:
+    with psycopg.connect(dsn, autocommit=True) as connection:
         create_marks(connection)
         with pytest.raises(NoTransactionError):
             advance_mark(connection, KEY, 10)
@@ -65,52 +63,8 @@ def test_psycopg_with_autocommit(where: str) -> None:
         assert connection.execute("SELECT token FROM ticketing_marks").fetchone() == (10,)
 
 
-def test_psycopg_with_rows_of_another_shape(where: str) -> None:
-    with psycopg.connect(where, row_factory=dict_row) as connection:
-        create_marks(connection)
-        advance_mark(connection, KEY, 10)
-        with pytest.raises(StaleTokenError) as refused:
-            advance_mark(connection, KEY, 9)
-        assert refused.value.mark == 10
-
-
-async def test_psycopg_for_asyncio_with_autocommit(where: str) -> None:
-    async with await psycopg.AsyncConnection.connect(where, autocommit=True) as connection:
-        await create_marks_async(connection)
-        with pytest.raises(NoTransactionError):
-            await advance_mark_async(connection, KEY, 10)
-        async with connection.transaction():
-            await advance_mark_async(connection, KEY, 10)
-
-
-async def test_asyncpg_without_a_transaction(postgres: Postgres) -> None:
-    connection = await asyncpg.connect(host=str(postgres.folder), database=postgres.new_database(), user=USER)
-    await create_marks_async(connection)
-    with pytest.raises(NoTransactionError):
-        await advance_mark_async(connection, KEY, 10)
-    async with connection.transaction():
-        await advance_mark_async(connection, KEY, 10)
-    await connection.close()
-
-
-@pytest.mark.parametrize("driver", ["sqlite", "postgresql+psycopg"])
-def test_sqlalchemy_with_autocommit(driver: str, postgres: Postgres, tmp_path: Path) -> None:
-    if driver == "sqlite":
-        url = sqlalchemy.URL.create(driver, database=str(tmp_path / "shop.db"))
-    else:
-        name = postgres.new_database()
-        url = sqlalchemy.URL.create(driver, USER, database=name, query={"host": str(postgres.folder)})
-    engine = sqlalchemy.create_engine(url, isolation_level="AUTOCOMMIT")
-    with engine.connect() as connection:
-        create_marks(connection)
-        with pytest.raises(NoTransactionError):
-            advance_mark(connection, KEY, 10)
-        assert connection.execute(text("SELECT count(*) FROM ticketing_marks")).scalar() == 0
-    engine.dispose()
-
-
-class Around:
-    """A connection of SQLite that is no `sqlite3.Connection`, but has one inside, as that of aiosqlite."""
+class WrappedSqlite:
+    """A wrapper that, like aiosqlite, is not a `sqlite3.Connection` and hides `autocommit`."""
 
     def __init__(self, path: Path) -> None:
         self.__dict__["inner"] = sqlite3.connect(path)
@@ -124,16 +78,16 @@ class Around:
         setattr(self.__dict__["inner"], name, value)
 
 
-class Silent(Around):
-    """Nothing tells that it commits each statement by itself, as with `autocommit=True` from Python 3.12 on."""
+class HiddenAutocommit(WrappedSqlite):
+    """Autocommits without showing it, like a wrapped connection with `autocommit=True` on Python 3.12."""
 
     def __getattr__(self, name: str) -> Any:
         return "" if name == "isolation_level" else super().__getattr__(name)
 
 
-def test_a_driver_that_hides_that_it_commits_at_once_is_found_out(tmp_path: Path) -> None:
-    def connect() -> Silent:
-        connection = Silent(tmp_path / "shop.db")
+def test_hidden_autocommit_is_detected(tmp_path: Path) -> None:
+    def connect() -> HiddenAutocommit:
+        connection = HiddenAutocommit(tmp_path / "shop.db")
         connection.isolation_level = None
         return connection
 
@@ -145,65 +99,97 @@ def test_a_driver_that_hides_that_it_commits_at_once_is_found_out(tmp_path: Path
     engine.dispose()
 
 
-@pytest.mark.parametrize("level", ["AUTOCOMMIT", "SERIALIZABLE"])
-def test_sqlalchemy_over_another_driver_of_sqlite(tmp_path: Path, level: str) -> None:
-    engine = sqlalchemy.create_engine(
-        "sqlite://", creator=lambda: Around(tmp_path / "shop.db"), isolation_level=level
-    )
-    with engine.connect() as connection:
-        create_marks(connection)
-        connection.commit()
-        if level == "AUTOCOMMIT":
-            with pytest.raises(NoTransactionError):
-                advance_mark(connection, KEY, 10)
-        else:
-            advance_mark(connection, KEY, 10)
-        connection.rollback()
-        assert connection.execute(text("SELECT count(*) FROM ticketing_marks")).scalar() == 0
-    engine.dispose()
-
-
-async def test_sqlalchemy_for_asyncio_with_autocommit(postgres: Postgres) -> None:
-    from sqlalchemy.ext.asyncio import create_async_engine
-
-    url = sqlalchemy.URL.create(
-        "postgresql+asyncpg", USER, database=postgres.new_database(), query={"host": str(postgres.folder)}
-    )
-    engine = create_async_engine(url, isolation_level="AUTOCOMMIT")
-    async with engine.connect() as connection:
-        await create_marks_async(connection)
-        with pytest.raises(NoTransactionError):
-            await advance_mark_async(connection, KEY, 10)
-    await engine.dispose()
-
-
-def test_sqlalchemy_sessions_of_a_scope(tmp_path: Path) -> None:
-    engine = sqlalchemy.create_engine(sqlalchemy.URL.create("sqlite", database=str(tmp_path / "shop.db")))
-    scope: scoped_session[Session] = scoped_session(sessionmaker(engine))
-    create_marks(scope)
-    advance_mark(scope, KEY, 10)
-    scope.commit()
-    with pytest.raises(StaleTokenError):
-        advance_mark(scope, KEY, 9)
-    scope.remove()
-    engine.dispose()
-
-
-def test_clusters_that_share_a_database_have_marks_of_their_own(where: str) -> None:
-    with psycopg.connect(where) as connection:
+def test_separate_tables_keep_separate_marks(dsn: str) -> None:
+    with psycopg.connect(dsn) as connection:
         connection.execute("CREATE SCHEMA shop")
         for table in ("ticketing_marks", "shop.marks_of_b"):
             create_marks(connection, table=table)
-            create_marks(connection, table=table)  # made once
+            create_marks(connection, table=table)  # Creation is idempotent.
         advance_mark(connection, KEY, 10)
         advance_mark(connection, KEY, 5, table="shop.marks_of_b")
         with pytest.raises(StaleTokenError):
             advance_mark(connection, KEY, 4, table="shop.marks_of_b")
 
 
-def test_the_schema_is_by_key_alone() -> None:
+def test_the_primary_key_is_the_lock_key_alone() -> None:
     connection = sqlite3.connect(":memory:")
     connection.execute(marks_schema("sqlite"))
     columns = connection.execute("PRAGMA table_info(ticketing_marks)").fetchall()
     assert [(name, key) for _, name, _, _, _, key in columns] == [("key", 1), ("token", 0)]
     connection.close()
+
+
+def test_queued_pipeline_statements_are_not_mistaken_for_a_transaction(dsn):
+    with psycopg.connect(dsn, autocommit=True) as connection, connection.pipeline():
+        create_marks(connection)
+        connection.execute("BEGIN")
+        advance_mark(connection, KEY, 10)
+        connection.execute("COMMIT")
+        connection.execute("SELECT pg_sleep(0.05)")
+        with pytest.raises(NoTransactionError):
+            advance_mark(connection, KEY, 11)
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_mysql_refuses_a_token_that_is_current_only_in_its_snapshot(mysql_url, level):
+    engine = sqlalchemy.create_engine(mysql_url, isolation_level=level, poolclass=sqlalchemy.NullPool)
+    with engine.connect() as stale, engine.connect() as later:
+        create_marks(stale)
+        advance_mark(stale, KEY, 10)
+        stale.commit()
+        assert stale.scalar(text("SELECT token FROM ticketing_marks")) == 10
+        advance_mark(later, KEY, 11)
+        later.commit()
+        with pytest.raises(StaleTokenError) as refused:
+            advance_mark(stale, KEY, 10)
+        assert refused.value.mark == 11
+
+
+def test_mysql_keys_ignore_the_connection_charset_and_are_never_truncated(mysql_url):
+    options = {"database": "shop", "sql_mode": "", **mysql_url.query}
+    with pymysql.connect(charset="latin1", **options) as latin, pymysql.connect(**options) as utf8:
+        create_marks(latin)
+        advance_mark(latin, "café", 10)
+        latin.commit()
+        with pytest.raises(StaleTokenError):
+            advance_mark(utf8, "café", 9)
+        with pytest.raises(ValueError, match="255"):
+            advance_mark(utf8, "é" * 128, 11)
+
+
+def test_a_session_with_several_databases_must_identify_the_right_one():
+    shop, audit = (sqlalchemy.create_engine("sqlite://") for _ in range(2))
+    seats, events, marks = (
+        sqlalchemy.Table(name, sqlalchemy.MetaData()) for name in ("seats", "events", TABLE)
+    )
+    with Session(binds={events: audit, seats: shop}) as session:
+        with pytest.raises(ValueError, match="bind_arguments"):
+            advance_mark(session, KEY, 10)
+        session.bind_table(marks, shop)
+        create_marks(session)
+        advance_mark(session, KEY, 10)
+        with pytest.raises(StaleTokenError):
+            advance_mark(session.connection(bind_arguments={"bind": shop}), KEY, 9)
+    with pytest.raises(TypeError, match="Engine"):
+        advance_mark(shop, KEY, 10)
+    shop.dispose()
+
+
+def check_released_table(connection, columns):
+    connection.execute(f"CREATE TABLE ticketing_marks {columns}")
+    connection.execute("INSERT INTO ticketing_marks VALUES ('stock/42', 10)")
+    create_marks(connection)
+    with pytest.raises(StaleTokenError):
+        advance_mark(connection, KEY, 9)
+    advance_mark(connection, KEY, 11)
+    assert connection.execute("SELECT * FROM ticketing_marks").fetchall() == [(KEY, 11)]
+
+
+def test_the_sqlite_table_of_release_0_1_keeps_its_marks():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        check_released_table(connection, "(key TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID")
+
+
+def test_the_postgresql_table_of_release_0_1_keeps_its_marks(dsn):
+    with psycopg.connect(dsn) as connection:
+        check_released_table(connection, '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)')

@@ -1,8 +1,6 @@
-"""Fencing at the database: the lock orders turns, the database refuses stale writes (spec 11,
-`docs/guides/fencing.md`).
+"""Reject database writes from a holder whose lease has expired. See docs/guides/fencing.md.
 
-The mark of a key is compared and advanced in the transaction of the business write: `advance_mark` first, then the
-write, one commit. The ticket is released only when the commit or the rollback is known.
+Call `advance_mark` first in the transaction that writes your data, and release the lock after the commit or rollback.
 """
 
 from ticketing.fencing.asynchronous import advance_mark_async, create_marks_async

@@ -1,92 +1,72 @@
-"""Marks over awaitable connections: asyncpg, psycopg 3, and SQLAlchemy's connections and sessions for asyncio."""
+"""Fencing on asyncio database connections."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import Any
 
-from ticketing.fencing.blocking import (
-    advance_by_sqlalchemy,
-    create_marks,
-    is_a,
-    psycopg_commits_at_once,
-    require_transaction,
-    sqlalchemy_connection,
-)
+from ticketing.fencing.blocking import advance_mark, create_marks
+from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, unsupported
 from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
-    StaleTokenError,
-    advance_statement,
-    check,
+    advance_parameters,
+    advance_statements,
     marks_schema,
-    read_statement,
+    require_current,
+    require_transaction,
 )
 
-if TYPE_CHECKING:
-    import asyncpg
-    import psycopg
-    from asyncpg.pool import PoolConnectionProxy
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 
-    AwaitableConnection: TypeAlias = (
-        asyncpg.Connection[Any]
-        | PoolConnectionProxy[Any]
-        | psycopg.AsyncConnection[Any]
-        | AsyncConnection
-        | AsyncSession
+async def create_marks_async(connection: Any, *, table: str = TABLE) -> None:
+    """Like `create_marks`, for any connection that `advance_mark_async` accepts."""
+    if _is_asyncpg(connection) or is_a(connection, "psycopg", "AsyncConnection"):
+        await connection.execute(marks_schema(POSTGRESQL, table))
+    else:
+        await _sqlalchemy(connection).run_sync(create_marks, table=table)
+
+
+async def advance_mark_async(connection: Any, key: str, token: int, *, table: str = TABLE) -> None:
+    """Like `advance_mark`, with the same errors, for asyncio.
+
+    Args:
+        connection: An asyncpg connection, a psycopg `AsyncConnection`, or a SQLAlchemy `AsyncConnection`,
+            `AsyncSession` or `async_scoped_session`.
+        key: `ticket.key`.
+        token: `ticket.token`.
+        table: The marks table.
+
+    """
+    if _is_asyncpg(connection):
+        execute = _execute_asyncpg
+    elif is_a(connection, "psycopg", "AsyncConnection"):
+        execute = _execute_psycopg
+    else:
+        await _sqlalchemy(connection).run_sync(advance_mark, key, token, table=table)
+        return
+    (statement,) = advance_statements(POSTGRESQL, table)
+    require_current(
+        key, token, await execute(connection, statement, advance_parameters(POSTGRESQL, key, token))
     )
 
 
-async def create_marks_async(connection: AwaitableConnection, *, table: str = TABLE) -> None:
-    """`create_marks` for an awaitable connection."""
-    if _is_sqlalchemy(connection):
-        await cast("Any", connection).run_sync(
-            lambda inner: create_marks(sqlalchemy_connection(inner), table=table)
-        )
-    elif _is_asyncpg(connection) or is_a(connection, "psycopg", "AsyncConnection"):
-        await cast("Any", connection).execute(marks_schema(POSTGRESQL, table))
-    else:
-        raise _unknown(connection)
-
-
-async def advance_mark_async(
-    connection: AwaitableConnection, key: str, token: int, *, table: str = TABLE
-) -> None:
-    """`advance_mark` for an awaitable connection, with the same errors. asyncpg's has to be in a transaction."""
-    check(key, token)
-    if _is_asyncpg(connection):
-        await _advance_by_asyncpg(cast("asyncpg.Connection[Any]", connection), key, token, table)
-    elif is_a(connection, "psycopg", "AsyncConnection"):
-        await _advance_by_psycopg(cast("psycopg.AsyncConnection[Any]", connection), key, token, table)
-    elif _is_sqlalchemy(connection):
-        await cast("Any", connection).run_sync(
-            lambda inner: advance_by_sqlalchemy(sqlalchemy_connection(inner), key, token, table)
-        )
-    else:
-        raise _unknown(connection)
-
-
-async def _advance_by_asyncpg(connection: asyncpg.Connection[Any], key: str, token: int, table: str) -> None:
+async def _execute_asyncpg(connection: Any, statement: str, parameters: dict[str, object]) -> Any:
     require_transaction(connection.is_in_transaction())
-    done = await connection.execute(advance_statement("$1", "$2", table), key, token)
-    if done != "INSERT 0 1":
-        mark = await connection.fetchval(read_statement("$1", table), key)
-        raise StaleTokenError(key, token, mark)
+    statement = statement.replace(":key", "$1").replace(":token", "$2")
+    return await connection.fetchrow(statement, parameters["key"], parameters["token"])
 
 
-async def _advance_by_psycopg(
-    connection: psycopg.AsyncConnection[Any], key: str, token: int, table: str
-) -> None:
+async def _execute_psycopg(connection: Any, statement: str, parameters: dict[str, object]) -> Any:
     from psycopg import AsyncCursor
     from psycopg.rows import tuple_row
 
-    require_transaction(not psycopg_commits_at_once(connection))
+    if connection.autocommit:
+        if connection.pgconn.pipeline_status:
+            async with connection.pipeline():  # Refresh the transaction status.
+                pass
+        require_transaction(libpq_in_transaction(connection))
     async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
-        await cursor.execute(advance_statement("%s", "%s", table).encode(), (key, token))
-        if cursor.rowcount != 1:
-            await cursor.execute(read_statement("%s", table).encode(), (key,))
-            row = await cursor.fetchone()
-            raise StaleTokenError(key, token, row[0] if row is not None else None)
+        await cursor.execute(pyformat(statement), parameters)
+        return await cursor.fetchone()
 
 
 def _is_asyncpg(connection: object) -> bool:
@@ -95,15 +75,11 @@ def _is_asyncpg(connection: object) -> bool:
     )
 
 
-def _is_sqlalchemy(connection: object) -> bool:
-    return is_a(connection, "sqlalchemy.ext.asyncio", "AsyncConnection") or is_a(
-        connection, "sqlalchemy.ext.asyncio", "AsyncSession"
-    )
-
-
-def _unknown(connection: object) -> TypeError:
-    kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
-    return TypeError(
-        f"connection: {kind} is none of asyncpg, psycopg 3 for asyncio, or SQLAlchemy for asyncio; "
-        "for blocking ones there is advance_mark"
+def _sqlalchemy(connection: Any) -> Any:
+    if is_a(connection, "sqlalchemy.ext.asyncio", "async_scoped_session"):
+        return connection()
+    if is_a(connection, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession"):
+        return connection
+    raise unsupported(
+        connection, "asyncpg, psycopg or SQLAlchemy; for blocking connections and Django use advance_mark"
     )

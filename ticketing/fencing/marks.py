@@ -1,81 +1,138 @@
-"""The table of marks: one row a lock key, with the greatest token that has written. What all drivers share.
+"""The marks table, which stores the highest fencing token that has written under each key.
 
-The domain is no part of a mark's key: tokens rise from one domain to the next exactly so that one mark refuses both
-(spec 11). Two clusters that share a database need tables of their own.
+A mark's key does not include the domain. Tokens keep increasing across domains, so one mark also rejects holders from
+an earlier domain. Two clusters that share a database need separate tables.
 """
 
 from __future__ import annotations
 
 import re
+from typing import Any
 
-from ticketing.protocol.fields import TOKEN_MAX
+from ticketing.protocol.fields import TOKEN_LIMIT
 
 TABLE = "ticketing_marks"
 
 SQLITE = "sqlite"
 POSTGRESQL = "postgresql"
+MYSQL = "mysql"
+DIALECTS = {SQLITE: SQLITE, POSTGRESQL: POSTGRESQL, MYSQL: MYSQL, "mariadb": MYSQL}
 
-_SCHEMAS = {
-    SQLITE: "CREATE TABLE IF NOT EXISTS {} (key TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
-    # Keys are compared as bytes, whatever the collation of the database.
-    POSTGRESQL: 'CREATE TABLE IF NOT EXISTS {} (key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
+_MYSQL_KEY_BYTES = 255
+
+# Keys compare as bytes, whatever the database's default collation is.
+_COLUMNS = {
+    SQLITE: "(key TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
+    POSTGRESQL: '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
+    MYSQL: f"(`key` VARBINARY({_MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
+}
+
+# Each sequence locks the row, raises the mark if necessary, and returns it. Row counts are no substitute: MySQL
+# reports the same count for an equal and a stale token, and a psycopg pipeline reports none.
+_ADVANCE = {
+    SQLITE: (
+        (
+            "INSERT INTO {} AS mark (key, token) VALUES (:key, :token)"
+            " ON CONFLICT (key) DO UPDATE SET token = max(mark.token, excluded.token)"
+        ),
+        "SELECT token FROM {} WHERE key = :key",
+    ),
+    POSTGRESQL: (
+        (
+            "INSERT INTO {} AS mark (key, token) VALUES (:key, :token)"
+            " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
+        ),
+    ),
+    MYSQL: (
+        (
+            "INSERT INTO {} (`key`, token) VALUES (UNHEX(:key), :token)"
+            " ON DUPLICATE KEY UPDATE token = GREATEST(token, :token)"
+        ),
+        # A plain SELECT could return an old mark from the transaction's snapshot.
+        "SELECT token FROM {} WHERE `key` = UNHEX(:key) FOR UPDATE",
+    ),
 }
 
 
 class StaleTokenError(Exception):
-    """A later holder has written already: the caller's lock is over, and its transaction must be rolled back."""
+    """A later holder has already written under this key. Roll back the transaction.
+
+    Attributes:
+        key: The lock's key.
+        token: The rejected fencing token.
+        mark: The highest token that has written, or None if its row is not visible.
+
+    """
 
     def __init__(self, key: str, token: int, mark: int | None) -> None:
-        # All three go into `args`, or the exception could not be pickled.
+        # Pickling rebuilds the exception from `args`.
         super().__init__(key, token, mark)
         self.key = key
         self.token = token
         self.mark = mark
-        """The token that has written already; None where its row was deleted meanwhile."""
 
     def __str__(self) -> str:
-        later = "a later one" if self.mark is None else str(self.mark)
-        return f"token {self.token} for {self.key!r} is stale: {later} has written already"
+        later = "a later token" if self.mark is None else f"token {self.mark}"
+        return f"token {self.token} for {self.key!r} is stale: {later} has already written; roll back"
 
 
 class NoTransactionError(Exception):
-    """The mark would be committed by itself, apart from the write that it is for, and so protect nothing."""
+    """The connection is in autocommit mode, so the mark would not protect the write that follows it."""
 
 
 def marks_schema(dialect: str, table: str = TABLE) -> str:
-    """The statement that makes the table where it is missing, for migrations. `dialect`: `sqlite`, `postgresql`."""
-    if dialect not in _SCHEMAS:
-        raise ValueError(f"dialect: {dialect!r} is neither 'sqlite' nor 'postgresql'")
-    return _SCHEMAS[dialect].format(checked_table(table))
+    """Return the `CREATE TABLE IF NOT EXISTS` statement for the marks table, for use in migrations.
 
+    Args:
+        dialect: `sqlite`, `postgresql`, `mysql` or `mariadb`.
+        table: An unquoted table name, optionally with a schema.
 
-def advance_statement(key: str, token: str, table: str) -> str:
-    """Compares and advances in one statement: it touches one row, or none where the token is stale.
+    Raises:
+        ValueError: The dialect or table name is invalid.
 
-    `key` and `token` are the driver's placeholders. Where another transaction has the row, it waits for its end.
     """
-    name = checked_table(table)
-    return (
-        f"INSERT INTO {name} AS mark (key, token) VALUES ({key}, {token})"  # noqa: S608 - the name is checked
-        " ON CONFLICT (key) DO UPDATE SET token = excluded.token WHERE mark.token <= excluded.token"
-    )
+    if dialect not in DIALECTS:
+        raise ValueError(f"unsupported dialect {dialect!r}; use one of {', '.join(DIALECTS)}")
+    return f"CREATE TABLE IF NOT EXISTS {_checked_table(table)} {_COLUMNS[DIALECTS[dialect]]}"
 
 
-def read_statement(key: str, table: str) -> str:
-    """Reads a mark, for the error."""
-    return f"SELECT token FROM {checked_table(table)} WHERE key = {key}"  # noqa: S608 - the name is checked
+def advance_statements(dialect: str, table: str) -> list[str]:
+    """Return the SQL that advances a mark, with `:name` placeholders. The last statement returns the mark."""
+    return [statement.format(_checked_table(table)) for statement in _ADVANCE[dialect]]
 
 
-def checked_table(table: str) -> str:
-    """A plain name, or one with a schema. ValueError otherwise: it goes into statements as it is."""
-    if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]{0,62}(\.[A-Za-z_][A-Za-z0-9_]{0,62})?", table) is None:
-        raise ValueError(f"table: {table!r} is no plain name of a table")
-    return table
-
-
-def check(key: object, token: object) -> None:
-    """ValueError where these are not a ticket's key and token."""
+def advance_parameters(dialect: str, key: object, token: object) -> dict[str, object]:
+    """Validate a key and a fencing token, and return them as parameters for `advance_statements`."""
     if not isinstance(key, str) or not key:
-        raise ValueError(f"key: {key!r} is no key of a ticket")
-    if not isinstance(token, int) or isinstance(token, bool) or not 0 < token < TOKEN_MAX:
-        raise ValueError(f"token: {token!r} is no token of a ticket")
+        raise ValueError(f"invalid key {key!r}; pass ticket.key")
+    if not isinstance(token, int) or isinstance(token, bool) or not 0 < token < TOKEN_LIMIT:
+        raise ValueError(f"invalid fencing token {token!r}; pass ticket.token")
+    if dialect == MYSQL:
+        if len(key.encode()) > _MYSQL_KEY_BYTES:
+            raise ValueError(f"the key is longer than {_MYSQL_KEY_BYTES} bytes; pass ticket.key")
+        # Hex makes the stored bytes independent of the connection's character set.
+        key = key.encode().hex()
+    return {"key": key, "token": token}
+
+
+def require_current(key: str, token: int, row: Any) -> None:
+    """Raise `StaleTokenError` unless the row returned by `advance_statements` holds `token`."""
+    mark = None if row is None else int(row[0])
+    if mark != token:
+        raise StaleTokenError(key, token, mark)
+
+
+def require_transaction(in_transaction: bool) -> None:
+    """Raise `NoTransactionError` unless `in_transaction` is true."""
+    if not in_transaction:
+        raise NoTransactionError(
+            "cannot advance the mark: the connection is in autocommit mode, so the mark would not protect your write;"
+            " begin a transaction first"
+        )
+
+
+def _checked_table(table: str) -> str:
+    # The name is interpolated into SQL.
+    if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]{0,62}(\.[A-Za-z_][A-Za-z0-9_]{0,62})?", table) is None:
+        raise ValueError(f"invalid table name {table!r}; use an unquoted name or schema.name")
+    return table
