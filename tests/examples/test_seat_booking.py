@@ -1,0 +1,102 @@
+"""The example service sells no seat twice, through a leader crash and an expired lease."""
+
+import asyncio
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+
+import aiohttp
+import pytest
+
+from examples import seat_booking
+from ticketing.cli.local.cluster import DevCluster
+from ticketing.fencing import StaleTokenError
+from ticketing.testing import TemporaryNode
+
+pytestmark = pytest.mark.process
+
+SEATS = 120
+CUSTOMERS = 4
+
+
+@contextmanager
+def service(database):
+    command = [sys.executable, seat_booking.__file__, "--database", database, "--port", "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process.stdout.readline().split()[-1]
+        finally:
+            process.kill()
+
+
+def recorded_sales(database):
+    with closing(sqlite3.connect(database)) as db:
+        return db.execute("SELECT seat, customer FROM sales ORDER BY seat").fetchall()
+
+
+def kill_leader(cluster):
+    def serving():
+        statuses = cluster.statuses()
+        return [node for node in cluster.nodes if statuses.get(node.name, {}).get("serving")]
+
+    cluster.wait_for(serving, "a leader")[0].send(signal.SIGKILL)
+
+
+async def test_no_seat_is_sold_twice_when_the_leader_is_killed(tmp_path, monkeypatch):
+    database = tmp_path / "seats.db"
+    seats = iter(range(SEATS))
+    replies = []
+
+    async def buy(seat, number):
+        customer = f"customer-{number}"
+        async with http.put(f"{(first, second)[number % 2]}/seats/{seat}/{customer}") as response:
+            replies.append((seat, customer, response.status, await response.json()))
+
+    async def load():
+        for seat in seats:
+            if seat == SEATS // 3:
+                await asyncio.to_thread(kill_leader, cluster)
+            await asyncio.gather(*(buy(seat, number) for number in range(CUSTOMERS)))
+
+    with DevCluster(3) as cluster:
+        cluster.wait_for(cluster.view, "a leader")
+        monkeypatch.setenv("TICKETING_CONFIG", str(cluster.config))
+        with service(database) as first, service(database) as second:
+            async with asyncio.timeout(90), aiohttp.ClientSession() as http:
+                await asyncio.gather(*(load() for _ in range(6)))
+        assert sum(node.running() for node in cluster.nodes) == 2
+
+    sales = recorded_sales(database)
+    assert [seat for seat, _ in sales] == list(range(SEATS))
+    for seat, customer, status, body in replies:
+        owner = sales[seat][1]
+        if status != 503:
+            assert (status, body["owner"]) == (200 if customer == owner else 409, owner)
+
+
+async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatch):
+    """The stale sale arrives between the next holder's check and its sale."""
+    payments = asyncio.Queue()
+
+    async def controlled_payment():
+        done = asyncio.Event()
+        payments.put_nowait(done)
+        await done.wait()
+
+    monkeypatch.setattr(seat_booking, "authorize_payment", controlled_payment)
+    sales = seat_booking.Sales(tmp_path / "seats.db")
+    with TemporaryNode() as node:
+        async with asyncio.timeout(60), node.broker() as broker:
+            stale = asyncio.create_task(seat_booking.book(broker, sales, 17, "stale"))
+            stale_payment = await payments.get()
+            node.expire("seat/17")
+            current = asyncio.create_task(seat_booking.book(broker, sales, 17, "current"))
+            current_payment = await payments.get()
+            stale_payment.set()
+            with pytest.raises(StaleTokenError):
+                await stale
+            current_payment.set()
+            assert await current == "current"
+    assert recorded_sales(tmp_path / "seats.db") == [(17, "current")]
