@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ticketing import BrokerClosed
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
@@ -77,3 +78,12 @@ def test_loading_the_plugin_imports_no_server_dependency():
     program = "import sys, ticketing.testing.plugin; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"msgspec", "aiohttp", "typer", "cryptography", "ticketing.cli"} & set(loaded)
+
+
+async def test_leaving_the_block_in_an_async_test_closes_its_brokers():
+    with TemporaryNode() as node:
+        broker = node.broker()
+        async with broker.lock("key"):
+            pass
+    with pytest.raises(BrokerClosed):
+        await broker.acquire("key", 0, 30, 0)

@@ -5,6 +5,7 @@ pytest loads this module in every project that has ticketing installed, so the s
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -64,7 +65,7 @@ class TemporaryNode:
     def broker(self, **options: Any) -> TicketBroker:
         """Return a new broker that closes with the node. `options` go to `TicketBroker`."""
         broker = TicketBroker([self.address], **{"token": self.token, **options})
-        self._cleanup.callback(broker.close)
+        self._cleanup.callback(_close, broker)
         return broker
 
     def expire(self, key: str) -> int:
@@ -100,3 +101,9 @@ class TemporaryNode:
         if self._cluster is None:
             raise RuntimeError("the node is not running; use `with TemporaryNode() as node:`")
         return self._cluster
+
+
+def _close(broker: TicketBroker) -> None:
+    # `close` refuses to run on the thread of an event loop that uses the broker, as in an async test.
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(broker.close).result()
