@@ -65,15 +65,17 @@ def start_control_plane(programs, work, network):
                 subprocess.Popen([programs / name, *options], cwd=work, stderr=log)
             )
         network.callback(process.kill)
+        return process
 
     start("etcd --unsafe-no-fsync")
-    start(
+    api_server = start(
         "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=127.0.0.1"
         " --endpoint-reconciler-type=none --token-auth-file=tokens --service-account-issuer=test"
         f" --tls-cert-file={tls.certificate} --tls-private-key-file={tls.key}"
-        f" --service-account-key-file={tls.key} --service-account-signing-key-file={tls.key}"
+        f" --service-account-key-file={tls.certificate} --service-account-signing-key-file={tls.key}"
     )
-    wait(lambda: subprocess.getoutput("kubectl get --raw /readyz") == "ok")
+    wait(lambda: api_server.poll() or subprocess.getoutput("kubectl get --raw /readyz") == "ok")
+    assert api_server.poll() is None, (work / "kube-apiserver.log").read_text()[-2000:]
     start(
         "kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         " --controllers=statefulset,disruption,serviceaccount"

@@ -1,7 +1,7 @@
-"""Blows against a living cluster, drawn from a seed, while a load runs and its history is judged.
+"""Injects seeded process faults into a cluster under load, then checks the history.
 
-`python -m tests.e2e.chaos --seconds 120 --seed 7` strikes for longer than the test does. What the machine does
-between the blows is no part of the seed: a run does not replay, its verdict holds all the same.
+For a longer run: `python -m tests.e2e.chaos --seconds 120 --seed 7`. The seed does not control scheduling, so a
+run cannot be replayed exactly.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from tests.e2e.cluster import Cluster, NodeProcess
 from tests.e2e.load import Kept, Load, Sessions
 
 BETWEEN_S = 0.2
-"""The load runs undisturbed for about this long between two blows."""
+"""The mean pause between faults."""
 
-Blow = Callable[["Chaos", NodeProcess], Awaitable[None]]
+Fault = Callable[["Chaos", NodeProcess], Awaitable[None]]
 
 
 class Chaos:
-    """No blow takes a majority of the states: what is killed is back in its place before the next blow."""
+    """Injects faults that never lose a majority: a killed node rejoins before the next fault."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
         self.rng = Random(seed)
-        self.told: list[str] = []
+        self.summary: list[str] = []
 
-    async def strike(self) -> None:
-        """One blow, and the cluster is whole again."""
-        blow = self.rng.choice(BLOWS)
+    async def inject(self) -> None:
+        """Inject one fault and wait for full recovery."""
+        fault = self.rng.choice(FAULTS)
         node = self.rng.choice(self.cluster.nodes)
-        self.told.append(f"{blow.__name__} {node.place}")
-        await blow(self, node)
+        self.summary.append(f"{fault.__name__} {node.place}")
+        await fault(self, node)
         await self.cluster.whole()
 
     async def pass_time(self, least_s: float, most_s: float) -> None:
@@ -50,7 +50,7 @@ async def killed(chaos: Chaos, node: NodeProcess) -> None:
 
 
 async def killed_twice(chaos: Chaos, node: NodeProcess) -> None:
-    """The second process is killed somewhere between its start and its being a voter."""
+    """Kill the node again while it is rejoining."""
     await killed(chaos, node)
     await chaos.pass_time(0, 2.5)
     await killed(chaos, node)
@@ -60,14 +60,14 @@ async def leader_killed(chaos: Chaos, node: NodeProcess) -> None:
     await killed(chaos, await chaos.cluster.leader())
 
 
-async def told_to_stop(chaos: Chaos, node: NodeProcess) -> None:
+async def terminated(chaos: Chaos, node: NodeProcess) -> None:
     node.terminate()
     assert await node.ended(30) == 0
     node.start()
 
 
-async def leader_told_to_stop(chaos: Chaos, node: NodeProcess) -> None:
-    await told_to_stop(chaos, await chaos.cluster.leader())
+async def leader_terminated(chaos: Chaos, node: NodeProcess) -> None:
+    await terminated(chaos, await chaos.cluster.leader())
 
 
 async def paused(chaos: Chaos, node: NodeProcess) -> None:
@@ -81,7 +81,7 @@ async def leader_paused(chaos: Chaos, node: NodeProcess) -> None:
 
 
 async def two_paused(chaos: Chaos, node: NodeProcess) -> None:
-    """Nobody leads for a while; they wake one after the other."""
+    """Pause a majority, then resume its nodes one by one."""
     both = chaos.cluster.others(node)
     chaos.rng.shuffle(both)
     for one in both:
@@ -99,12 +99,12 @@ async def paused_while_another_rejoins(chaos: Chaos, node: NodeProcess) -> None:
     await paused(chaos, node)
 
 
-BLOWS: tuple[Blow, ...] = (
+FAULTS: tuple[Fault, ...] = (
     killed,
     killed_twice,
     leader_killed,
-    told_to_stop,
-    leader_told_to_stop,
+    terminated,
+    leader_terminated,
     paused,
     leader_paused,
     two_paused,
@@ -112,8 +112,8 @@ BLOWS: tuple[Blow, ...] = (
 )
 
 
-async def torment(cluster: Cluster, seed: int, seconds: float) -> list[str]:
-    """Strikes for so long (below the lease of what is kept), then judges; what was done."""
+async def run_chaos(cluster: Cluster, seed: int, seconds: float) -> list[str]:
+    """Run for `seconds`, which must be below the longest lease. Check the history and return a summary."""
     chaos = Chaos(cluster, seed)
     await cluster.whole()
     until_s = time.monotonic() + seconds
@@ -122,14 +122,14 @@ async def torment(cluster: Cluster, seed: int, seconds: float) -> list[str]:
             kept = Kept(sessions)
             await kept.take(5)
             while time.monotonic() < until_s:
-                await chaos.strike()
+                await chaos.inject()
                 recovered = time.monotonic()
                 await load.every_key_granted_since(recovered, load.lease + load.wait + 5)
                 await chaos.pass_time(0, 2 * BETWEEN_S)
             await kept.still_held()
             await kept.release_all()
         load.judge()
-    return [*chaos.told, f"{len(load.grants)} grants, {load.indeterminate} requests without an answer"]
+    return [*chaos.summary, f"{len(load.grants)} grants, {load.indeterminate} requests without an answer"]
 
 
 def main() -> None:
@@ -141,7 +141,7 @@ def main() -> None:
         cluster = Cluster(Path(folder) / "cluster")
         cluster.start()
         try:
-            print(*asyncio.run(torment(cluster, arguments.seed, arguments.seconds)), sep="\n")
+            print(*asyncio.run(run_chaos(cluster, arguments.seed, arguments.seconds)), sep="\n")
         except BaseException:
             print(cluster.logs())
             raise

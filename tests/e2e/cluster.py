@@ -1,7 +1,6 @@
-"""Real node processes on loopback, in folders as `ticketing init` writes them.
+"""Real node processes on loopback, in directories created by `ticketing init`.
 
-Processes are signalled by the id of those that were started here and by nothing else. Should the test run itself be
-killed, the kernel ends them.
+Only processes started here are signalled. The kernel kills them if the test run dies.
 """
 
 from __future__ import annotations
@@ -27,12 +26,12 @@ from tests.e2e.waiting import until, until_told
 HOST = "127.0.0.1"
 COMMAND = (sys.executable, "-m", "ticketing")
 PROJECT = Path(__file__).parents[2]
-ANSWER_S = 1.0
-"""A node that does not answer its admin plane within this is taken for one that does not answer."""
+STATUS_TIMEOUT_S = 1.0
+"""The timeout for one status request."""
 
 
 class Ended(NamedTuple):
-    """How a command ended."""
+    """The exit code and output of a command."""
 
     status: int
     out: str
@@ -40,7 +39,7 @@ class Ended(NamedTuple):
 
 
 def run_ticketing(*words: str | Path, folder: Path, within_s: float = 20.0, program: Path = PROJECT) -> Ended:
-    """Runs one command in `folder` to its end. `program`: where the program lies."""
+    """Run a command in `folder`, importing the package from the directory `program`."""
     done = subprocess.run(
         [*COMMAND, *map(str, words)],
         cwd=folder,
@@ -55,13 +54,13 @@ def run_ticketing(*words: str | Path, folder: Path, within_s: float = 20.0, prog
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The environment of a command, free of what its user may have set for their own clusters."""
+    """Return the environment for a command, without the user's own TICKETING_* variables."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
     return kept | {"PYTHONPATH": str(PROJECT)} | more
 
 
 class NodeProcess:
-    """One place: its folder, its addresses, and the process that runs there at the moment."""
+    """One node: its directory, its addresses and its current process."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -74,11 +73,11 @@ class NodeProcess:
         self.client_token: str = settings["secrets"]["client_tokens"][0]
         self.admin_token: str = settings["secrets"]["admin_token"]
         self.environment: dict[str, str] = {}
-        """Set for the processes that are started here, besides what all have."""
+        """Extra environment variables for the node."""
         self.program = PROJECT
-        """Where the program lies that is started here: a folder that Python finds it in."""
+        """The directory from which the node imports the package."""
         self.before: tuple[str, ...] = ()
-        """Stands before the command: a program that ends in running it."""
+        """A command prefix, such as `prlimit`."""
         self._process: subprocess.Popen[bytes] | None = None
         self.paused = False
 
@@ -87,7 +86,7 @@ class NodeProcess:
         return self.folder / "node.toml"
 
     def tls(self) -> ssl.SSLContext | None:
-        """What a client of this node needs, None where the cluster has no TLS."""
+        """Return a client context for this node, or None without TLS."""
         authority = self.folder.parent / "ca" / "ca.pem"
         return ssl.create_default_context(cafile=authority) if authority.exists() else None
 
@@ -105,7 +104,7 @@ class NodeProcess:
         return self._process is not None and self._process.poll() is None
 
     def start(self, *options: str) -> None:
-        """Starts a process in the folder; its output goes to `node.log`."""
+        """Start the node, appending its output to `node.log`."""
         assert not self.running, f"{self.place} runs already"
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
@@ -121,13 +120,13 @@ class NodeProcess:
         self.paused = False
 
     def signal(self, number: int) -> None:
-        """Sends a signal to the process, which must live."""
+        """Signal the process, which must be running."""
         assert self._process is not None
         assert self.running, f"{self.place} ended with status {self._process.returncode}:\n{self.log_end()}"
         self._process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and the process is gone on return."""
+        """Send SIGKILL and wait for the exit."""
         assert self._process is not None
         self.signal(signal.SIGKILL)
         self._process.wait(10)
@@ -136,34 +135,34 @@ class NodeProcess:
         self.signal(signal.SIGTERM)
 
     async def pause(self) -> None:
-        """SIGSTOP; on return it stands still."""
+        """Send SIGSTOP and wait until the process has stopped."""
         self.signal(signal.SIGSTOP)
         self.paused = True
-        await until(lambda: _state(self.pid) == "T", f"{self.place} stands still")
+        await until(lambda: _state(self.pid) == "T", f"{self.place} is stopped")
 
     def resume(self) -> None:
-        """SIGCONT."""
+        """Send SIGCONT."""
         self.signal(signal.SIGCONT)
         self.paused = False
 
     async def ended(self, within_s: float = 15.0) -> int:
-        """Waits for the process to end by itself; its exit status."""
+        """Wait for the process to exit, and return its status."""
         assert self._process is not None
         await until(lambda: not self.running, f"{self.place} ends", within_s)
         return self._process.returncode
 
     async def status(self) -> dict[str, Any] | None:
-        """`/v1/status`, or None where nothing answers."""
+        """Return `/v1/status`, or None if the node does not respond."""
         if not self.running or self.paused:
             return None
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(STATUS_TIMEOUT_S):
                 return await self.ask_admin("GET", "/v1/status")
-        except (OSError, asyncio.IncompleteReadError):  # a timeout is an OSError, too
+        except (OSError, asyncio.IncompleteReadError):  # Includes TimeoutError.
             return None
 
     async def ask_admin(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-        """One request to the admin plane; ConnectionError with the answer where it is not 200."""
+        """Call the admin API. Raise `ConnectionError` unless the status is 200."""
         host, _, port = self.admin.rpartition(":")
         content = json.dumps(body).encode() if body is not None else b""
         head = (
@@ -173,25 +172,25 @@ class NodeProcess:
         reader, writer = await asyncio.open_connection(host, int(port), ssl=self.tls())
         try:
             writer.write(head.encode() + content)
-            answer = await reader.read()
+            response = await reader.read()
         finally:
             writer.close()
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
-        first, _, said = answer.partition(b"\r\n\r\n")
+        first, _, payload = response.partition(b"\r\n\r\n")
         if not first.startswith(b"HTTP/1.1 200 "):
-            raise ConnectionError(f"{method} {path}: {first[:40]!r} {said!r}")
-        facts: dict[str, Any] = json.loads(said)
-        return facts
+            raise ConnectionError(f"{method} {path}: {first[:40]!r} {payload!r}")
+        decoded: dict[str, Any] = json.loads(payload)
+        return decoded
 
     def log_end(self, lines: int = 40) -> str:
-        """The last lines that the processes of this place wrote."""
+        """Return the tail of the node's log."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
         return ""
 
     def end(self) -> None:
-        """Ends the process whatever it does, if there is one."""
+        """Kill the process if it is running."""
         if self._process is not None and self.running:
             self._process.kill()
         if self._process is not None:
@@ -199,12 +198,12 @@ class NodeProcess:
 
 
 async def told_status(node: NodeProcess) -> dict[str, Any]:
-    """The status of a node that must answer."""
+    """Wait until the node responds, and return its status."""
     return await until_told(node.status, f"{node.place} answers")
 
 
 class Cluster:
-    """The nodes of one folder that `init` wrote."""
+    """A new cluster directory and its nodes."""
 
     def __init__(
         self, folder: Path, nodes: int = 3, options: Sequence[str] = (), program: Path = PROJECT
@@ -226,7 +225,7 @@ class Cluster:
 
     @property
     def addresses(self) -> list[str]:
-        """Client addresses of all places."""
+        """The client addresses of all nodes."""
         return [node.client for node in self.nodes]
 
     def start(self) -> None:
@@ -240,23 +239,25 @@ class Cluster:
         return [node for node in self.nodes if node not in but]
 
     async def leader(self, among: Iterable[NodeProcess] = (), within_s: float = 20.0) -> NodeProcess:
-        """The node that serves, and that every node which answers (of `among`, or all) names as its leader."""
-        asked = list(among) or self.nodes
+        """Wait until all responding nodes (or those in `among`) agree on one serving leader, and return it."""
+        candidates = list(among) or self.nodes
 
         async def agreed() -> NodeProcess | None:
-            found = [status for status in await asyncio.gather(*(node.status() for node in asked)) if status]
+            found = [
+                status for status in await asyncio.gather(*(node.status() for node in candidates)) if status
+            ]
             serving = [status for status in found if status["serving"]]
             if len(serving) != 1:
                 return None
             place = serving[0]["place"]
             if any(status["leader"] is None or status["leader"]["place"] != place for status in found):
                 return None
-            return next(node for node in asked if node.place == place)
+            return next(node for node in candidates if node.place == place)
 
-        return await until_told(agreed, "one node serves, and all agree who", within_s)
+        return await until_told(agreed, "all nodes agree on a serving leader", within_s)
 
     async def whole(self, within_s: float = 30.0) -> NodeProcess:
-        """Waits until each place has its one living voter and nothing is under way; the leader."""
+        """Wait until every node is a voter and no membership change is pending. Return the leader."""
 
         async def filled() -> NodeProcess | None:
             statuses = await asyncio.gather(*(node.status() for node in self.nodes))
@@ -277,22 +278,19 @@ class Cluster:
                 return None
             return next(node for node in self.nodes if node.place == leading["place"])
 
-        return await until_told(filled, "every place has its voter", within_s)
+        return await until_told(filled, "every node is a voter", within_s)
 
     def end(self) -> None:
         for node in self.nodes:
             node.end()
 
     def logs(self) -> str:
-        """What the nodes said last, for the message of a test that failed."""
+        """Return the tail of each log, for a failure report."""
         return "\n".join(f"--- {node.place} ({node.folder})\n{node.log_end()}" for node in self.nodes)
 
 
 def free_client_port(nodes: int) -> int:
-    """A port from which `init` may count up: clients, peers + 1000, admins + 2000.
-
-    From below the range that the system hands to outgoing connections.
-    """
+    """Return a base port with free client, peer (+1000) and admin (+2000) ports below the ephemeral range."""
     for _ in range(1000):
         port = 10_000 + secrets.randbelow(20_000)
         wanted = [port + offset + number for offset in (0, 1000, 2000) for number in range(nodes)]
@@ -313,7 +311,7 @@ def port_is_free(port: int) -> bool:
 
 @contextlib.contextmanager
 def occupied(address: str) -> Iterator[None]:
-    """Somebody else listens on this address meanwhile."""
+    """Occupy an address for the duration of the block."""
     host, _, port = address.rpartition(":")
     with socket.create_server((host, int(port))):
         yield

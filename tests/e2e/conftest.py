@@ -1,4 +1,4 @@
-"""Clusters of real processes: ended with the test that made them, their logs in the message of one that failed."""
+"""Fixtures for real clusters. Nodes stop with their test, and a failure report includes their logs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def pytest_runtest_makereport(
 
 @pytest.fixture
 def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MakeCluster]:
-    """Makes clusters whose processes do not run yet."""
+    """Return a factory for clusters that are not yet started."""
     made: list[Cluster] = []
     request.node.stash[CLUSTERS] = made
 
@@ -49,9 +49,9 @@ def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mak
     for cluster in made:
         cluster.end()
     for node in (node for cluster in made for node in cluster.nodes):
-        said = node.log.read_text(errors="replace") if node.log.exists() else ""
-        assert "internal fault" not in said, node.log_end()
-        assert "Traceback" not in said, node.log_end()
+        log = node.log.read_text(errors="replace") if node.log.exists() else ""
+        assert "internal fault" not in log, node.log_end()
+        assert "Traceback" not in log, node.log_end()
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 
 @pytest.fixture
 async def open_session() -> AsyncIterator[OpenSession]:
-    """Opens sessions to nodes with their right token; they end with the test."""
+    """Return a function that opens authenticated sessions, which close with the test."""
     opened: list[WireSession] = []
 
     async def open_one(node: NodeProcess) -> WireSession:

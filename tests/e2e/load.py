@@ -1,4 +1,4 @@
-"""Workers that acquire, hold and release over the bare wire, and the judgement of all that they saw."""
+"""A lock workload over the raw protocol, and a checker for its history."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.e2e.wire import Answer, SessionOverError, WireSession, fresh_owner
 RECONNECT_S = 0.02
 RELEASE_TRY_S = 1.5
 UNANSWERED_S = 5
-"""An acquire without an answer so long after its wait has lost it."""
+"""An acquire counts as lost if it has no response this long after its wait."""
 HELD_LONG_S = 250
 
 
 class Released(NamedTuple):
-    """How a release was answered. After a first try that got no answer, `N` may be the effect of that one."""
+    """The result of a release. After a retry, `N` may mean that the first attempt succeeded."""
 
     what: str
     tries: int
@@ -29,17 +29,17 @@ class Released(NamedTuple):
 
 
 class Grant:
-    """One answered grant."""
+    """A grant that a worker received."""
 
     __slots__ = ("asked_at", "granted_at", "key", "lease", "release", "released_at", "token", "waited_ms")
 
-    def __init__(self, key: bytes, asked_at: float, lease: int, answer: Answer) -> None:
+    def __init__(self, key: bytes, asked_at: float, lease: int, response: Answer) -> None:
         self.key = key
         self.asked_at = asked_at
-        self.granted_at = answer.at
+        self.granted_at = response.at
         self.lease = lease
-        self.token = answer.token
-        self.waited_ms = answer.waited_ms
+        self.token = response.token
+        self.waited_ms = response.waited_ms
         self.released_at: float | None = None
         """When its release was first invoked."""
         self.release: Released | None = None
@@ -50,12 +50,12 @@ class Grant:
 
     @property
     def end(self) -> float:
-        """Its holder holds until its release was invoked or its conservative end (spec 1, 10)."""
+        """When the holder stops relying on the lock: at its release or its conservative expiry."""
         return min(self.conservative_end, self.released_at or self.conservative_end)
 
 
 class Sessions:
-    """One session to each address, opened again whenever it ends; and which of them is the leader's."""
+    """Keeps a session open to each node and tracks the leader."""
 
     def __init__(self, addresses: Sequence[str], token: str) -> None:
         self._token = token
@@ -103,7 +103,7 @@ class Sessions:
         return await until(self.serving, "a session to a node that serves", within_s)
 
     async def release(self, token: int, key: bytes, within_s: float = 10.0) -> Released:
-        """Releases over whichever session serves, until there is an answer."""
+        """Release through the current leader, retrying until there is a response."""
         tries = 0
         async with asyncio.timeout(within_s):
             while True:
@@ -114,16 +114,16 @@ class Sessions:
                 tries += 1
                 try:
                     async with asyncio.timeout(RELEASE_TRY_S):
-                        answer = await session.release(token, key)
+                        response = await session.release(token, key)
                 except (SessionOverError, TimeoutError):
                     continue
-                return Released(answer.what, tries, answer.at)
+                return Released(response.what, tries, response.at)
 
 
 class Load:
-    """Workers on contended keys; what they were granted is in `grants`.
+    """Workers that contend for a few keys and record their grants.
 
-    Leases are short, so that a grant whose answer was lost with its leader frees its key soon.
+    Leases are short, so a grant that is lost in a failover soon frees its key.
     """
 
     def __init__(
@@ -143,7 +143,7 @@ class Load:
         self.hold_s = hold_s
         self.grants: list[Grant] = []
         self.indeterminate = 0
-        """Requests whose session ended before their answer."""
+        """Requests whose session closed before the response."""
         self.faults: list[str] = []
         self._workers = workers
         self._stopping = False
@@ -171,19 +171,19 @@ class Load:
             asked_at = time.monotonic()
             try:
                 async with asyncio.timeout(self.wait + UNANSWERED_S):
-                    answer = await session.acquire(key, self.wait, self.lease, owner=owner)
+                    response = await session.acquire(key, self.wait, self.lease, owner=owner)
             except SessionOverError:
                 self.indeterminate += 1
                 continue
             except TimeoutError:
-                # The node stands still, or its machine is gone: clients give up such a session (spec 10).
+                # The node is paused or gone. A real client also abandons such a session.
                 self.indeterminate += 1
                 await session.close()
                 continue
-            if answer.what == "G":
-                await self._hold(Grant(key, asked_at, self.lease, answer))
-            elif answer.what not in "TVB":
-                self.faults.append(f"an acquire was answered {answer}")
+            if response.what == "G":
+                await self._hold(Grant(key, asked_at, self.lease, response))
+            elif response.what not in "TVB":
+                self.faults.append(f"an acquire was answered {response}")
             else:
                 await asyncio.sleep(RECONNECT_S)
 
@@ -197,7 +197,7 @@ class Load:
             self.faults.append(f"no answer to the release of {grant.token}")
 
     async def granted_since(self, moment: float, within_s: float) -> Grant:
-        """The first grant of a request that was sent after `moment`."""
+        """Wait for a grant whose request was sent after `moment`."""
         return await until(
             lambda: next((grant for grant in reversed(self.grants) if grant.asked_at > moment), None),
             "a grant of a new request",
@@ -205,7 +205,7 @@ class Load:
         )
 
     async def every_key_granted_since(self, moment: float, within_s: float) -> None:
-        """No key is stuck: each was granted to somebody who asked after `moment`."""
+        """Wait until each key has been granted to a request sent after `moment`."""
 
         def stuck() -> list[bytes]:
             served = {grant.key for grant in self.grants if grant.asked_at > moment}
@@ -214,18 +214,18 @@ class Load:
         await until(lambda: not stuck(), "a new grant of every key", within_s)
 
     async def more(self, count: int = 20, within_s: float = 15.0) -> None:
-        """Waits for so many further grants."""
+        """Wait for `count` more grants."""
         enough = len(self.grants) + count
         await until(lambda: len(self.grants) >= enough, f"{count} more grants", within_s)
 
     def judge(self) -> None:
-        """Fails where the history breaks a promise, or a worker saw what must not be."""
+        """Fail if a worker saw an invalid response or the history violates a guarantee."""
         assert not self.faults, self.faults
         judge(self.grants)
 
 
 def judge(grants: Sequence[Grant]) -> None:
-    """One holder at a time, and tokens that only grow, in order of time and over all keys (spec 1)."""
+    """Check mutual exclusion, and that fencing tokens increase in real-time order across all keys."""
     tokens = [grant.token for grant in grants]
     assert len(set(tokens)) == len(tokens), "a token was granted twice"
 
@@ -246,7 +246,7 @@ def judge(grants: Sequence[Grant]) -> None:
                 f"{earlier.token} until {earlier.end:.6f}"
             )
 
-    # Whoever asked after another's answer was read has the larger token.
+    # A request sent after another grant was received must get a larger token.
     answered = sorted(grants, key=lambda grant: grant.granted_at)
     greatest, position = 0, 0
     for grant in sorted(grants, key=lambda grant: grant.asked_at):
@@ -257,36 +257,36 @@ def judge(grants: Sequence[Grant]) -> None:
 
 
 class Kept:
-    """Grants that are held for long: what was answered must still be held whatever befalls the nodes."""
+    """Long-lived locks that must survive every injected fault."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self.grants: dict[bytes, int] = {}
 
     async def take(self, count: int) -> None:
-        """So many more, each on a key of its own."""
+        """Acquire `count` more keys."""
         session = await self._sessions.leading()
         keys = [b"kept-%d" % number for number in range(len(self.grants), len(self.grants) + count)]
-        for key, answer in zip(
+        for key, response in zip(
             keys, await _all(session.acquire(key, 0, HELD_LONG_S) for key in keys), strict=True
         ):
-            assert answer.what == "G", answer
-            self.grants[key] = answer.token
+            assert response.what == "G", response
+            self.grants[key] = response.token
 
     async def still_held(self) -> None:
-        """Nobody else gets them."""
+        """Assert that no other client can acquire the keys."""
         session = await self._sessions.leading()
-        answers = await _all(session.acquire(key, 0, 1) for key in self.grants)
-        assert {answer.what for answer in answers} <= {"T"}, answers
+        responses = await _all(session.acquire(key, 0, 1) for key in self.grants)
+        assert {response.what for response in responses} <= {"T"}, responses
 
     async def release_all(self) -> None:
-        """Every one of them is released by its own token, and answered so."""
+        """Assert that each lock can be released with its original token."""
         session = await self._sessions.leading()
-        answers = await _all(session.release(token, key) for key, token in self.grants.items())
-        assert {answer.what for answer in answers} <= {"R"}, answers
+        responses = await _all(session.release(token, key) for key, token in self.grants.items())
+        assert {response.what for response in responses} <= {"R"}, responses
         self.grants.clear()
 
 
-async def _all(asked: Iterable[asyncio.Future[Answer]]) -> list[Answer]:
+async def _all(pending: Iterable[asyncio.Future[Answer]]) -> list[Answer]:
     async with asyncio.timeout(15):
-        return await asyncio.gather(*asked)
+        return await asyncio.gather(*pending)

@@ -1,11 +1,11 @@
-"""Whatever befalls single nodes, no promise of spec 1 is broken and no key is stuck."""
+"""Faults on single nodes violate no guarantee and leave no key stuck."""
 
 from __future__ import annotations
 
-from tests.e2e.chaos import torment
+from tests.e2e.chaos import run_chaos
 from tests.e2e.cluster import Cluster
 
 
-async def test_blows_against_single_nodes_break_no_promise(cluster: Cluster) -> None:
-    told = await torment(cluster, seed=1, seconds=10)
-    assert len(told) > 1
+async def test_process_faults_violate_no_guarantee(cluster: Cluster) -> None:
+    summary = await run_chaos(cluster, seed=1, seconds=10)
+    assert len(summary) > 1

@@ -1,4 +1,4 @@
-"""Nodes that stand still: nothing is granted without a majority, and nothing stale is said afterwards (spec 1, 9)."""
+"""Paused nodes: a minority grants nothing, and a resumed leader sends no stale response."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ from tests.e2e.waiting import until, until_told
 from tests.e2e.wire import SessionOverError, WireSession
 from ticketing.client import TicketBroker, TicketError
 
-WHO = pytest.mark.parametrize("leader_survives", [True, False], ids=["leader survives", "follower survives"])
+EITHER_SURVIVOR = pytest.mark.parametrize(
+    "leader_survives", [True, False], ids=["leader survives", "follower survives"]
+)
 
 
 async def pause_two(cluster: Cluster, *, leader_survives: bool) -> tuple[NodeProcess, list[NodeProcess]]:
-    """The survivor, and the two that stand still now."""
+    """Pause two nodes. Return the running node and the paused ones."""
     leader = await cluster.leader()
     followers = cluster.others(leader)
     survivor = leader if leader_survives else followers[0]
@@ -33,17 +35,17 @@ async def does_not_serve(node: NodeProcess) -> bool:
     return status is not None and not status["serving"] and status["leader"] is None
 
 
-async def answer_or_end(session: WireSession, key: bytes, wait: int, *, published: bool = False) -> str:
-    """The letter of the answer, or of the session's last word; fails where neither comes in time."""
+async def acquire_outcome(session: WireSession, key: bytes, wait: int, *, published: bool = False) -> str:
+    """Return the opcode of the response, or of the frame that closed the session."""
     try:
         async with asyncio.timeout(wait + 6):
             return (await session.acquire(key, wait, 5, published=published)).what
     except SessionOverError as over:
-        return over.last[:1] or "no word"
+        return over.last[:1] or "closed"
 
 
-@WHO
-async def test_a_minority_grants_nothing_and_answers_at_once_what_it_can(
+@EITHER_SURVIVOR
+async def test_minority_grants_nothing_and_rejects_requests(
     cluster: Cluster, open_session: OpenSession, leader_survives: bool
 ) -> None:
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, wait=1) as load:
@@ -51,19 +53,21 @@ async def test_a_minority_grants_nothing_and_answers_at_once_what_it_can(
         await kept.take(3)
         await load.more()
         survivor, paused = await pause_two(cluster, leader_survives=leader_survives)
-        asked = [
+        clients = [
             await open_session(survivor),
             await open_session(survivor),
         ]
-        in_time = asyncio.gather(answer_or_end(asked[0], b"free", 0), answer_or_end(asked[1], b"free", 2))
+        in_time = asyncio.gather(
+            acquire_outcome(clients[0], b"free", 0), acquire_outcome(clients[1], b"free", 2)
+        )
         await until_told(lambda: does_not_serve(survivor), "the survivor serves no more")
         alone = time.monotonic()
         assert set(await in_time) <= {"V", "E", "M", "T"}
 
         session = await open_session(survivor)
-        assert await answer_or_end(session, b"free", 0) == "V"
-        assert await answer_or_end(session, b"free", 2) == "V"
-        assert await answer_or_end(session, b"free", 2, published=True) == "B"
+        assert await acquire_outcome(session, b"free", 0) == "V"
+        assert await acquire_outcome(session, b"free", 2) == "V"
+        assert await acquire_outcome(session, b"free", 2, published=True) == "B"
         key, token = next(iter(kept.grants.items()))
         with pytest.raises(SessionOverError, match=r"^(Eno_leader|M)"):
             await session.release(token, key)
@@ -80,10 +84,8 @@ async def test_a_minority_grants_nothing_and_answers_at_once_what_it_can(
     load.judge()
 
 
-@WHO
-async def test_the_library_gives_up_in_time_without_a_majority(
-    cluster: Cluster, leader_survives: bool
-) -> None:
+@EITHER_SURVIVOR
+async def test_library_times_out_without_a_majority(cluster: Cluster, leader_survives: bool) -> None:
     await cluster.whole()
     wait_s = 1
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
@@ -113,7 +115,7 @@ async def test_the_library_gives_up_in_time_without_a_majority(
         assert await ticket.release()
 
 
-async def test_a_leader_that_stood_still_answers_nothing_from_its_stale_state(
+async def test_resumed_leader_does_not_respond_from_stale_state(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
     old = await cluster.whole()
@@ -130,7 +132,7 @@ async def test_a_leader_that_stood_still_answers_nothing_from_its_stale_state(
     assert (await at_new.release(held.token, b"freed")).what == "R"
     assert (await at_new.acquire(b"taken", 0, 250)).what == "G"
 
-    # The old leader will find these in its sockets when it wakes, together with the news that it leads no more.
+    # On resuming, the old leader reads these requests together with the new leader's messages.
     tries = [
         at_old["try freed"].acquire(b"freed", 0, 5),
         at_old["try taken"].acquire(b"taken", 0, 5),
@@ -143,13 +145,13 @@ async def test_a_leader_that_stood_still_answers_nothing_from_its_stale_state(
     ]
     old.resume()
     async with asyncio.timeout(10):
-        answers = await asyncio.gather(*tries)
+        responses = await asyncio.gather(*tries)
         ends = await asyncio.gather(*unanswerable, return_exceptions=True)
-    assert [answer.what for answer in answers] == ["V", "V"]
+    assert [response.what for response in responses] == ["V", "V"]
     for end in ends:
         assert isinstance(end, SessionOverError), end
         assert end.last in (f"M{new.client}", "Eno_leader"), end
-    # Whoever asked nothing keeps the session and is told who leads.
+    # An idle session stays open and learns the new leader.
     assert at_old["silent"].is_open
     await until(lambda: at_old["silent"].leader == new.client, "the old leader names the new one")
     await cluster.whole()

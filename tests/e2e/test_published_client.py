@@ -13,18 +13,19 @@ import pytest
 
 from tests.e2e.cluster import Cluster, environment, told_status
 from tests.e2e.conftest import MakeCluster
+from tests.operations.needs import missing
 from tests.own_network import shared_network
 
 PUBLISHED = "ticketing==0.3.0"
 JOB = Path(__file__).with_name("published_client_job.py")
 INSTALL_S = 120
-STANDS_STILL_S = 60
-"""The job has failed once it says nothing for so long. How long all of it takes is the machine's business."""
+STALL_S = 60
+"""The job fails after this long without output. Its total duration is not limited."""
 
 
 @pytest.fixture(scope="session")
 def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The published client in a folder of its own: its module has the name of our alias package."""
+    """Install the client in its own directory, because its module name equals our alias package."""
     folder = tmp_path_factory.mktemp("published")
     command = [
         sys.executable,
@@ -41,15 +42,15 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
         with shared_network():
             done = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S, check=False)
     except subprocess.TimeoutExpired:
-        pytest.skip(f"pip could not get {PUBLISHED} within {INSTALL_S} s")
+        missing(f"pip could not get {PUBLISHED} within {INSTALL_S} s")
     if done.returncode != 0:
-        pytest.skip(f"pip could not get {PUBLISHED}: {done.stderr.strip()[-300:]}")
+        missing(f"pip could not get {PUBLISHED}: {done.stderr.strip()[-300:]}")
     assert (folder / "saro_ticketing" / "__init__.py").exists()
     return folder
 
 
 async def run_job(published: Path, cluster: Cluster, pairs: int) -> dict[str, Any]:
-    """Runs the job with the published client alone on its path. `leads`: how often the lead moved meanwhile."""
+    """Run the job with only the published client on its path. `leads` counts the terms that began meanwhile."""
     before = await term(cluster)
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, str(JOB), ",".join(cluster.addresses), str(pairs)),
@@ -60,51 +61,49 @@ async def run_job(published: Path, cluster: Cluster, pairs: int) -> dict[str, An
         stderr=subprocess.STDOUT,
     )
     assert process.stdout is not None
-    said: list[bytes] = []
+    lines: list[bytes] = []
     try:
         while True:
-            async with asyncio.timeout(STANDS_STILL_S):
+            async with asyncio.timeout(STALL_S):
                 line = await process.stdout.readline()
             if not line:
                 break
-            said.append(line)
+            lines.append(line)
         await process.wait()
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    assert process.returncode == 0, b"".join(said[-40:]).decode()
-    told: dict[str, Any] = json.loads(said[-1])
-    assert Path(told["client"]).is_relative_to(published), told
-    return told | {"leads": await term(cluster) - before}
+    assert process.returncode == 0, b"".join(lines[-40:]).decode()
+    report: dict[str, Any] = json.loads(lines[-1])
+    assert Path(report["client"]).is_relative_to(published), report
+    return report | {"leads": await term(cluster) - before}
 
 
 async def term(cluster: Cluster) -> int:
     return int((await told_status(await cluster.leader()))["raft"]["term"])
 
 
-def check(told: dict[str, Any], pairs: int) -> None:
-    assert told["pairs"] == 4 * pairs
-    assert told["contended"] > pairs // 10, told
-    assert told["overlaps"] == 0, told
-    for fact in ("counters_right", "tokens_unique", "tokens_rising"):
-        assert told[fact], told
-    # The order is each leader's, and a release asked again on the next one finds that the first try released. Nothing
-    # here ends a lead, but a machine that stops a leader for longer than an election does.
-    if not told["leads"]:
-        assert told["not_released"] == 0, told
-        assert told["in_order"], told
+def check(report: dict[str, Any], pairs: int) -> None:
+    assert report["pairs"] == 4 * pairs
+    assert report["contended"] > pairs // 10, report
+    assert report["overlaps"] == 0, report
+    for name in ("counters_right", "tokens_unique", "tokens_rising"):
+        assert report[name], report
+    # A busy machine can cause an election. That resets the queue order, and a retried release may find its key
+    # already free.
+    if not report["leads"]:
+        assert report["not_released"] == 0, report
+        assert report["in_order"], report
 
 
-async def test_its_counters_tokens_and_order_are_right_on_three_nodes(
-    published: Path, cluster: Cluster
-) -> None:
+async def test_published_client_works_on_three_nodes(published: Path, cluster: Cluster) -> None:
     await cluster.whole()
-    told = await run_job(published, cluster, 10_000)
-    check(told, 10_000)
+    report = await run_job(published, cluster, 10_000)
+    check(report, 10_000)
 
 
-async def test_its_counters_tokens_and_order_are_right_on_a_standalone_node(
+async def test_published_client_works_on_a_standalone_node(
     published: Path, make_cluster: MakeCluster
 ) -> None:
     cluster = make_cluster(1)

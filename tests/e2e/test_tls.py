@@ -1,4 +1,4 @@
-"""Three nodes with TLS on every port, as `init --tls` writes them (spec 3, 9)."""
+"""Three nodes with TLS on every port, as created by `init --tls`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
     return made
 
 
-async def test_they_form_grant_and_replace_a_dead_leader(cluster: Cluster, open_session: OpenSession) -> None:
+async def test_tls_cluster_bootstraps_grants_and_fails_over(
+    cluster: Cluster, open_session: OpenSession
+) -> None:
     leader = await cluster.whole()
     session = await open_session(leader)
     held = await session.acquire(b"seat", 0, 250)
@@ -35,7 +37,7 @@ async def test_they_form_grant_and_replace_a_dead_leader(cluster: Cluster, open_
     await cluster.whole()
 
 
-async def test_last_words_arrive_and_strangers_are_turned_away(
+async def test_final_frames_arrive_and_invalid_clients_are_rejected(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
     leader = await cluster.whole()
@@ -51,11 +53,11 @@ async def test_last_words_arrive_and_strangers_are_turned_away(
     with pytest.raises(SessionOverError, match="Eauth_failed"):
         await WireSession.open(leader.client, "wrong", tls=leader.tls())
 
-    # Who does not speak TLS gets nothing but an end, on every port.
+    # Every port closes a connection that does not speak TLS.
     hello = frames.encode_hello(b"no TLS")
     for address in (leader.client, leader.peer, leader.admin):
         assert b"TICKETING" not in await bytes_until_closed(address, hello)
-    # Whoever trusts other authorities does not go on.
+    # A client that does not trust the cluster's CA refuses to connect.
     with pytest.raises(ssl.SSLCertVerificationError):
         await WireSession.open(leader.client, cluster.token, tls=ssl.create_default_context())
     assert await cluster.whole() is leader

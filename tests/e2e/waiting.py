@@ -13,16 +13,16 @@ STEP_S = 0.01
 
 
 async def until(probe: Callable[[], T | None], what: str, within_s: float = 15.0) -> T:
-    """Calls `probe` until it answers with something true; fails at the deadline."""
+    """Poll `probe` until it returns a true value, and return that. Fail at the deadline."""
 
-    async def asked() -> T | None:
+    async def async_probe() -> T | None:
         return probe()
 
-    return await until_told(asked, what, within_s)
+    return await until_told(async_probe, what, within_s)
 
 
 async def until_told(probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0) -> T:
-    """As `until`, for a probe that has to ask somebody."""
+    """Like `until`, for an async probe."""
     deadline = time.monotonic() + within_s
     while not (found := await probe()):
         if time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""A client of the wire alone, with none of the library's rules: what a test sends is what arrives."""
+"""A raw protocol client. It sends exactly what a test asks for, without validation or retries."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ _ECHOES = b"RNX"
 
 
 class Answer(NamedTuple):
-    """One answer to one request."""
+    """The response to one request."""
 
     what: str
-    """The letter of the frame."""
+    """The frame's opcode letter."""
     token: int
-    """Of the grant; for R, N, X: what they echo."""
+    """The fencing token of a grant, or the echoed identifier for R, N and X."""
     owner: int
     waited_ms: int
     key: bytes
@@ -34,10 +34,10 @@ class Answer(NamedTuple):
 
 
 class SessionOverError(ConnectionError):
-    """The session ended before the answer came; `last` is its `M` or `E`, or empty."""
+    """The session closed before the response. `last` is the final `M` or `E` frame, if any."""
 
     def __init__(self, last: str) -> None:
-        super().__init__(last or "no last word")
+        super().__init__(last or "closed without a final frame")
         self.last = last
 
 
@@ -49,21 +49,21 @@ class WireSession(asyncio.Protocol):
         self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
         self._transport: asyncio.Transport | None = None
-        self._asked: dict[tuple[bool, int, bytes], deque[asyncio.Future[Answer]]] = {}
+        self._pending: dict[tuple[bool, int, bytes], deque[asyncio.Future[Answer]]] = {}
         self._ready: asyncio.Future[None] = loop.create_future()
         self.over: asyncio.Future[str] = loop.create_future()
-        """Done with the last word, `M` or `E` with its text, or with nothing, once the session has ended."""
+        """Resolves to the final `M` or `E` frame, or an empty string, when the session closes."""
         self.leader: str | None = None
-        """As the first line or the last `L` named it."""
+        """The most recently announced leader."""
         self.last = ""
         self.unasked: list[Answer] = []
-        """Answers to nothing that was asked here."""
+        """Responses that match no request."""
 
     @classmethod
     async def open(
         cls, address: str, token: str, *, tls: ssl.SSLContext | None = None, within_s: float = 5.0
     ) -> WireSession:
-        """A session to one node; SessionOverError where it is refused."""
+        """Open a session. Raise `SessionOverError` if the node refuses it."""
         host, port = split_address(address)
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(within_s):
@@ -103,10 +103,10 @@ class WireSession(asyncio.Protocol):
             self._ready.set_result(None)
             data = self._handshake.rest
         for reply in self._decoder.feed(data):
-            self._take(reply)
+            self._handle(reply)
         assert self._decoder.problem is None, self._decoder.detail
 
-    def _take(self, reply: Reply) -> None:
+    def _handle(self, reply: Reply) -> None:
         opcode, token, owner, waited_ms, key = reply
         letter = chr(opcode)
         if opcode == frames.LEADER:
@@ -114,75 +114,75 @@ class WireSession(asyncio.Protocol):
         elif opcode in (frames.MOVED, frames.ERROR):
             self.last = letter + key.decode()
         else:
-            answer = Answer(letter, token, owner, waited_ms, key, time.monotonic())
+            response = Answer(letter, token, owner, waited_ms, key, time.monotonic())
             about_acquire = opcode in _ABOUT_ACQUIRES
-            asked = self._asked.get((about_acquire, owner if about_acquire else token, key))
-            if asked:
-                future = asked.popleft()
+            pending = self._pending.get((about_acquire, owner if about_acquire else token, key))
+            if pending:
+                future = pending.popleft()
                 if not future.done():
-                    future.set_result(answer)
+                    future.set_result(response)
             else:
-                self.unasked.append(answer)
+                self.unasked.append(response)
 
     def connection_lost(self, exc: Exception | None) -> None:
         over = SessionOverError(self.last)
         if not self._ready.done():
             self._ready.set_exception(over)
-        for asked in self._asked.values():
-            for future in asked:
+        for pending in self._pending.values():
+            for future in pending:
                 if not future.done():
                     future.set_exception(over)
-                    future.exception()  # whoever does not wait for it any more does not miss it
+                    future.exception()  # Mark it as retrieved; the test may not await it.
         if not self.over.done():
             self.over.set_result(self.last)
 
     def send(self, data: bytes) -> None:
-        """Bytes as they are."""
+        """Send raw bytes."""
         assert self._transport is not None
         if not self._transport.is_closing():
             self._transport.write(data)
 
-    def _ask(self, about_acquire: bool, ident: int, key: bytes, frame: bytes) -> asyncio.Future[Answer]:
+    def _request(self, about_acquire: bool, ident: int, key: bytes, frame: bytes) -> asyncio.Future[Answer]:
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         if self.over.done():
             future.set_exception(SessionOverError(self.last))
             future.exception()
             return future
-        self._asked.setdefault((about_acquire, ident, key), deque()).append(future)
+        self._pending.setdefault((about_acquire, ident, key), deque()).append(future)
         self.send(frame)
         return future
 
     def acquire(
         self, key: bytes, wait: int, lease: int, *, owner: int | None = None, published: bool = False
     ) -> asyncio.Future[Answer]:
-        """Asks with `Q`, or with the `A` of published clients; the frame leaves at once."""
+        """Send `Q` immediately, or the legacy `A` if `published` is set."""
         owner = fresh_owner() if owner is None else owner
         encode = frames.encode_acquire if published else frames.encode_q
-        return self._ask(True, owner, key, encode(wait, lease, owner, key))
+        return self._request(True, owner, key, encode(wait, lease, owner, key))
 
     def release(self, token: int, key: bytes) -> asyncio.Future[Answer]:
-        return self._ask(False, token, key, frames.encode_release(token, key))
+        return self._request(False, token, key, frames.encode_release(token, key))
 
     def extend(self, token: int, lease: int, key: bytes) -> asyncio.Future[Answer]:
-        return self._ask(False, token, key, frames.encode_extend(token, lease, key))
+        return self._request(False, token, key, frames.encode_extend(token, lease, key))
 
     def cancel(self, owner: int, key: bytes) -> asyncio.Future[Answer]:
-        return self._ask(False, owner, key, frames.encode_cancel(owner, key))
+        return self._request(False, owner, key, frames.encode_cancel(owner, key))
 
     async def close(self) -> None:
-        """Ends the session at once."""
+        """Close the session immediately."""
         if self._transport is not None:
             self._transport.abort()
             await asyncio.wait([self.over])
 
 
 def fresh_owner() -> int:
-    """An owner for one request."""
+    """Return a random owner ID."""
     return new_owner(os.urandom(8))
 
 
 async def bytes_until_closed(address: str, sent: bytes, within_s: float = 10.0) -> bytes:
-    """Connects, sends bytes as they are, and returns everything that came until the other side closed."""
+    """Send raw bytes on a new connection, and return everything received until it closes."""
     host, port = split_address(address)
     async with asyncio.timeout(within_s):
         reader, writer = await asyncio.open_connection(host, port)

@@ -1,1 +1,1 @@
-"""Hostile clients, peers and operators against running nodes (docs/operations/security.md)."""
+"""Misbehaving clients and peers against nodes that the tests start on loopback."""

@@ -1,4 +1,4 @@
-"""What a case is, and what it is done to."""
+"""The definition of a case and of the test cluster that it runs against."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from tests.e2e.cluster import Cluster, NodeProcess
-from tests.hostile.strangers import Stranger, TlsStranger
+from tests.hostile.connections import RawConnection, RawTlsConnection
 from ticketing.protocol.handshake import digest
 
 STANDALONE = "standalone, plain"
 STANDALONE_TLS = "standalone, TLS"
 THREE = "one of three, plain"
 THREE_TLS = "one of three, TLS"
-EVERYWHERE = (STANDALONE, STANDALONE_TLS, THREE, THREE_TLS)
+ALL_FLAVOURS = (STANDALONE, STANDALONE_TLS, THREE, THREE_TLS)
 BOTH = (STANDALONE, THREE_TLS)
-"""Where the port, and not what stands behind it, makes the difference: the lightest and the heaviest."""
+"""The lightest and the heaviest setup, for cases that only exercise the listener."""
 TLS = (STANDALONE_TLS, THREE_TLS)
 
 DIALS_MAX = 4
@@ -34,41 +34,40 @@ class Target:
     def tls(self) -> ssl.SSLContext | None:
         return self.node.tls()
 
-    async def client(self, *, source: str = "127.0.0.1", window: int = 0) -> Stranger | TlsStranger:
-        """A connection to the client port, TLS done where there is any; nothing was said yet."""
+    async def client(self, *, source: str = "127.0.0.1", window: int = 0) -> RawConnection | RawTlsConnection:
+        """Connect to the client port and complete TLS, without authenticating."""
         context = self.tls
         if context is None:
-            return await Stranger.dial(self.node.client, source=source, window=window)
-        return await TlsStranger.dial(self.node.client, context, source=source, window=window)
+            return await RawConnection.dial(self.node.client, source=source, window=window)
+        return await RawTlsConnection.dial(self.node.client, context, source=source, window=window)
 
-    async def session(self, *, window: int = 0) -> Stranger | TlsStranger:
-        """A client that has authenticated. As clients do, it dials again where a machine that stood still has let the
-        door's 5 s pass.
-        """
-        for _ in range(DIALS_MAX):
-            stranger = await self.client(window=window)
+    async def session(self, *, window: int = 0) -> RawConnection | RawTlsConnection:
+        """Open an authenticated session. Like a real client, redial after an eviction from the admission pool."""
+        for attempt in range(DIALS_MAX):
+            if attempt:
+                print(f"{self.flavour}: redialling, attempt {attempt + 1}")
+            connection = await self.client(window=window)
             try:
-                nonce = nonce_of(await stranger.line())
-                await stranger.send(digest(self.node.client_token, nonce))
-                if (await stranger.line())[:1] in (b"L", b"\n"):
-                    return stranger
+                nonce = nonce_of(await connection.line())
+                await connection.send(digest(self.node.client_token, nonce))
+                if (await connection.line())[:1] in (b"L", b"\n"):
+                    return connection
             except BaseException:
-                stranger.close()
+                connection.close()
                 raise
-            stranger.close()
-        raise ConnectionError(f"not let in, {DIALS_MAX} times")
+            connection.close()
+        raise ConnectionError(f"authentication failed {DIALS_MAX} times")
 
 
 def nonce_of(banner: bytes) -> str:
-    """ConnectionError where there is none: the door was closed."""
+    """Return the banner's nonce. Raise `ConnectionError` if the node sent no banner."""
     if not banner.startswith(b"TICKETING/"):
         raise ConnectionError(f"no banner: {banner[:40]!r}")
     return banner.split(b"\n")[0].split(b" ")[1].decode()
 
 
 class Case(NamedTuple):
-    """`attack` gets the target and how long it goes on, in seconds, and says what it did; it asserts what only it can
-    see."""
+    """`attack` takes the target and a duration in seconds, makes its own assertions, and returns a summary."""
 
     name: str
     attack: Callable[[Target, float], Awaitable[str]]
@@ -76,9 +75,9 @@ class Case(NamedTuple):
     log: str = ""
     """The event that the node's log must show."""
     log_tls: str = ""
-    """In its place where there is TLS, if that is another one."""
+    """The event expected with TLS, if it differs."""
     waits: bool = False
-    """It mostly waits: done together with the others that do."""
+    """The case mostly waits, so it runs concurrently with similar ones."""
 
-    def told_by(self, flavour: str) -> str:
+    def expected_event(self, flavour: str) -> str:
         return self.log_tls or self.log if flavour in TLS else self.log

@@ -1,8 +1,4 @@
-"""Certificates that are not what they should be: shown by whoever dials the peer port, and put under a running node.
-
-What a node with a bad certificate of its own is told by peers, clients and operators stands in
-`tests/operations/test_certificates.py`.
-"""
+"""Invalid certificates from a dialling peer, and a half-written certificate rotation."""
 
 from __future__ import annotations
 
@@ -16,9 +12,9 @@ from pathlib import Path
 from tests.e2e.cluster import told_status
 from tests.e2e.waiting import until
 from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, Case, Target
-from tests.hostile.peer_port import impostor, secret_of, shake
+from tests.hostile.connections import RawTlsConnection
+from tests.hostile.peer_port import impostor, run_handshake, secret_of
 from tests.hostile.probes import LogReader
-from tests.hostile.strangers import TlsStranger
 from ticketing.config.credentials.issuing import NODE_DAYS, Pem, make_authority, make_node_certificate
 from ticketing.node.peers.handshake import LinkFailure, Refusal
 
@@ -45,37 +41,37 @@ def _context(target: Target, pair: Pem | None) -> ssl.SSLContext:
     return context
 
 
-async def dialled_with_bad_ones(target: Target, _seconds: float) -> str:
-    """With the right peer secret each of them."""
+async def invalid_peer_certificates(target: Target, _seconds: float) -> str:
+    """Each attempt uses the correct peer secret."""
     authority = _authority(target)
-    shown = {
+    presented = {
         "none": None,
         "expired": make_node_certificate(authority, "x", HOSTS, _ago(NODE_DAYS + 3)),
         "not yet valid": make_node_certificate(authority, "x", HOSTS, _ago(-10)),
         "of another authority": make_node_certificate(make_authority("else", _ago(0)), "x", HOSTS, _ago(0)),
     }
     host, secret = await impostor(target), secret_of(target)
-    for name, pair in shown.items():
+    for name, pair in presented.items():
         with contextlib.suppress(ssl.SSLError, ConnectionError):
-            stranger = await TlsStranger.dial(target.node.peer, _context(target, pair))
+            connection = await RawTlsConnection.dial(target.node.peer, _context(target, pair))
             try:
-                handshake, _said = await shake(stranger, host, secret)
+                handshake, _sent = await run_handshake(connection, host, secret)
                 assert handshake.outcome is None, f"{name}: {handshake.outcome}"
             finally:
-                stranger.close()
+                connection.close()
     elsewhere = make_node_certificate(authority, "x", ("elsewhere.example",), _ago(0))
-    stranger = await TlsStranger.dial(target.node.peer, _context(target, elsewhere))
+    connection = await RawTlsConnection.dial(target.node.peer, _context(target, elsewhere))
     try:
-        handshake, _said = await shake(stranger, host, secret)
+        handshake, _sent = await run_handshake(connection, host, secret)
         assert isinstance(handshake.outcome, LinkFailure)
         assert handshake.outcome.reason == Refusal.OTHER_CERTIFICATE
     finally:
-        stranger.close()
-    return f"none, {', '.join(list(shown)[1:])}, and one for another host"
+        connection.close()
+    return f"none, {', '.join(list(presented)[1:])}, and one for another host"
 
 
-async def half_a_reload(target: Target, _seconds: float) -> str:
-    """The certificate is new and the key is not, until it is."""
+async def partial_rotation(target: Target, _seconds: float) -> str:
+    """Reload with a new certificate and the old key, then with the matching key."""
     tls = target.node.folder / "tls"
     log, pair = LogReader(target.node.log), make_node_certificate(_authority(target), "x", HOSTS, _ago(0))
     (tls / "node.pem").write_bytes(pair.certificate)
@@ -93,11 +89,14 @@ async def half_a_reload(target: Target, _seconds: float) -> str:
 
 CASES = (
     Case(
-        "peer: certificates that do not do", dialled_with_bad_ones, (THREE_TLS,), log="TLS with a peer failed"
+        "peer: invalid certificates",
+        invalid_peer_certificates,
+        (THREE_TLS,),
+        log="TLS with a peer failed",
     ),
     Case(
         "reload: half-applied",
-        half_a_reload,
+        partial_rotation,
         (STANDALONE_TLS,),
         log="reload failed, the former settings stay",
     ),

@@ -1,9 +1,8 @@
-"""Fuzzes the parsers with coverage for as long as one likes.
+"""Coverage-guided fuzzing of the parsers with atheris (`pip install atheris`).
 
-    python -m tests.hostile.fuzz [--seconds N] [PARSER...]
+Usage: python -m tests.hostile.fuzz [--seconds N] [PARSER...]
 
-Uses atheris (`pip install atheris`), each parser in a process of its own for its share of the time. What a run finds
-belongs into `tests/hostile/parsers.py` as an example, so that every test run looks at it.
+Each parser runs in its own process. Add any failing input to the examples in `parsers.py`.
 """
 
 from __future__ import annotations
@@ -35,16 +34,16 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=300, help="all parsers together")
     parser.add_argument("--corpus", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("parsers", nargs="*")
-    asked = parser.parse_args()
-    if asked.corpus is not None:
-        fuzz_one(asked.parsers[0], asked.seconds, asked.corpus)
+    options = parser.parse_args()
+    if options.corpus is not None:
+        fuzz_one(options.parsers[0], options.seconds, options.corpus)
     from tests.hostile.parsers import PARSERS
 
-    names = asked.parsers or list(PARSERS)
+    names = options.parsers or list(PARSERS)
     failed = []
     for name in names:
         with tempfile.TemporaryDirectory() as corpus:
-            share = str(max(1, asked.seconds // len(names)))
+            share = str(max(1, options.seconds // len(names)))
             words = [sys.executable, "-m", "tests.hostile.fuzz", "--seconds", share, "--corpus", corpus, name]
             done = subprocess.run(words, capture_output=True, text=True, check=False)
         executed = [line for line in done.stderr.splitlines() if "number_of_executed_units" in line]

@@ -1,10 +1,10 @@
-"""Spoilt copies of examples, drawn from a seed."""
+"""Seeded mutations of valid inputs."""
 
 from __future__ import annotations
 
 from random import Random
 
-TELLING = (
+SPECIAL_BYTES = (
     0,
     1,
     0x0A,
@@ -25,11 +25,11 @@ TELLING = (
     0xDF,
     0xFF,
 )
-"""Bytes that mean something to a wire or to MessagePack."""
+"""Bytes with a special meaning in the wire protocols or MessagePack."""
 LENGTH_MAX = 4_096
 
 
-def spoilt(rng: Random, examples: list[bytes]) -> bytes:
+def mutate(rng: Random, examples: list[bytes]) -> bytes:
     """One example after one to six changes."""
     data = bytearray(rng.choice(examples))
     for _ in range(rng.randint(1, 6)):
@@ -38,9 +38,9 @@ def spoilt(rng: Random, examples: list[bytes]) -> bytes:
             case 0 if at < len(data):
                 data[at] ^= 1 << rng.randrange(8)
             case 1 if at < len(data):
-                data[at] = rng.choice(TELLING)
+                data[at] = rng.choice(SPECIAL_BYTES)
             case 2:
-                data[at:at] = bytes(rng.choice(TELLING) for _ in range(rng.randint(1, 9)))
+                data[at:at] = bytes(rng.choice(SPECIAL_BYTES) for _ in range(rng.randint(1, 9)))
             case 3:
                 del data[at : at + rng.randint(1, 16)]
             case 4:

@@ -1,8 +1,7 @@
-"""Everything that reads bytes from outside, as functions that must bear any bytes, with examples to begin from.
+"""Fuzz targets for every parser of external input, with valid examples.
 
-A parser here returns, whatever it is given, or fails with an assertion of what it promises: at most one problem,
-nothing kept beyond its bound, the same outcome however the bytes were cut. What it may raise on wrong bytes is caught
-here by name: anything else is a fault.
+Each target asserts its parser's contract: at most one error, bounded buffers, and the same result for any
+chunking. It catches only the documented exceptions.
 """
 
 from __future__ import annotations
@@ -52,10 +51,10 @@ from ticketing.server.state_dir import StateError, read_state
 NONCE = new_nonce(bytes(32))
 UNREADABLE = (msgspec.DecodeError, RecursionError)
 PENDING_MAX = KEY_LINE_MAX + 32
-"""The longest unfinished frame of a client: header and key line."""
+"""The longest incomplete client frame: a header and a key line."""
 
 
-class Somebody:
+class NonMember:
     """A process without membership (`LinkHost`)."""
 
     def __init__(self, place: str) -> None:
@@ -74,8 +73,8 @@ class Somebody:
         return None
 
 
-def _cuts(data: bytes) -> list[list[bytes]]:
-    """The same bytes in one piece, in two, and one by one as far as that is cheap."""
+def _chunkings(data: bytes) -> list[list[bytes]]:
+    """Split the input into one chunk, two chunks and, if it is short, single bytes."""
     middle = len(data) // 3
     pieces = [[data], [data[:middle], data[middle:]]]
     if len(data) <= 300:
@@ -85,7 +84,7 @@ def _cuts(data: bytes) -> list[list[bytes]]:
 
 def requests(data: bytes) -> None:
     seen = []
-    for pieces in _cuts(data):
+    for pieces in _chunkings(data):
         decoder = RequestDecoder()
         found = [request for piece in pieces for request in decoder.feed(piece)]
         assert decoder.pending <= PENDING_MAX
@@ -97,7 +96,7 @@ def requests(data: bytes) -> None:
 
 def replies(data: bytes) -> None:
     seen = []
-    for pieces in _cuts(data):
+    for pieces in _chunkings(data):
         decoder = ReplyDecoder()
         found = [reply for piece in pieces for reply in decoder.feed(piece)]
         assert decoder.problem in (None, "malformed")
@@ -107,7 +106,7 @@ def replies(data: bytes) -> None:
 
 
 def client_answers(data: bytes) -> None:
-    for pieces in _cuts(data):
+    for pieces in _chunkings(data):
         handshake = ServerHandshake(build_banner(Banner(NONCE)), NONCE, ("token",))
         for piece in pieces:
             if handshake.outcome is None:
@@ -118,7 +117,7 @@ def client_answers(data: bytes) -> None:
 
 
 def server_lines(data: bytes) -> None:
-    for pieces in _cuts(data):
+    for pieces in _chunkings(data):
         handshake = ClientHandshake("token")
         for piece in pieces:
             if handshake.outcome is None:
@@ -131,7 +130,7 @@ def peer_openings(data: bytes) -> None:
     for role in (ACCEPTOR, DIALLER):
         for framed in (False, True):
             purpose = "peer" if role == DIALLER else ""
-            handshake = PeerHandshake(role, Somebody("a"), [b"secret"], bytes(NONCE_BYTES), purpose=purpose)
+            handshake = PeerHandshake(role, NonMember("a"), [b"secret"], bytes(NONCE_BYTES), purpose=purpose)
             if role == DIALLER:
                 handshake.start()
             handshake.feed(encode_frame(PeerKind.HANDSHAKE, b"TKTPEER\x01" + data) if framed else data)
@@ -141,7 +140,7 @@ def peer_openings(data: bytes) -> None:
 
 def peer_frames(data: bytes) -> None:
     seen = []
-    for pieces in _cuts(data):
+    for pieces in _chunkings(data):
         decoder = FrameDecoder()
         found = [frame for piece in pieces for frame in decoder.feed(piece)]
         assert all(len(payload) < FRAME_BYTES_MAX for _kind, payload in found)
@@ -199,16 +198,16 @@ def state_files(data: bytes) -> None:
 
 def first_bytes(data: bytes) -> None:
     first_record_complete(data)
-    told = describe_not_tls(data)
-    assert told is None or told.isprintable()
+    summary = describe_not_tls(data)
+    assert summary is None or summary.isprintable()
 
 
 def _examples() -> dict[str, list[bytes]]:
     me, other = Member(1, 7), Member(2, 8)
     three = Configuration((me, other, Member(3, 9)))
     entry = messages.WireEntry(2, 1, encode_commands([Extend(b"k", 5, 9)]), 10)
-    dialler = PeerHandshake(DIALLER, Somebody("a"), [b"secret"], bytes(NONCE_BYTES), purpose="peer")
-    acceptor = PeerHandshake(ACCEPTOR, Somebody("bb"), [b"secret"], bytes(NONCE_BYTES))
+    dialler = PeerHandshake(DIALLER, NonMember("a"), [b"secret"], bytes(NONCE_BYTES), purpose="peer")
+    acceptor = PeerHandshake(ACCEPTOR, NonMember("bb"), [b"secret"], bytes(NONCE_BYTES))
     hello = dialler.start()
     welcome = acceptor.feed(hello)
     proof = dialler.feed(welcome)
@@ -285,5 +284,5 @@ PARSERS: dict[str, Callable[[bytes], None]] = {
     "first_bytes": first_bytes,
 }
 EXAMPLES = _examples()
-"""By parser: whole and valid ones, to be cut, joined and spoilt."""
+"""Valid inputs for each parser, used as seeds for mutation."""
 assert EXAMPLES.keys() == PARSERS.keys()

@@ -1,4 +1,4 @@
-"""Hostile peers: without the secret, with what was recorded of others, and with the secret."""
+"""Misbehaving peers: without the peer secret, with replayed messages, and with the secret."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import tomllib
 from tests.e2e.cluster import told_status
 from tests.hostile.cases import THREE, THREE_TLS, Case, Target
 from tests.hostile.client_port import HTTP, TLS_HELLO, close
-from tests.hostile.strangers import SOURCES, Stranger, TlsStranger, dial_all, dribble
-from tests.hostile.tls_door import client_hello, hellos
+from tests.hostile.connections import SOURCES, RawConnection, RawTlsConnection, dial_all, dribble
+from tests.hostile.tls_input import client_hello, hellos
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import (
     DIALLER,
@@ -28,7 +28,7 @@ REJOINED_S = 60.0
 
 
 class Impostor:
-    """Says of itself whatever it is told to say (`LinkHost`)."""
+    """A `LinkHost` that claims any identity."""
 
     def __init__(self, facts: LinkFacts, shows: Shows) -> None:
         self._facts = facts
@@ -50,7 +50,7 @@ class Impostor:
 async def impostor(
     target: Target, *, node_id: int = 99, incarnation: int = 7, term: int = 0, domain: str = ""
 ) -> Impostor:
-    """One that names this domain, the target's if there is none, with this member's numbers."""
+    """Return a peer that claims this identity, by default in the target's domain."""
     if not domain:
         domain = (await told_status(target.node))["domain"].partition(".")[2]
     facts = LinkFacts("node-3", node_id, incarnation, domain, "", "", "0")
@@ -62,69 +62,69 @@ def secret_of(target: Target) -> bytes:
     return secret.encode()
 
 
-async def shake(
-    stranger: Stranger | TlsStranger, host: Impostor, secret: bytes
+async def run_handshake(
+    connection: RawConnection | RawTlsConnection, host: Impostor, secret: bytes
 ) -> tuple[PeerHandshake, list[bytes]]:
-    """A handshake up to its end, and what this side has sent."""
+    """Run a handshake, and return it with the messages sent."""
     handshake = PeerHandshake(DIALLER, host, [secret], os.urandom(NONCE_BYTES), purpose="peer")
-    said = [handshake.start()]
-    await stranger.send(said[0])
+    payload = [handshake.start()]
+    await connection.send(payload[0])
     while handshake.outcome is None:
-        data = await stranger.read(5)
+        data = await connection.read(5)
         if not data:
             break
         answer = handshake.feed(data)
         if answer:
-            said.append(answer)
-            await stranger.send(answer)
-    return handshake, said
+            payload.append(answer)
+            await connection.send(answer)
+    return handshake, payload
 
 
-async def link_of(target: Target, host: Impostor) -> Stranger:
-    """A link of somebody who knows the secret."""
-    stranger = await Stranger.dial(target.node.peer, source=SOURCES[5])
-    handshake, _said = await shake(stranger, host, secret_of(target))
+async def link_of(target: Target, host: Impostor) -> RawConnection:
+    """Open a link with the correct peer secret."""
+    connection = await RawConnection.dial(target.node.peer, source=SOURCES[5])
+    handshake, _sent = await run_handshake(connection, host, secret_of(target))
     assert isinstance(handshake.outcome, LinkPeer), handshake.outcome
-    return stranger
+    return connection
 
 
 async def answers(target: Target) -> bool:
-    """Whether the port answers the first words of a dialler."""
+    """Return whether the peer port responds to a hello."""
     if target.tls is None:
         handshake = PeerHandshake(
             DIALLER, await impostor(target), [secret_of(target)], os.urandom(NONCE_BYTES), purpose="peer"
         )
-        said = handshake.start()
+        payload = handshake.start()
     else:
-        said = client_hello(target)
-    with await Stranger.dial(target.node.peer) as stranger:
-        await stranger.send(said)
-        return bool(await stranger.read())
+        payload = client_hello(target)
+    with await RawConnection.dial(target.node.peer) as connection:
+        await connection.send(payload)
+        return bool(await connection.read())
 
 
 async def silent(target: Target, _seconds: float) -> str:
-    strangers = await dial_all(target.node.peer, 60, SOURCES[:3])
-    await asyncio.gather(*(stranger.ended() for stranger in strangers))
-    close(strangers)
-    return f"{len(strangers)} connections, closed after 5 s"
+    connections = await dial_all(target.node.peer, 60, SOURCES[:3])
+    await asyncio.gather(*(connection.ended() for connection in connections))
+    close(connections)
+    return f"{len(connections)} connections, closed after 5 s"
 
 
 async def stalled_tls(target: Target, _seconds: float) -> str:
     hello = client_hello(target)
-    strangers = await dial_all(target.node.peer, 30, SOURCES[4:6])
-    for number, stranger in enumerate(strangers):
-        await stranger.send(hello if number % 2 else hello[:100])
-    await asyncio.gather(*(stranger.ended() for stranger in strangers))
-    close(strangers)
-    return f"{len(strangers)} handshakes, closed after 5 s"
+    connections = await dial_all(target.node.peer, 30, SOURCES[4:6])
+    for number, connection in enumerate(connections):
+        await connection.send(hello if number % 2 else hello[:100])
+    await asyncio.gather(*(connection.ended() for connection in connections))
+    close(connections)
+    return f"{len(connections)} handshakes, closed after 5 s"
 
 
 async def half_open(target: Target, _seconds: float) -> str:
-    """A proved peer whose machine loses its power."""
+    """An authenticated peer goes silent, as after a power failure."""
     links = [await link_of(target, await impostor(target, incarnation=100 + number)) for number in range(3)]
     await asyncio.gather(*(link.ended() for link in links))
     close(links)
-    return f"{len(links)} proved links that say nothing more, closed after 3 s"
+    return f"{len(links)} silent authenticated links, closed after 3 s"
 
 
 async def garbage(target: Target, _seconds: float) -> str:
@@ -144,16 +144,16 @@ async def garbage(target: Target, _seconds: float) -> str:
     ]
 
     async def one(number: int, noise: bytes) -> None:
-        with await Stranger.dial(target.node.peer, source=SOURCES[number % 4]) as stranger:
-            await stranger.send(noise)
-            await stranger.ended()
+        with await RawConnection.dial(target.node.peer, source=SOURCES[number % 4]) as connection:
+            await connection.send(noise)
+            await connection.ended()
 
     await asyncio.gather(*(one(number, noise) for number, noise in enumerate(noises)))
-    return f"{len(noises)} openings that are none"
+    return f"{len(noises)} malformed handshakes"
 
 
 async def forged(target: Target, _seconds: float) -> str:
-    """Without the secret: every member's NodeId, an incarnation, this domain or another, a term far ahead."""
+    """Claim each member's identity and a high term without the peer secret."""
     before = await told_status(target.node)
     members = before["raft"]["members"]
     tried = 0
@@ -161,16 +161,16 @@ async def forged(target: Target, _seconds: float) -> str:
         other = "f" * 32 if tried == len(members) else ""
         node_id = int(member["node_id"])
         host = await impostor(target, node_id=node_id, incarnation=tried + 3, term=1 << 40, domain=other)
-        with await Stranger.dial(target.node.peer) as stranger:
-            handshake, _said = await shake(stranger, host, b"guessed")
+        with await RawConnection.dial(target.node.peer) as connection:
+            handshake, _sent = await run_handshake(connection, host, b"guessed")
             if other:
-                assert handshake.outcome is None, "nobody answers for a domain that is not its own"
+                assert handshake.outcome is None, "a node must ignore another domain"
             else:
                 assert isinstance(handshake.outcome, LinkFailure), handshake.outcome
                 assert handshake.outcome.reason == "wrong_secret"
-            # The acceptor has shown itself; what it would believe is a proof, and this is none.
-            await stranger.send(encode_frame(PeerKind.HANDSHAKE, b"TKTPEER\x01" + bytes(60)))
-            await stranger.ended()
+            # The acceptor now expects a proof. Send an invalid one.
+            await connection.send(encode_frame(PeerKind.HANDSHAKE, b"TKTPEER\x01" + bytes(60)))
+            await connection.ended()
         tried += 1
     after = await told_status(target.node)
     assert after["raft"]["term"] == before["raft"]["term"]
@@ -179,26 +179,26 @@ async def forged(target: Target, _seconds: float) -> str:
 
 
 async def replayed(target: Target, _seconds: float) -> str:
-    """All that a real handshake consisted of, once more; and the acceptor's own words back to it."""
+    """Replay a valid handshake, then reflect the acceptor's own message."""
     host = await impostor(target)
-    with await Stranger.dial(target.node.peer) as stranger:
-        _handshake, said = await shake(stranger, host, secret_of(target))
-    assert len(said) == 2
-    with await Stranger.dial(target.node.peer) as stranger:
-        await stranger.send(said[0])
-        welcome = await stranger.read()
-        await stranger.send(said[1])
-        assert await stranger.ended() == b""
-    with await Stranger.dial(target.node.peer) as stranger:
-        await stranger.send(said[0])
-        await stranger.read()
-        await stranger.send(welcome)
-        assert await stranger.ended() == b""
+    with await RawConnection.dial(target.node.peer) as connection:
+        _handshake, payload = await run_handshake(connection, host, secret_of(target))
+    assert len(payload) == 2
+    with await RawConnection.dial(target.node.peer) as connection:
+        await connection.send(payload[0])
+        welcome = await connection.read()
+        await connection.send(payload[1])
+        assert await connection.ended() == b""
+    with await RawConnection.dial(target.node.peer) as connection:
+        await connection.send(payload[0])
+        await connection.read()
+        await connection.send(welcome)
+        assert await connection.ended() == b""
     return "a handshake replayed, a welcome reflected"
 
 
-async def liar(target: Target, _seconds: float) -> str:
-    """Whoever knows the secret is believed in what can be true; what cannot be ends its link and nothing else."""
+async def invalid_messages(target: Target, _seconds: float) -> str:
+    """An impossible or unreadable message from an authenticated peer closes only its link."""
     before = await told_status(target.node)
     tag, term = bytes.fromhex(before["domain"].partition(".")[2]), int(before["raft"]["term"])
     last = (1 << 64) - 1
@@ -233,13 +233,13 @@ async def liar(target: Target, _seconds: float) -> str:
     after = await told_status(target.node)
     assert after["leader"] == before["leader"]
     assert after["raft"]["term"] == before["raft"]["term"]
-    return f"{len(frames)} frames that cannot be true or cannot be read"
+    return f"{len(frames)} impossible or unreadable frames"
 
 
-async def full_door(target: Target, _seconds: float) -> str:
-    """Strangers from many sources hold the door of the peer port; a member that starts again comes in all the same."""
-    strangers = await dial_all(target.node.peer, 150, SOURCES[:5])
-    tasks = [asyncio.create_task(dribble(stranger, b"\x00" * 40, 0.3)) for stranger in strangers]
+async def full_pool(target: Target, _seconds: float) -> str:
+    """A restarted member must rejoin while unauthenticated connections fill the peer port's pool."""
+    connections = await dial_all(target.node.peer, 150, SOURCES[:5])
+    tasks = [asyncio.create_task(dribble(connection, b"\x00" * 40, 0.3)) for connection in connections]
     leader = await target.cluster.leader()
     other = target.cluster.others(target.node, leader)[0]
     other.kill()
@@ -248,12 +248,12 @@ async def full_door(target: Target, _seconds: float) -> str:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-    close(strangers)
-    return f"{len(strangers)} connections; a member that was killed and started again came in"
+    close(connections)
+    return f"{len(connections)} connections; a member that was killed and started again came in"
 
 
 async def handshake_flood(target: Target, seconds: float) -> str:
-    """TLS handshakes, each without a certificate of ours."""
+    """Start TLS handshakes without a client certificate."""
     return await hellos(target, target.node.peer, 32, seconds)
 
 
@@ -276,7 +276,7 @@ CASES = (
     ),
     Case("peer: forged", forged, (THREE,), log="peer link refused"),
     Case("peer: replayed and reflected", replayed, (THREE,), log="peer link refused"),
-    Case("peer: a liar with the secret", liar, (THREE,), log="a peer says what cannot be true"),
-    Case("peer: a full door", full_door, (THREE,), log="link turned away"),
+    Case("peer: invalid messages", invalid_messages, (THREE,), log="a peer says what cannot be true"),
+    Case("peer: full pool", full_pool, (THREE,), log="link turned away"),
     Case("peer: a flood of handshakes", handshake_flood, (THREE_TLS,)),
 )

@@ -1,4 +1,4 @@
-"""What is seen of a node from outside: its memory, its descriptors, its log, and how its neighbours fare."""
+"""Observes a node from outside: memory, descriptors, log and the latency of a well-behaved client."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def descriptors(pid: int) -> int:
 
 
 class Sampler:
-    """Looks at a process every 50 ms as long as the block lasts."""
+    """Samples a process's memory every 50 ms during the block."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -36,7 +36,7 @@ class Sampler:
         self._task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Sampler:
-        self._task = asyncio.create_task(self._look())
+        self._task = asyncio.create_task(self._sample())
         return self
 
     async def __aexit__(self, *_exc: object) -> None:
@@ -44,21 +44,21 @@ class Sampler:
         self._task.cancel()
         await asyncio.wait([self._task])
 
-    async def _look(self) -> None:
+    async def _sample(self) -> None:
         while True:
             self.peak_mib = max(self.peak_mib, resident_mib(self._pid))
             await asyncio.sleep(SAMPLE_S)
 
 
 class LogReader:
-    """The lines that a node has written since this was made."""
+    """Reads the lines that a node logs after this object is created."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._offset = path.stat().st_size
 
     def lines(self) -> list[dict[str, Any]]:
-        """All whole lines; whatever is not a JSON object has the event `no JSON`."""
+        """Return all complete lines. An unparsable line gets the event `no JSON`."""
         with self._path.open("rb") as file:
             file.seek(self._offset)
             content = file.read()
@@ -75,7 +75,7 @@ class LogReader:
 
 
 class Latencies(NamedTuple):
-    """Acquires of the neighbour that overlap a span of time."""
+    """Statistics of the bystander's acquires in a time span."""
 
     acquires: int
     median_ms: float
@@ -84,14 +84,14 @@ class Latencies(NamedTuple):
     errors: tuple[str, ...]
 
 
-class Neighbour:
-    """The innocent client of one cluster."""
+class Bystander:
+    """Runs the well-behaved client."""
 
     def __init__(self, cluster: Cluster) -> None:
         authority = cluster.folder / "ca" / "ca.pem"
         words = [cluster.token, str(authority) if authority.exists() else "off", *cluster.addresses]
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.hostile.neighbour", *words],
+            [sys.executable, "-m", "tests.hostile.bystander", *words],
             cwd=PROJECT,
             env=environment(),
             stdin=subprocess.PIPE,
@@ -109,25 +109,25 @@ class Neighbour:
         self._seen += [tuple(json.loads(line)) for line in lines]
 
     async def started(self) -> None:
-        """Until it has had its first tickets."""
+        """Wait for its first grants."""
 
         def served() -> bool:
             self._read()
             return sum(error is None for _began, _took, error in self._seen) > 20
 
-        await until(served, "the neighbour is served", 60.0)
+        await until(served, "the bystander is served", 60.0)
 
     async def caught_up(self, moment: float) -> None:
-        """Until it has said how everything went that it began before this moment."""
+        """Wait until it has reported every acquire started before `moment`."""
 
         def later() -> bool:
             self._read()
             return bool(self._seen) and self._seen[-1][0] >= moment
 
-        await until(later, "the neighbour goes on", 30.0)
+        await until(later, "the bystander goes on", 30.0)
 
     def between(self, start: float, end: float) -> Latencies:
-        """What was under way then, and the first that began afterwards: the span can be shorter than a pause."""
+        """Summarise the acquires that overlap the span, plus the next one in case the span contains none."""
         self._read()
         during = [seen for seen in self._seen if seen[0] < end and seen[0] + seen[1] / 1000 > start]
         during += [seen for seen in self._seen if seen[0] >= end][:1]
@@ -136,7 +136,7 @@ class Neighbour:
         return Latencies(len(during), took[len(took) // 2], took[int(len(took) * 0.95)], took[-1], errors)
 
     async def rest(self, for_s: float) -> tuple[float, float]:
-        """A span without attack."""
+        """Wait, and return the span as a baseline."""
         start = time.monotonic()
         await asyncio.sleep(for_s)
         return start, time.monotonic()

@@ -1,4 +1,4 @@
-"""The clusters that the cases are carried out against."""
+"""Starts the clusters that the cases run against."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.hostile.cases import STANDALONE, STANDALONE_TLS, TLS, Target
 
 @contextlib.asynccontextmanager
 async def started(flavour: str, folder: Path) -> AsyncIterator[Target]:
-    """A cluster of this flavour; the target is the node that leads it."""
+    """Start a cluster of this type and yield its leader as the target."""
     nodes = 1 if flavour in (STANDALONE, STANDALONE_TLS) else 3
     cluster = Cluster(folder / "cluster", nodes, ["--tls"] if flavour in TLS else [])
     cluster.start()

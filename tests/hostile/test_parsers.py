@@ -1,4 +1,4 @@
-"""No bytes from outside get through a parser as anything but a value or its one named error."""
+"""For any input, a parser returns a value or raises its documented error."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.hostile.mutation import spoilt
+from tests.hostile.mutation import mutate
 from tests.hostile.parsers import EXAMPLES, PARSERS
 from ticketing.node.peers.framing import FrameDecoder, PeerKind, encode_frame
 
-SPOILT = 60
+MUTATIONS = 60
 DEEP = (b"\x91" * 5_000, b"[" * 5_000, b'{"x":' * 3_000, b"\x81\xa1x" * 3_000, b"\x97\x05" + b"\x91" * 5_000)
 
 
 @pytest.mark.parametrize("name", PARSERS)
-def test_examples_whole_spoilt_and_deep_are_borne(name: str) -> None:
+def test_valid_mutated_and_deeply_nested_input(name: str) -> None:
     rng, parse = Random(name), PARSERS[name]
     for example in (b"", *EXAMPLES[name], *DEEP):
         parse(example)
-    for _ in range(SPOILT):
-        parse(spoilt(rng, EXAMPLES[name]))
+    for _ in range(MUTATIONS):
+        parse(mutate(rng, EXAMPLES[name]))
 
 
 @pytest.mark.parametrize("name", PARSERS)
 @given(data=st.data())
 @settings(max_examples=10, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_any_bytes_are_borne(name: str, data: st.DataObject) -> None:
+def test_arbitrary_input(name: str, data: st.DataObject) -> None:
     example = st.sampled_from(EXAMPLES[name])
     noise = st.binary(max_size=300)
     PARSERS[name](
@@ -42,7 +42,7 @@ def test_any_bytes_are_borne(name: str, data: st.DataObject) -> None:
     )
 
 
-def test_a_frame_in_single_bytes_takes_no_more_than_a_few_times_its_size() -> None:
+def test_frame_fed_byte_by_byte_uses_bounded_memory() -> None:
     import tracemalloc
 
     frame = encode_frame(PeerKind.RAFT, bytes(200_000))

@@ -1,4 +1,4 @@
-"""Client sessions of a whole node: handshake, dispatch, and what a node says that does not lead (spec 3, 4)."""
+"""Client sessions on a complete node: handshake, dispatch, redirects and keep-alives."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def reason(client: Client) -> bytes:
     return reply[4]
 
 
-def hanging_up(cluster: Cluster, client: Client, *, by_timeout: bool = False) -> None:
+def disconnect(cluster: Cluster, client: Client, *, by_timeout: bool = False) -> None:
     client.close(by_timeout=by_timeout)
     cluster.world.run(20 * MS)
 
@@ -38,19 +38,19 @@ def test_the_first_line_names_the_leader_and_the_banner_the_node() -> None:
         assert banner.domain == machine.up.state.domain.label
 
 
-def test_a_process_without_membership_lets_clients_in_and_answers_requests_with_not_active() -> None:
+def test_non_member_accepts_sessions_but_refuses_requests() -> None:
     cluster = Cluster(permit="")
     cluster.start()
     client = cluster.connect(cluster.machines[0])
     assert client.handshake.leader is None
     cluster.world.run(5 * SECOND)
-    assert not client.closed  # only in answer to a request
+    assert not client.closed  # Only a request triggers the error.
     client.send(frames.encode_hello(b"me") + frames.encode_q(1, 1, OWNER + 1, b"k"))
     cluster.world.run(50 * MS)
     assert reason(client) == b"not_active"
 
 
-def test_a_client_may_call_itself_what_it_likes() -> None:
+def test_client_name_may_be_invalid_utf8() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
     client.send(b"H\xff\xfe\n" + frames.encode_q(0, 9, OWNER + 1, b"k"))
@@ -60,7 +60,7 @@ def test_a_client_may_call_itself_what_it_likes() -> None:
     assert client.session.name == "\ufffd\ufffd"
 
 
-def test_a_wrong_token_is_refused_a_second_later_and_anything_after_it_is_ignored() -> None:
+def test_wrong_token_is_refused_after_a_second_and_further_input_is_ignored() -> None:
     cluster = formed(client_tokens=("right",))
     client = cluster.leader.connect()
     cluster.world.run(20 * MS)
@@ -73,7 +73,7 @@ def test_a_wrong_token_is_refused_a_second_later_and_anything_after_it_is_ignore
     assert cluster.leader.up.clients.opening_count == 0
 
 
-def test_who_does_not_authenticate_in_time_is_told_so() -> None:
+def test_authentication_timeout_is_reported() -> None:
     cluster = formed(client_tokens=("right",))
     leader = cluster.leader
     client = leader.connect()
@@ -86,18 +86,18 @@ def test_who_does_not_authenticate_in_time_is_told_so() -> None:
     assert client.handshake.outcome == "auth_timeout"
 
 
-def test_sessions_beyond_the_bound_are_refused_and_there_is_room_again_when_one_ends() -> None:
+def test_session_limit_applies_until_a_session_closes() -> None:
     cluster = formed(limits=Limits(sessions=2))
     first, _second = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     third = cluster.leader.connect()
     cluster.world.run(50 * MS)
     assert third.handshake.outcome == "too_many_sessions"
-    hanging_up(cluster, first)
+    disconnect(cluster, first)
     assert cluster.connect(cluster.leader).ready
     assert cluster.leader.up.clients.ready_count == 2
 
 
-def test_frames_behind_the_answer_in_one_segment_are_requests() -> None:
+def test_requests_may_share_a_segment_with_authentication() -> None:
     cluster = formed()
     client = cluster.leader.connect()
     send = client.send
@@ -109,7 +109,7 @@ def test_frames_behind_the_answer_in_one_segment_are_requests() -> None:
 # --- requests
 
 
-def test_every_request_of_a_session_is_answered_by_its_own_frame() -> None:
+def test_each_request_gets_its_own_response() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
     token = cluster.request(client, frames.encode_acquire(0, 5, OWNER + 1, b"k"), b"A")[1]
@@ -125,7 +125,7 @@ def test_every_request_of_a_session_is_answered_by_its_own_frame() -> None:
     assert cluster.request(client, frames.encode_cancel(OWNER + 9, b"k"), b"RN")[0] == frames.NOT_HELD
 
 
-def test_a_fault_ends_the_session_behind_the_answers_to_what_came_before() -> None:
+def test_bad_frame_closes_the_session_after_earlier_responses() -> None:
     cluster = formed()
     client = cluster.connect(cluster.leader)
     client.send(frames.encode_q(9, 0, OWNER + 1, b"k") + b"?")
@@ -135,25 +135,25 @@ def test_a_fault_ends_the_session_behind_the_answers_to_what_came_before() -> No
     assert client.closed
 
 
-def test_a_grant_whose_answer_was_never_handed_to_a_transport_is_released() -> None:
+def test_undelivered_grant_is_released() -> None:
     cluster = formed()
     client, other = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     client.send(frames.encode_q(0, 200, OWNER + 1, b"k"))
     cluster.world.run(LATENCY_NS)
-    client.close()  # its grant is on its way through the log
+    client.close()  # The grant is still being replicated.
     cluster.world.run(20 * MS)
     assert cluster.request(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.GRANTED_WAITED
 
 
-def test_a_grant_that_was_told_stays_when_its_session_ends() -> None:
+def test_delivered_grant_outlives_its_session() -> None:
     cluster = formed()
     client, other = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     cluster.request(client, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")
-    hanging_up(cluster, client)
+    disconnect(cluster, client)
     assert cluster.request(other, frames.encode_q(0, 5, OWNER + 2, b"k"), b"GT")[0] == frames.TIMEOUT
 
 
-def test_waiters_of_a_session_that_ends_leave_the_queue() -> None:
+def test_closed_session_leaves_the_queue() -> None:
     cluster = formed()
     holder, gone, next_one = (cluster.connect(cluster.leader) for _ in range(3))
     token = cluster.request(holder, frames.encode_q(0, 200, OWNER + 1, b"k"), b"G")[1]
@@ -170,7 +170,7 @@ def test_waiters_of_a_session_that_ends_leave_the_queue() -> None:
 # --- not leading
 
 
-def test_a_follower_answers_acquires_with_not_leading_and_names_the_leader() -> None:
+def test_follower_rejects_acquires_and_names_the_leader() -> None:
     cluster = formed()
     client = cluster.connect(cluster.followers[0])
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k") + frames.encode_acquire(9, 9, OWNER + 2, b"k"))
@@ -180,7 +180,7 @@ def test_a_follower_answers_acquires_with_not_leading_and_names_the_leader() -> 
     assert not client.closed
 
 
-def test_a_follower_sends_a_session_that_wants_to_release_to_the_leader() -> None:
+def test_follower_redirects_release_extend_and_cancel() -> None:
     cluster = formed()
     for request in (
         frames.encode_release(7, b"k"),
@@ -195,7 +195,7 @@ def test_a_follower_sends_a_session_that_wants_to_release_to_the_leader() -> Non
         assert client.closed
 
 
-def test_sessions_are_told_of_a_new_leader_once_it_serves() -> None:
+def test_new_leader_is_announced_once_it_serves() -> None:
     cluster = formed()
     clients = [cluster.connect(machine) for machine in cluster.machines]
     before = cluster.leader
@@ -210,7 +210,7 @@ def test_sessions_are_told_of_a_new_leader_once_it_serves() -> None:
         assert [reply[4].decode() for reply in client.replies_with(frames.LEADER)] == [address]
 
 
-def test_a_lost_lead_answers_what_was_never_proposed_and_ends_only_who_has_something_in_flight() -> None:
+def test_deposed_leader_closes_only_sessions_with_proposals_in_flight() -> None:
     cluster = formed()
     leader = cluster.leader
     waiting, queued, releasing, idle = (cluster.connect(leader) for _ in range(4))
@@ -225,7 +225,7 @@ def test_a_lost_lead_answers_what_was_never_proposed_and_ends_only_who_has_somet
     cluster.world.run(10 * MS)
     cluster.world.until(lambda: leader.up.lead is None)
     cluster.world.run(20 * MS)
-    assert waiting.opcodes() == "E"  # it was proposed as the next one
+    assert waiting.opcodes() == "E"  # Its hand-over was already proposed.
     assert queued.opcodes() == "VB"
     assert not queued.closed
     assert releasing.opcodes() == "GE"
@@ -234,7 +234,7 @@ def test_a_lost_lead_answers_what_was_never_proposed_and_ends_only_who_has_somet
     assert not idle.closed
 
 
-def test_a_new_leader_holds_requests_until_its_first_entry_is_applied() -> None:
+def test_new_leader_defers_requests_until_its_first_entry_is_applied() -> None:
     cluster = formed()
     leader = cluster.leader
     target = cluster.followers[0]
@@ -252,8 +252,8 @@ def test_a_new_leader_holds_requests_until_its_first_entry_is_applied() -> None:
 
 
 @pytest.mark.parametrize("ending", ["release", "cancel"])
-def test_a_release_that_a_new_leader_holds_outlives_its_session(ending: str) -> None:
-    """Whoever releases and closes has said all there is to say: only what waits ends with a session."""
+def test_deferred_release_outlives_its_session(ending: str) -> None:
+    """A client may release and close at once. Closing cancels only its waiting requests."""
     cluster = formed()
     leader = cluster.leader
     target = cluster.followers[0]
@@ -269,7 +269,7 @@ def test_a_release_that_a_new_leader_holds_outlives_its_session(ending: str) -> 
     client.send(frames.encode_q(9, 200, OWNER + 2, b"other") + said)
     cluster.world.run(20 * MS)
     assert target.up.clients.holding
-    hanging_up(cluster, client)
+    disconnect(cluster, client)
     target.drops = lambda _place, _kind, _payload: False
     cluster.world.run(200 * MS)
     assert target is cluster.leader
@@ -277,8 +277,8 @@ def test_a_release_that_a_new_leader_holds_outlives_its_session(ending: str) -> 
     assert list(target.up.state.table.held) == []
 
 
-def rest_of(cluster: Cluster, client: Client, *pieces: bytes) -> None:
-    """The client's connection breaks; these bytes of it were read before that and come in turns of their own."""
+def deliver_after_close(cluster: Cluster, client: Client, *pieces: bytes) -> None:
+    """Break the connection, then deliver input that was read earlier, one piece per iteration."""
     session, machine = client.session, client.machine
     assert session is not None
     client.close()
@@ -288,7 +288,7 @@ def rest_of(cluster: Cluster, client: Client, *pieces: bytes) -> None:
 
 
 @pytest.mark.parametrize("ending", ["release", "cancel"])
-def test_of_what_was_read_before_a_session_broke_only_that_which_frees_keys_is_taken(ending: str) -> None:
+def test_leftover_input_applies_only_releases_and_cancels(ending: str) -> None:
     cluster = formed()
     client, watcher = cluster.connect(cluster.leader), cluster.connect(cluster.leader)
     token = cluster.request(client, frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
@@ -304,9 +304,9 @@ def test_of_what_was_read_before_a_session_broke_only_that_which_frees_keys_is_t
         + free
         + frames.encode_hello(b"nobody")
         + b"?"
-        + frames.encode_release(kept, b"kept")  # behind what is no frame nothing counts
+        + frames.encode_release(kept, b"kept")  # Ignored after the bad frame.
     )
-    rest_of(cluster, client, *(rest[at : at + 20] for at in range(0, len(rest), 20)))
+    deliver_after_close(cluster, client, *(rest[at : at + 20] for at in range(0, len(rest), 20)))
     for key in (b"k", b"other", b"another"):
         assert cluster.request(watcher, frames.encode_q(0, 9, OWNER + 5 + len(key), key), b"G")
     assert cluster.leader.up.state is not None
@@ -314,7 +314,7 @@ def test_of_what_was_read_before_a_session_broke_only_that_which_frees_keys_is_t
     assert len(client.replies) == written
 
 
-def test_what_was_read_before_a_session_broke_is_held_where_the_leader_may_not_answer_yet() -> None:
+def test_new_leader_defers_leftover_input() -> None:
     cluster = formed(limits=Limits(held_back=2))
     leader, target = cluster.leader, cluster.followers[0]
     asking, client = cluster.connect(leader), cluster.connect(target)
@@ -327,28 +327,32 @@ def test_what_was_read_before_a_session_broke_is_held_where_the_leader_may_not_a
     target.drops = lambda _place, kind, _payload: kind == 1
     cluster.world.run(20 * MS)
     assert target.up.clients.holding
-    rest_of(cluster, client, *(frames.encode_release(token, b"k%d" % n) for n, token in enumerate(tokens)))
+    deliver_after_close(
+        cluster, client, *(frames.encode_release(token, b"k%d" % n) for n, token in enumerate(tokens))
+    )
     target.drops = lambda _place, _kind, _payload: False
     cluster.world.run(200 * MS)
     assert target is cluster.leader
     assert target.up.state is not None
-    assert list(target.up.state.table.held) == [b"k2"]  # two are the bound
+    assert list(target.up.state.table.held) == [b"k2"]  # The limit is two.
     assert target.up.clients.counters["held_back_full"] == 1
 
 
-def test_what_was_read_of_a_broken_session_is_void_on_a_node_that_does_not_lead() -> None:
+def test_follower_discards_leftover_input() -> None:
     cluster = formed()
     token = cluster.request(cluster.connect(cluster.leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[
         1
     ]
     client = cluster.connect(cluster.followers[0])
-    rest_of(cluster, client, frames.encode_release(token, b"k") + frames.encode_q(0, 9, OWNER + 2, b"k"))
+    deliver_after_close(
+        cluster, client, frames.encode_release(token, b"k") + frames.encode_q(0, 9, OWNER + 2, b"k")
+    )
     assert cluster.leader.up.state is not None
     assert list(cluster.leader.up.state.table.held) == [b"k"]
     assert client.replies == []
 
 
-def test_requests_held_beyond_the_bound_are_answered_at_once() -> None:
+def test_requests_over_the_deferral_limit_are_rejected() -> None:
     cluster = formed(limits=Limits(held_back=3))
     leader = cluster.leader
     target = cluster.followers[0]
@@ -368,7 +372,7 @@ def test_requests_held_beyond_the_bound_are_answered_at_once() -> None:
 # --- keep-alives and probes
 
 
-def test_a_session_to_which_nothing_was_written_for_three_seconds_gets_a_keep_alive() -> None:
+def test_idle_session_gets_keepalives() -> None:
     cluster = formed()
     client = cluster.connect(cluster.followers[0])
     cluster.world.run(3 * SECOND + 200 * MS)
@@ -378,7 +382,7 @@ def test_a_session_to_which_nothing_was_written_for_three_seconds_gets_a_keep_al
 
 
 @needs_sources
-def test_a_session_found_dead_has_the_silent_ones_of_its_host_probed_once_in_three_seconds() -> None:
+def test_timeout_probes_idle_sessions_of_the_same_host_once() -> None:
     cluster = formed()
     leader = cluster.leader
     dead, dead_too = cluster.connect(leader), cluster.connect(leader)
@@ -390,15 +394,15 @@ def test_a_session_found_dead_has_the_silent_ones_of_its_host_probed_once_in_thr
     leader.up.clients.tick = lambda now_ns: None  # type: ignore[method-assign]
     busy.send(frames.KEEPALIVE)
     cluster.world.run(20 * MS)
-    hanging_up(cluster, dead, by_timeout=True)
-    hanging_up(cluster, dead_too, by_timeout=True)
+    disconnect(cluster, dead, by_timeout=True)
+    disconnect(cluster, dead_too, by_timeout=True)
     after = [client.keepalives for client in (silent, elsewhere, busy)]
     assert [b - a for a, b in zip(before, after, strict=True)] == [1, 0, 0]
     leader.up.clients.tick = scan  # type: ignore[method-assign]
 
 
 @needs_sources
-def test_many_sessions_that_die_with_their_host_do_not_look_at_each_other_over_and_over() -> None:
+def test_mass_timeout_causes_a_linear_number_of_probes() -> None:
     cluster = formed()
     leader = cluster.leader
     clients = [leader.connect() for _ in range(300)]
@@ -419,7 +423,7 @@ def test_many_sessions_that_die_with_their_host_do_not_look_at_each_other_over_a
     assert 100 <= probes <= 300
 
 
-def test_a_slow_session_is_told_so_and_what_it_waited_for_goes_to_the_next() -> None:
+def test_slow_consumer_gets_an_error() -> None:
     cluster = formed()
     leader = cluster.leader
     slow = cluster.connect(leader)

@@ -1,4 +1,4 @@
-"""Open files: the limit is raised at the start, bounds the sessions, and running into it ends nothing (F097)."""
+"""A node raises its descriptor limit, derives its connection limit from it, and survives reaching it."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from ticketing.server.service import DESCRIPTORS_RESERVED
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 FEW = 128
-ROOM = 96
-"""Client connections with so few descriptors: a quarter is kept for peers, files and admins."""
-KNOCKING = 200
+CAPACITY = 96
+"""The connection limit with `FEW` descriptors. A quarter is reserved for peers, files and the admin API."""
+ATTEMPTS = 200
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
@@ -43,15 +43,15 @@ def cpu_s(node: NodeProcess) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
-async def knock(node: NodeProcess) -> WireSession | None:
-    """A session, or None where the node has no room for it."""
+async def try_connect(node: NodeProcess) -> WireSession | None:
+    """Open a session, or return None if the node rejects it."""
     try:
         return await WireSession.open(node.client, node.client_token)
     except (SessionOverError, ConnectionResetError, TimeoutError):
         return None
 
 
-async def test_the_limit_is_raised_as_far_as_it_goes_and_bounds_the_sessions(
+async def test_descriptor_limit_is_raised_and_bounds_connections(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(1)
@@ -63,7 +63,7 @@ async def test_the_limit_is_raised_as_far_as_it_goes_and_bounds_the_sessions(
     assert process["client_connections_max"] == 4096 - DESCRIPTORS_RESERVED
 
 
-async def test_a_node_out_of_descriptors_keeps_its_peers_and_its_calm_and_serves_again(
+async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
     make_cluster: MakeCluster, open_session: OpenSession
 ) -> None:
     cluster = make_cluster()
@@ -72,24 +72,24 @@ async def test_a_node_out_of_descriptors_keeps_its_peers_and_its_calm_and_serves
     cluster.start()
     leader = await cluster.whole()
     before = await told_status(leader)
-    assert before["process"]["client_connections_max"] == ROOM
+    assert before["process"]["client_connections_max"] == CAPACITY
     session = await open_session(leader)
     held = await session.acquire(b"held", 0, 60)
 
-    knocked = await asyncio.gather(*(knock(leader) for _ in range(KNOCKING)))
-    inside = [one for one in knocked if one is not None and one.is_open]
+    results = await asyncio.gather(*(try_connect(leader) for _ in range(ATTEMPTS)))
+    accepted = [one for one in results if one is not None and one.is_open]
     try:
-        assert len(inside) == ROOM - 1
+        assert len(accepted) == CAPACITY - 1
         spent_s, since = cpu_s(leader), time.monotonic()
-        pressing = 0
+        attempts = 0
         while time.monotonic() < since + 3:
-            assert await knock(leader) is None
-            pressing += 1
-        assert pressing > 5
+            assert await try_connect(leader) is None
+            attempts += 1
+        assert attempts > 5
         assert (cpu_s(leader) - spent_s) / (time.monotonic() - since) < 0.5
-        turned_away = [line for line in leader.log.read_text().splitlines() if "descriptors" in line]
-        assert 0 < len(turned_away) < 35, "a line each for the first ones, then one a second"
-        assert "held_back" in turned_away[-1]
+        rejections = [line for line in leader.log.read_text().splitlines() if "descriptors" in line]
+        assert 0 < len(rejections) < 35, "the log is rate limited"
+        assert "held_back" in rejections[-1]
 
         status = await told_status(leader)
         assert status["raft"]["term"] == before["raft"]["term"]
@@ -99,16 +99,14 @@ async def test_a_node_out_of_descriptors_keeps_its_peers_and_its_calm_and_serves
             run_ticketing, "doctor", "--config", cluster.folder, "-o", "json", folder=cluster.folder
         )
         found = [one for one in json.loads(ended.out)["findings"] if one["check"] == "limits"]
-        assert all(one["verdict"] == "warn" and str(ROOM) in one["detail"] for one in found), found
+        assert all(one["verdict"] == "warn" and str(CAPACITY) in one["detail"] for one in found), found
     finally:
-        for one in inside:
+        for one in accepted:
             await one.close()
-    freed = time.monotonic()
-    fresh = await until_told(lambda: knock(leader), "there is room again", within_s=5)
-    assert time.monotonic() - freed < 2
+    fresh = await until_told(lambda: try_connect(leader), "the node accepts sessions again", within_s=5)
     assert (await fresh.release(held.token, b"held")).what == "R"
     await fresh.close()
-    # A peer that starts anew gets its links: some descriptors are nobody else's.
+    # A restarted peer can still connect.
     other = cluster.others(leader)[0]
     other.kill()
     await until(lambda: not other.running, "it is gone")

@@ -1,4 +1,4 @@
-"""A systemd unit's rules about starting again (systemd.service(5)), as far as the shipped unit uses them."""
+"""Models the restart rules of systemd.service(5) that the shipped unit uses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _RESTARTS = ("no", "always", "on-failure", "on-success")
 
 
 class Unit(NamedTuple):
-    """What `systemctl start`, `stop` and the end of the process lead to."""
+    """The start command, restart policy and stop timeout of a unit."""
 
     start: list[str]
     restart: str
@@ -24,11 +24,11 @@ class Unit(NamedTuple):
     always: frozenset[int]
     """`RestartForceExitStatus`; a signal is negative."""
     success: frozenset[int]
-    """`SuccessExitStatus`, beside 0."""
+    """`SuccessExitStatus`, in addition to 0."""
     stop_s: float
 
     def starts_again(self, status: int) -> bool:
-        """Whether a process that ended by itself is started again. `status`: negative for a signal."""
+        """Return whether systemd restarts a process that exited with `status` (negative for a signal)."""
         if status in self.always:
             return True
         if status in self.never:
@@ -43,7 +43,7 @@ class Unit(NamedTuple):
 
 
 def read_unit(path: Path, instance: str) -> Unit:
-    """The unit of one instance (`%i`)."""
+    """Parse the unit, with `instance` substituted for `%i`."""
     parser = configparser.ConfigParser(strict=True, interpolation=None)
     parser.optionxform = str  # type: ignore[assignment, method-assign]
     parser.read_string(path.read_text())
@@ -66,5 +66,5 @@ def read_unit(path: Path, instance: str) -> Unit:
 
 
 def _seconds(text: str) -> float:
-    assert re.fullmatch(r"\d+(\.\d+)?", text), f"{text!r}: plain seconds are read here"
+    assert re.fullmatch(r"\d+(\.\d+)?", text), f"{text!r}: only plain seconds are supported"
     return float(text)

@@ -1,4 +1,4 @@
-"""Both loops, certificates, and a scripted node behind real sockets."""
+"""Fixtures that run a test on both asyncio and uvloop, and a test CA."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 LIMIT_S = 10.0
 
 
-def tell_what_waits() -> None:
+def print_task_stacks() -> None:
     for task in asyncio.all_tasks():
         task.print_stack()
 
 
 @pytest.fixture
 def on_loop(loop_factory: Factory) -> Iterator[Callable[[Any], Any]]:
-    """Runs a coroutine on this test's loop; whatever reaches the exception handler fails the test."""
-    faults: list[dict[str, Any]] = []
+    """Run a coroutine on this test's loop. Any call of the loop's exception handler fails the test."""
+    errors: list[dict[str, Any]] = []
 
     def run(coroutine: Any) -> Any:
         with asyncio.Runner(loop_factory=loop_factory) as runner:
-            runner.get_loop().set_exception_handler(lambda _loop, context: faults.append(context))
-            runner.get_loop().call_later(LIMIT_S - 1, tell_what_waits)
+            runner.get_loop().set_exception_handler(lambda _loop, context: errors.append(context))
+            runner.get_loop().call_later(LIMIT_S - 1, print_task_stacks)
             return runner.run(asyncio.wait_for(coroutine, LIMIT_S))
 
     yield run
-    assert faults == []
+    assert errors == []

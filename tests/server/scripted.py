@@ -1,4 +1,4 @@
-"""A node that does what the test's client tells it, and remembers what the shell told it."""
+"""A fake node behind the real shell. It obeys commands from test clients and records the shell's calls."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ BANNER = b"TICKETING/1 scripted\n"
 
 
 class ScriptedNode:
-    """Client bytes are commands: `in`, `wrong`, `bye`, `flood`; anything else is echoed as the turn ends."""
+    """Understands the commands `in`, `wrong`, `bye` and `flood`, and echoes other input at the next flush."""
 
     def __init__(self, settings: NodeSettings, shell: Shell) -> None:
         self.settings = settings
         self.shell = shell
         self.deadline_ns = 1 << 62
         self.log: list[str] = []
-        """Order of the calls."""
+        """The names of all calls, in order."""
         self.calls: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
         self.data: dict[ClientSession, bytearray] = {}
-        self.rest_of: dict[ClientSession, bytearray] = {}
-        """What came of a session that was over."""
+        self.leftover_data: dict[ClientSession, bytearray] = {}
+        """Input delivered after the session ended."""
         self.link_data_of: dict[Link, bytearray] = {}
         self._echo: dict[ClientSession, bytearray] = {}
         self.events = EventLog(shell.wall_ns)
@@ -46,7 +46,7 @@ class ScriptedNode:
         self.calls.put_nowait((name, what))
 
     async def next(self, name: str) -> Any:
-        """Waits for an event of this name; what comes before it is passed over."""
+        """Wait for the next call with this name, skipping others, and return its argument."""
         while True:
             seen, what = await self.calls.get()
             if seen == name:
@@ -94,7 +94,7 @@ class ScriptedNode:
 
     def session_rest(self, session: ClientSession, data: bytes) -> None:
         self.shell.request_flush()
-        self.rest_of[session] += data
+        self.leftover_data[session] += data
         self.saw("rest", session)
 
     def session_overdue(self, session: ClientSession) -> None:
@@ -109,7 +109,7 @@ class ScriptedNode:
         self.shell.request_flush()
         assert session in self.data, "a session ends once"
         del self.data[session]
-        self.rest_of[session] = bytearray()
+        self.leftover_data[session] = bytearray()
         self.saw("ended", (session, by_timeout))
 
     def link_up(self, link: Link) -> None:
@@ -145,7 +145,7 @@ class ScriptedNode:
 
 
 class ScriptedOperations:
-    """The commands that a scripted node knows."""
+    """The scripted node's admin commands."""
 
     def __init__(self, node: ScriptedNode) -> None:
         self._node = node
@@ -214,5 +214,5 @@ async def open_door(
         log.close()
 
 
-async def dial_client(door: Door, *, tls: Any = None) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    return await asyncio.open_connection("127.0.0.1", door.client_port, ssl=tls)
+async def dial_client(server: Door, *, tls: Any = None) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    return await asyncio.open_connection("127.0.0.1", server.client_port, ssl=tls)

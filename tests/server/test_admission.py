@@ -17,7 +17,7 @@ def enter(pool: Admission, source: str, now: float) -> PendingConnection:
     return pool_entry
 
 
-def test_a_source_over_its_bound_loses_its_own_oldest_silent_one_not_anothers() -> None:
+def test_source_at_its_limit_evicts_its_own_oldest_idle_connection() -> None:
     pool = Admission(SMALL)
     enter(pool, "a", 0.0)
     oldest_of_b = enter(pool, "b", 0.1)
@@ -25,7 +25,7 @@ def test_a_source_over_its_bound_loses_its_own_oldest_silent_one_not_anothers() 
     assert pool.arrive(PendingConnection("b"), 2.0) == (True, oldest_of_b)
 
 
-def test_a_source_over_its_bound_is_turned_away_while_none_of_its_own_is_silent() -> None:
+def test_source_at_its_limit_is_rejected_if_none_of_its_connections_is_idle() -> None:
     pool = Admission(SMALL)
     enter(pool, "a", 0.0)
     enter(pool, "b", 1.5)
@@ -34,7 +34,7 @@ def test_a_source_over_its_bound_is_turned_away_while_none_of_its_own_is_silent(
     assert len(pool) == 3
 
 
-def test_a_host_with_many_ipv6_addresses_is_one_source() -> None:
+def test_ipv6_network_counts_as_one_source() -> None:
     pool = Admission(SMALL)
     enter(pool, "2001:db8:1:2::1", 0.0)
     enter(pool, "2001:db8:1:2:ffff::2", 0.0)
@@ -42,14 +42,14 @@ def test_a_host_with_many_ipv6_addresses_is_one_source() -> None:
     enter(pool, "2001:db8:1:3::1", 0.5)
 
 
-def test_a_full_pool_drops_the_one_silent_longest_in_order_of_arrival() -> None:
+def test_full_pool_evicts_the_oldest_idle_connection() -> None:
     pool = Admission(SMALL)
     first, second, _, _ = (enter(pool, source, 0.0) for source in "abcd")
     pool.note_progress(first, 5.0)
     assert pool.arrive(PendingConnection("e"), 5.5) == (True, second)
 
 
-def test_a_second_of_silence_is_not_yet_too_long() -> None:
+def test_eviction_needs_more_than_the_idle_limit() -> None:
     pool = Admission(SMALL)
     first = enter(pool, "a", 0.0)
     for source in "bcd":
@@ -58,7 +58,7 @@ def test_a_second_of_silence_is_not_yet_too_long() -> None:
     assert pool.arrive(PendingConnection("e"), 1.001) == (True, first)
 
 
-def test_whoever_leaves_makes_room_and_leaving_twice_is_harmless() -> None:
+def test_leaving_frees_a_slot_and_is_idempotent() -> None:
     pool = Admission(SMALL)
     pool_entries = [enter(pool, source, 0.0) for source in "abcd"]
     pool.leave(pool_entries[1])
@@ -67,7 +67,7 @@ def test_whoever_leaves_makes_room_and_leaving_twice_is_harmless() -> None:
     assert len(pool) == 4
 
 
-def test_handshakes_beyond_the_bound_wait_in_order() -> None:
+def test_excess_handshakes_wait_in_order() -> None:
     pool = Admission(SMALL)
     first, second, third, fourth = (enter(pool, source, 0.0) for source in "abcd")
     for pool_entry in (second, first, fourth, third):
@@ -81,7 +81,7 @@ def test_handshakes_beyond_the_bound_wait_in_order() -> None:
     assert not pool.congested
 
 
-def test_a_silent_handshake_is_dropped_only_where_another_waits() -> None:
+def test_stalled_handshake_is_evicted_only_if_another_waits() -> None:
     pool = Admission(SMALL)
     first, second, third = (enter(pool, source, 0.0) for source in "abc")
     for pool_entry in (first, second):
@@ -94,7 +94,7 @@ def test_a_silent_handshake_is_dropped_only_where_another_waits() -> None:
     assert len(pool) == 2
 
 
-def test_whoever_goes_while_it_waits_is_not_begun() -> None:
+def test_closed_connection_leaves_the_handshake_queue() -> None:
     pool = Admission(SMALL)
     first, second = enter(pool, "a", 0.0), enter(pool, "b", 0.0)
     pool.handshake_ready(first)
@@ -106,7 +106,7 @@ def test_whoever_goes_while_it_waits_is_not_begun() -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from("asrdnhl"), st.integers(0, 5), st.floats(0, 0.7)), max_size=80))
-def test_no_order_of_events_breaks_a_bound(events: list[tuple[str, int, float]]) -> None:
+def test_limits_hold_for_any_event_order(events: list[tuple[str, int, float]]) -> None:
     pool = Admission(SMALL)
     in_pool: list[PendingConnection] = []
     ready: set[PendingConnection] = set()

@@ -23,24 +23,24 @@ Run = Callable[[Any], Any]
 
 @pytest.fixture(params=["plain", "tls"])
 def tls(request: pytest.FixtureRequest, authority: Authority) -> TlsFiles | None:
-    return None if request.param == "plain" else authority.issue("peer-door", "127.0.0.1")
+    return None if request.param == "plain" else authority.issue("peer-port", "127.0.0.1")
 
 
 @contextlib.asynccontextmanager
-async def two_doors(
+async def two_servers(
     folder: Path, first: TlsFiles | None, second: TlsFiles | None
 ) -> AsyncIterator[tuple[Door, Door]]:
     async with open_door(folder / "a", tls=first) as a, open_door(folder / "b", tls=second) as b:
         yield a, b
 
 
-def peer_address(door: Door) -> str:
-    return door.service.place.peer
+def peer_address(server: Door) -> str:
+    return server.service.place.peer
 
 
 def test_a_link_carries_frames_both_ways_in_order(on_loop: Run, tmp_path: Path, tls: TlsFiles | None) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, tls, tls) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, tls, tls) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
             assert "up" not in a.node.log, "never from within the call"
             assert await a.node.next("up") is link
@@ -58,14 +58,14 @@ def test_a_link_carries_frames_both_ways_in_order(on_loop: Run, tmp_path: Path, 
             assert a.node.link_data_of[link] == b"answer"
             assert a.shell.buffered(link) == 0
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_hanging_up_flushes_and_tells_the_other_side_alone(
+def test_hang_up_flushes_and_notifies_only_the_peer(
     on_loop: Run, tmp_path: Path, tls: TlsFiles | None
 ) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, tls, tls) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, tls, tls) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
             await a.node.next("up")
             inbound = await b.node.next("up")
@@ -77,33 +77,33 @@ def test_hanging_up_flushes_and_tells_the_other_side_alone(
             assert b.node.link_data_of[inbound] == b"farewell"
             assert "down" not in a.node.log
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_nobody_listening_is_told_as_refused(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_closed_port_is_reported_as_refused(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             nobody = f"127.0.0.1:{free.getsockname()[1]}"
-            async with open_door(tmp_path) as door:
-                link = door.shell.dial(nobody, "peer")
-                assert await door.node.next("down") == (link, True)
+            async with open_door(tmp_path) as server:
+                link = server.shell.dial(nobody, "peer")
+                assert await server.node.next("down") == (link, True)
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_name_that_does_not_resolve_is_down_and_not_refused(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path) as door:
-            link = door.shell.dial("no-such-host.invalid:1", "peer")
-            assert await door.node.next("down") == (link, False)
-            assert "does not resolve" in door.logged()
+def test_unresolvable_name_is_down_but_not_refused(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with open_door(tmp_path) as server:
+            link = server.shell.dial("no-such-host.invalid:1", "peer")
+            assert await server.node.next("down") == (link, False)
+            assert "does not resolve" in server.logged()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 class SlowResolver:
-    """Answers about `localhost` only once it is let."""
+    """Blocks lookups of `localhost` until `may_answer` is set."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -127,11 +127,9 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowResolver]:
     resolver.may_answer.set()
 
 
-def test_a_look_up_that_takes_longer_than_a_dial_serves_the_next_one(
-    on_loop: Run, tmp_path: Path, resolver: SlowResolver
-) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, None, None) as (a, b):
+def test_slow_lookup_serves_the_next_dial(on_loop: Run, tmp_path: Path, resolver: SlowResolver) -> None:
+    async def scenario() -> None:
+        async with two_servers(tmp_path, None, None) as (a, b):
             address = f"localhost:{peer_address(b).rpartition(':')[2]}"
             early = a.shell.dial(address, "peer")
             assert await a.node.next("down") == (early, False)
@@ -141,127 +139,127 @@ def test_a_look_up_that_takes_longer_than_a_dial_serves_the_next_one(
             assert await a.node.next("up") is link
             assert resolver.asked == 1
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_no_end_waits_for_a_resolver(on_loop: Run, tmp_path: Path, resolver: SlowResolver) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path) as door:
-            link = door.shell.dial("localhost:1", "peer")
-            assert await door.node.next("down") == (link, False)
+def test_shutdown_does_not_wait_for_a_lookup(on_loop: Run, tmp_path: Path, resolver: SlowResolver) -> None:
+    async def scenario() -> None:
+        async with open_door(tmp_path) as server:
+            link = server.shell.dial("localhost:1", "peer")
+            assert await server.node.next("down") == (link, False)
 
-    on_loop(scene())  # and closes the loop
+    on_loop(scenario())  # This also closes the loop.
     assert resolver.asked == 1
     assert not resolver.was_waited_for
 
 
-def test_a_dial_that_hangs_up_first_is_never_heard_of(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, None, None) as (a, b):
+def test_cancelled_dial_is_not_reported(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with two_servers(tmp_path, None, None) as (a, b):
             gone = a.shell.dial(peer_address(b), "peer")
             a.shell.hang_up(gone)
             link = a.shell.dial(peer_address(b), "snapshot")
             assert await a.node.next("up") is link
             assert "down" not in a.node.log
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 def test_a_certificate_of_another_ca_is_refused_by_the_acceptor(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
-        stranger = make_authority(tmp_path / "other-ca").issue("peer-door", "127.0.0.1")
-        trusting = TlsFiles(ca=authority.ca, certificate=stranger.certificate, key=stranger.key)
-        async with two_doors(tmp_path, trusting, authority.issue("peer-door", "127.0.0.1")) as (a, b):
+    async def scenario() -> None:
+        foreign = make_authority(tmp_path / "other-ca").issue("peer-port", "127.0.0.1")
+        trusting = TlsFiles(ca=authority.ca, certificate=foreign.certificate, key=foreign.key)
+        async with two_servers(tmp_path, trusting, authority.issue("peer-port", "127.0.0.1")) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
-            # In TLS 1.3 the dialler is through before its certificate is judged.
+            # In TLS 1.3 the dialler finishes before the acceptor verifies its certificate.
             assert await a.node.next("down") == (link, False)
             assert "up" not in b.node.log
             assert "TLS with a peer failed" in b.logged()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 def test_a_certificate_for_another_host_is_refused_by_the_dialler(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
-        ours = authority.issue("peer-door", "127.0.0.1")
+    async def scenario() -> None:
+        ours = authority.issue("peer-port", "127.0.0.1")
         theirs = authority.issue("peer-elsewhere", "elsewhere.example", "127.0.0.2")
-        async with two_doors(tmp_path, ours, theirs) as (a, b):
+        async with two_servers(tmp_path, ours, theirs) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
             assert await a.node.next("down") == (link, False)
             assert "up" not in a.node.log
             assert "mismatch" in a.logged()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_an_accepted_link_knows_which_addresses_its_certificate_is_for(
+def test_inbound_link_matches_addresses_against_its_certificate(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         ours = authority.issue("peer-elsewhere", "elsewhere.example", "10.0.0.7")
-        theirs = authority.issue("peer-door", "127.0.0.1")
-        async with two_doors(tmp_path, ours, theirs) as (a, b):
+        theirs = authority.issue("peer-port", "127.0.0.1")
+        async with two_servers(tmp_path, ours, theirs) as (a, b):
             a.shell.dial(peer_address(b), "peer")
             inbound = await b.node.next("up")
             assert inbound.certifies("elsewhere.example:6225")
             assert inbound.certifies("10.0.0.7:1")
             assert not inbound.certifies("127.0.0.1:6225")
-        async with two_doors(tmp_path / "plain", None, None) as (a, b):
+        async with two_servers(tmp_path / "plain", None, None) as (a, b):
             a.shell.dial(peer_address(b), "peer")
             assert (await b.node.next("up")).certifies("127.0.0.1:6225")
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 def test_plain_bytes_on_a_tls_peer_port_are_closed(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path, tls=authority.issue("peer-door", "127.0.0.1")) as door:
-            host, port = peer_address(door).split(":")
+    async def scenario() -> None:
+        async with open_door(tmp_path, tls=authority.issue("peer-port", "127.0.0.1")) as server:
+            host, port = peer_address(server).split(":")
             reader, writer = await asyncio.open_connection(host, int(port))
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
             await reader.read()
             writer.close()
-            assert "up" not in door.node.log
-            assert "TLS with a peer failed" in door.logged()
+            assert "up" not in server.node.log
+            assert "TLS with a peer failed" in server.logged()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_link_that_does_not_authenticate_is_closed_and_one_that_does_is_not(
+def test_only_unauthenticated_links_time_out(
     on_loop: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ticketing.server.peers.HANDSHAKE_S", 0.1)
 
-    async def scene() -> None:
-        async with two_doors(tmp_path, None, None) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, None, None) as (a, b):
             known = a.shell.dial(peer_address(b), "peer")
-            (await b.node.next("up")).purpose = "peer"  # as the node does when a link has proved itself
+            (await b.node.next("up")).purpose = "peer"  # The node does this on authentication.
             unknown = a.shell.dial(peer_address(b), "peer")
             assert await a.node.next("down") == (unknown, False)
             a.shell.send(known, b"x")
             await b.node.next("link data")
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 class Handshake:
-    """What a node keeps of a link, and with it the link."""
+    """Link state that refers back to its link."""
 
     def __init__(self, link: Link) -> None:
         self.link = link
 
 
-def test_a_link_that_ends_within_its_handshake_leaves_no_knot(
+def test_unfinished_handshake_leaves_no_reference_cycle(
     on_loop: Run, tmp_path: Path, tls: TlsFiles | None
 ) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, tls, tls) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, tls, tls) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
             inbound = await b.node.next("up")
             inbound.logic = Handshake(inbound)
@@ -270,16 +268,16 @@ def test_a_link_that_ends_within_its_handshake_leaves_no_knot(
             await b.node.next("down")
             assert kept() is None
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_the_door_of_the_peer_port_is_bounded(
+def test_unauthenticated_peer_connections_are_bounded(
     on_loop: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ticketing.server.peers.UNAUTHENTICATED_MAX", 1)
 
-    async def scene() -> None:
-        async with two_doors(tmp_path, None, None) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, None, None) as (a, b):
             first = a.shell.dial(peer_address(b), "peer")
             inbound = await b.node.next("up")
             second = a.shell.dial(peer_address(b), "peer")
@@ -292,14 +290,14 @@ def test_the_door_of_the_peer_port_is_bounded(
             a.shell.send(third, b"y")
             await b.node.next("link data")
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_full_link_is_counted_and_its_draining_told(
+def test_full_link_reports_its_buffer_and_becomes_writable(
     on_loop: Run, tmp_path: Path, tls: TlsFiles | None
 ) -> None:
-    async def scene() -> None:
-        async with two_doors(tmp_path, tls, tls) as (a, b):
+    async def scenario() -> None:
+        async with two_servers(tmp_path, tls, tls) as (a, b):
             link = a.shell.dial(peer_address(b), "peer")
             await a.node.next("up")
             inbound = await b.node.next("up")
@@ -316,11 +314,11 @@ def test_a_full_link_is_counted_and_its_draining_told(
             while len(b.node.link_data_of[inbound]) < sent:
                 await b.node.next("link data")
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_an_end_of_the_other_side_is_told_at_once(on_loop: Run, tmp_path: Path, tls: TlsFiles | None) -> None:
-    async def scene() -> None:
+def test_peer_shutdown_is_reported(on_loop: Run, tmp_path: Path, tls: TlsFiles | None) -> None:
+    async def scenario() -> None:
         async with open_door(tmp_path / "a", tls=tls) as a:
             async with open_door(tmp_path / "b", tls=tls, limits=ShellLimits(drain_s=0.1)) as b:
                 link = a.shell.dial(peer_address(b), "peer")
@@ -328,4 +326,4 @@ def test_an_end_of_the_other_side_is_told_at_once(on_loop: Run, tmp_path: Path, 
                 await b.node.next("up")
             assert await a.node.next("down") == (link, False)
 
-    on_loop(scene())
+    on_loop(scenario())

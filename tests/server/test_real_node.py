@@ -19,8 +19,8 @@ from typing import Any
 from tests.server.certificates import Authority
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.protocol.fields import split_address
 from ticketing.server.log import Log
-from ticketing.server.net.listener import split_address
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings, TlsFiles
 from ticketing.server.state_dir import read_state
@@ -31,7 +31,7 @@ OWNER = (1 << 63) + 5
 
 
 class Client:
-    """The published client's half of the wire, in a few lines."""
+    """A minimal client for the legacy wire protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -51,7 +51,7 @@ class Client:
         return await self.reader.readline()
 
     async def led_by(self, address: bytes) -> None:
-        """Waits until this session is told that `address` leads."""
+        """Wait until the node announces `address` as the leader."""
         while (line := await self.line()) != b"L" + address + b"\n":
             assert line == b"\n"
 
@@ -88,7 +88,7 @@ async def running(settings: ServerSettings) -> AsyncIterator[Service]:
 
 
 def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         place = NodeSpec("node-1", "127.0.0.1:0", "", "")
         node = NodeSettings(place="node-1", places=(place,), standalone=True, client_tokens=(TOKEN,))
         settings = ServerSettings(node=node, listen_client="127.0.0.1:0", state_dir=tmp_path)
@@ -107,13 +107,13 @@ def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> 
             client.writer.close()
             assert (await service.run()).status == 0
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 def test_three_nodes_form_a_domain_over_mutual_tls_and_one_serves(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with contextlib.AsyncExitStack() as stack:
             services = [
                 await stack.enter_async_context(running(settings))
@@ -129,11 +129,11 @@ def test_three_nodes_form_a_domain_over_mutual_tls_and_one_serves(
         records = [json.loads((tmp_path / f"node-{n}" / "record.json").read_text()) for n in (1, 2, 3)]
         assert len({record["domain"] for record in records}) == 1
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 async def first_grant(addresses: list[str], context: ssl.SSLContext) -> int:
-    """Asks every node for its leader until one is named, as a client does, and takes a lock there."""
+    """Poll the nodes until one names itself as the leader, then acquire a lock there."""
     while True:
         for address in addresses:
             client, _ = await Client.dial(address, context)

@@ -1,4 +1,4 @@
-"""TLS over memory buffers, and what certificates are good for."""
+"""TLS over memory buffers, its input limits, and certificate reloads."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def contexts(authority: Authority) -> TlsContexts:
     return TlsContexts(authority.issue("tls", "127.0.0.1", "node.example"))
 
 
-def joined(contexts: TlsContexts) -> tuple[TlsStream, TlsStream]:
+def connected_pair(contexts: TlsContexts) -> tuple[TlsStream, TlsStream]:
     dialler = TlsStream(contexts.peer_outbound, dialled_host="node.example")
     acceptor = TlsStream(contexts.peer_inbound)
     done = dialler.advance(b"")
@@ -49,27 +49,27 @@ def joined(contexts: TlsContexts) -> tuple[TlsStream, TlsStream]:
 
 @settings(max_examples=40, deadline=None)
 @given(messages=st.lists(st.binary(min_size=1, max_size=40_000), max_size=4), cut=st.integers(1, 20_000))
-def test_bytes_arrive_the_same_however_the_ciphertext_is_cut(
+def test_plaintext_is_independent_of_ciphertext_chunking(
     contexts: TlsContexts, messages: list[bytes], cut: int
 ) -> None:
-    dialler, acceptor = joined(contexts)
-    sealed = b"".join(dialler.encrypt(message) for message in messages) + dialler.close_notify()
+    dialler, acceptor = connected_pair(contexts)
+    ciphertext = b"".join(dialler.encrypt(message) for message in messages) + dialler.close_notify()
     received = bytearray()
     ended = False
-    for start in range(0, len(sealed), cut):
+    for start in range(0, len(ciphertext), cut):
         assert not ended
-        chunks, ended = acceptor.decrypt(sealed[start : start + cut], 0.0)
+        chunks, ended = acceptor.decrypt(ciphertext[start : start + cut], 0.0)
         received += b"".join(chunks)
     assert received == b"".join(messages)
     assert ended
 
 
 def test_a_changed_byte_is_an_error(contexts: TlsContexts) -> None:
-    dialler, acceptor = joined(contexts)
-    sealed = bytearray(dialler.encrypt(b"hello"))
-    sealed[-1] ^= 1
+    dialler, acceptor = connected_pair(contexts)
+    ciphertext = bytearray(dialler.encrypt(b"hello"))
+    ciphertext[-1] ^= 1
     with pytest.raises(ssl.SSLError):
-        acceptor.decrypt(bytes(sealed), 0.0)
+        acceptor.decrypt(bytes(ciphertext), 0.0)
 
 
 def test_versions_before_1_2_are_refused(contexts: TlsContexts, authority: Authority) -> None:
@@ -84,8 +84,8 @@ def test_versions_before_1_2_are_refused(contexts: TlsContexts, authority: Autho
         TlsStream(contexts.client).advance(dialler.outgoing())
 
 
-def test_the_acceptor_learns_whom_the_certificate_names(contexts: TlsContexts) -> None:
-    _, acceptor = joined(contexts)
+def test_acceptor_reads_the_peer_certificate_names(contexts: TlsContexts) -> None:
+    _, acceptor = connected_pair(contexts)
     assert acceptor.certified_hosts() == ("127.0.0.1", "node.example")
 
 
@@ -101,18 +101,16 @@ def test_the_acceptor_learns_whom_the_certificate_names(contexts: TlsContexts) -
         ("*.example", False),
     ],
 )
-def test_a_certificate_is_for_the_hosts_that_it_names(host: str, fits: bool) -> None:
+def test_certificate_matches_only_its_hosts(host: str, fits: bool) -> None:
     assert names_match_host(("127.0.0.1", "node.example", "::1"), host) is fits
 
 
-def test_nothing_is_certified_by_a_certificate_without_names() -> None:
+def test_certificate_without_names_matches_nothing() -> None:
     assert not names_match_host((), "127.0.0.1")
 
 
 @pytest.mark.parametrize("missing", ["ca", "certificate", "key"])
-def test_a_file_that_is_missing_or_no_pem_is_named(
-    tmp_path: Path, authority: Authority, missing: str
-) -> None:
+def test_missing_or_invalid_file_is_named(tmp_path: Path, authority: Authority, missing: str) -> None:
     files = authority.issue("tls-faults", "127.0.0.1")
     paths = {"ca": files.ca, "certificate": files.certificate, "key": files.key}
     paths[missing] = tmp_path / "none.pem"
@@ -123,20 +121,20 @@ def test_a_file_that_is_missing_or_no_pem_is_named(
         TlsContexts(TlsFiles(**paths))
 
 
-def test_a_key_of_another_certificate_is_told(authority: Authority) -> None:
+def test_mismatched_key_is_reported(authority: Authority) -> None:
     one, other = authority.issue("tls-one", "127.0.0.1"), authority.issue("tls-other", "127.0.0.1")
     with pytest.raises(TlsFilesError, match="mismatch"):
         TlsContexts(TlsFiles(ca=one.ca, certificate=one.certificate, key=other.key))
 
 
-def test_a_first_record_is_complete_when_its_length_is_there() -> None:
+def test_first_record_completes_at_its_declared_length() -> None:
     record = b"\x16\x03\x01\x00\x03abc"
     assert [first_record_complete(record[:n]) for n in range(9)] == [False] * 8 + [True]
-    assert first_record_complete(b"G"), "what is no TLS need not be waited for"
+    assert first_record_complete(b"G"), "non-TLS input is rejected without waiting"
 
 
 @pytest.mark.parametrize(
-    ("start", "told"),
+    ("start", "message"),
     [
         (b"\x16\x03", None),
         (b"", None),
@@ -146,8 +144,8 @@ def test_a_first_record_is_complete_when_its_length_is_there() -> None:
         (b"\0\0", "does not look like TLS"),
     ],
 )
-def test_what_is_not_tls_is_described(start: bytes, told: str | None) -> None:
-    assert describe_not_tls(start) == told
+def test_non_tls_input_is_described(start: bytes, message: str | None) -> None:
+    assert describe_not_tls(start) == message
 
 
 @pytest.mark.parametrize(
@@ -155,120 +153,122 @@ def test_what_is_not_tls_is_described(start: bytes, told: str | None) -> None:
 )
 async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accepted):
     ca, certificate, key = write_tls_files(tmp_path, "plain")
-    async with open_door(tmp_path, host=HOST, tls=TlsFiles(ca=ca, certificate=certificate, key=key)) as door:
-        before = door.service.loaded()
+    async with open_door(
+        tmp_path, host=HOST, tls=TlsFiles(ca=ca, certificate=certificate, key=key)
+    ) as server:
+        before = server.service.loaded()
         write_tls_files(tmp_path, case)
-        assert (await door.service.reload() is None) is accepted
-        assert (door.service.loaded() != before) is accepted
+        assert (await server.service.reload() is None) is accepted
+        assert (server.service.loaded() != before) is accepted
 
 
-@pytest.mark.parametrize(("days", "told"), [(30, None), (3, "hours_left="), (-1, "expired")])
-def test_a_certificate_near_its_end_alarms_and_does_not_stop_the_node(
-    on_loop: Run, tmp_path: Path, authority: Authority, days: int, told: str | None
+@pytest.mark.parametrize(("days", "message"), [(30, None), (3, "hours_left="), (-1, "expired")])
+def test_expiring_certificate_is_logged_without_stopping_the_node(
+    on_loop: Run, tmp_path: Path, authority: Authority, days: int, message: str | None
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         files = authority.issue("tls-alarm", "127.0.0.1", ends_in=datetime.timedelta(days=days))
-        async with open_door(tmp_path, tls=files) as door:
-            await door.service.reload()  # which ends with the check
-            assert ("certificate" in door.logged()) is (told is not None)
-            assert told is None or told in door.logged()
-            assert (door.service.certificate_fault is None) is (days > 0)
+        async with open_door(tmp_path, tls=files) as server:
+            await server.service.reload()  # A reload ends with a certificate check.
+            assert ("certificate" in server.logged()) is (message is not None)
+            assert message is None or message in server.logged()
+            assert (server.service.certificate_fault is None) is (days > 0)
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
 ONE_DAY_AGO = datetime.timedelta(days=-1)
 
 
-def issue_unfit(authority: Authority, folder: Path, fault: str) -> None:
-    """Writes one over `tls-reload` that no peer and no client accepts."""
-    match fault:
+def issue_invalid(authority: Authority, folder: Path, error: str) -> None:
+    """Overwrite `tls-reload` with a certificate that peers and clients reject."""
+    match error:
         case "expired":
             authority.issue("tls-reload", "127.0.0.1", ends_in=ONE_DAY_AGO)
         case "mismatch":
             authority.issue("tls-reload", "elsewhere.example")
         case _:
-            stranger = make_authority(folder / "other-ca").issue("tls-reload", "127.0.0.1")
+            foreign = make_authority(folder / "other-ca").issue("tls-reload", "127.0.0.1")
             for name in ("tls-reload.pem", "tls-reload-key.pem"):
-                (authority.folder / name).write_bytes((stranger.certificate.parent / name).read_bytes())
+                (authority.folder / name).write_bytes((foreign.certificate.parent / name).read_bytes())
 
 
-@pytest.mark.parametrize("fault", ["expired", "mismatch", "issuer"])
-def test_a_certificate_that_passes_stays_when_its_successor_would_not(
-    on_loop: Run, tmp_path: Path, authority: Authority, fault: str
+@pytest.mark.parametrize("error", ["expired", "mismatch", "issuer"])
+def test_reload_keeps_a_valid_certificate_over_an_invalid_one(
+    on_loop: Run, tmp_path: Path, authority: Authority, error: str
 ) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path, tls=authority.issue("tls-reload", "127.0.0.1")) as door:
-            former = door.shell.tls
-            issue_unfit(authority, tmp_path, fault)
-            told = await door.service.reload()
-            assert told is not None
-            assert fault in told
-            assert door.service.reload_fault == told
-            assert door.shell.tls is former
+    async def scenario() -> None:
+        async with open_door(tmp_path, tls=authority.issue("tls-reload", "127.0.0.1")) as server:
+            previous = server.shell.tls
+            issue_invalid(authority, tmp_path, error)
+            message = await server.service.reload()
+            assert message is not None
+            assert error in message
+            assert server.service.reload_fault == message
+            assert server.shell.tls is previous
             authority.issue("tls-reload", "127.0.0.1")
-            assert await door.service.reload() is None
-            assert door.shell.tls is not former
+            assert await server.service.reload() is None
+            assert server.shell.tls is not previous
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_where_neither_certificate_passes_the_new_one_is_taken(
+def test_reload_may_replace_one_invalid_certificate_with_another(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         files = authority.issue("tls-reload", "127.0.0.1", ends_in=ONE_DAY_AGO)
-        async with open_door(tmp_path, tls=files) as door:
-            former = door.shell.tls
+        async with open_door(tmp_path, tls=files) as server:
+            previous = server.shell.tls
             authority.issue("tls-reload", "elsewhere.example")
-            assert await door.service.reload() is None
-            assert door.shell.tls is not former
-            assert "mismatch" in str(door.service.certificate_fault)
+            assert await server.service.reload() is None
+            assert server.shell.tls is not previous
+            assert "mismatch" in str(server.service.certificate_fault)
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_handshake_without_end_is_refused(contexts: TlsContexts) -> None:
+def test_oversized_handshake_is_refused(contexts: TlsContexts) -> None:
     with pytest.raises(TlsExcessError):
         TlsStream(contexts.client).advance(bytes(HANDSHAKE_BYTES_MAX + 1))
 
 
-def test_ciphertext_that_says_nothing_is_bounded_a_second(contexts: TlsContexts) -> None:
-    """Half a record of the largest size is nothing yet; what stands in for key updates here are records never whole."""
-    dialler, acceptor = joined(contexts)
+def test_overhead_is_limited_per_second(contexts: TlsContexts) -> None:
+    """Incomplete records stand in for key updates: neither yields plaintext."""
+    dialler, acceptor = connected_pair(contexts)
     acceptor.overhead_max = 3 * CHUNK_BYTES
-    sealed = dialler.encrypt(bytes(16_000))
+    ciphertext = dialler.encrypt(bytes(16_000))
     for start in range(0, 3 * CHUNK_BYTES, CHUNK_BYTES):
-        assert acceptor.decrypt(sealed[start : start + CHUNK_BYTES], 5.0) == ([], False)
+        assert acceptor.decrypt(ciphertext[start : start + CHUNK_BYTES], 5.0) == ([], False)
     with pytest.raises(TlsExcessError):
-        acceptor.decrypt(sealed[3 * CHUNK_BYTES : 4 * CHUNK_BYTES - 500], 5.5)
+        acceptor.decrypt(ciphertext[3 * CHUNK_BYTES : 4 * CHUNK_BYTES - 500], 5.5)
 
-    dialler, acceptor = joined(contexts)
+    dialler, acceptor = connected_pair(contexts)
     acceptor.overhead_max = 3 * CHUNK_BYTES
-    sealed = dialler.encrypt(bytes(16_000))
+    ciphertext = dialler.encrypt(bytes(16_000))
     for start in range(0, 3 * CHUNK_BYTES, CHUNK_BYTES):
-        acceptor.decrypt(sealed[start : start + CHUNK_BYTES], 5.0)
-    chunks, _ended = acceptor.decrypt(sealed[3 * CHUNK_BYTES :], 6.5)
+        acceptor.decrypt(ciphertext[start : start + CHUNK_BYTES], 5.0)
+    chunks, _ended = acceptor.decrypt(ciphertext[3 * CHUNK_BYTES :], 6.5)
     assert b"".join(chunks) == bytes(16_000)
 
 
-def test_of_a_stranger_one_record_may_be_under_way_whatever_its_size(contexts: TlsContexts) -> None:
+def test_unauthenticated_client_may_send_one_full_record(contexts: TlsContexts) -> None:
     dialler = TlsStream(contexts.peer_outbound, dialled_host="node.example")
     acceptor = TlsStream(contexts.peer_inbound)
     acceptor.restrict(CHUNK_BYTES)
     done = dialler.advance(b"")
     while not (acceptor.advance(dialler.outgoing()) and done):
         done = dialler.advance(acceptor.outgoing())
-    sealed = dialler.encrypt(bytes(16_384))
+    ciphertext = dialler.encrypt(bytes(16_384))
     received = bytearray()
-    for start in range(0, len(sealed), 1_000):
-        chunks, _ended = acceptor.decrypt(sealed[start : start + 1_000], 5.0)
+    for start in range(0, len(ciphertext), 1_000):
+        chunks, _ended = acceptor.decrypt(ciphertext[start : start + 1_000], 5.0)
         received += b"".join(chunks)
     assert received == bytes(16_384)
 
 
 @given(sizes=st.lists(st.integers(0, 600), min_size=1, max_size=5), cut=st.integers(1, 700))
-def test_what_has_come_of_a_record_is_known_however_the_ciphertext_is_cut(sizes: list[int], cut: int) -> None:
+def test_partial_record_size_is_independent_of_chunking(sizes: list[int], cut: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes]
     ends = {0, *itertools.accumulate(map(len, records))}
     stream, tail = b"".join(records), PartialRecord()
@@ -278,8 +278,8 @@ def test_what_has_come_of_a_record_is_known_however_the_ciphertext_is_cut(sizes:
         assert len(tail) == taken - max(end for end in ends if end <= taken)
 
 
-def test_single_bytes_in_records_of_their_own_are_no_excess(contexts: TlsContexts) -> None:
-    dialler, acceptor = joined(contexts)
+def test_one_byte_records_are_not_overhead(contexts: TlsContexts) -> None:
+    dialler, acceptor = connected_pair(contexts)
     acceptor.overhead_max = CHUNK_BYTES
     for _ in range(2_000):
         assert acceptor.decrypt(dialler.encrypt(b"\n"), 5.0) == ([b"\n"], False)

@@ -11,9 +11,9 @@ from tests.server.scripted import BANNER, open_door
 @pytest.mark.parametrize("ending", ["reset", "aborted by the node", "half-closed", "not reading"])
 def test_write_reports_only_certain_failure(on_loop, tmp_path, ending):
     async def scenario():
-        async with open_door(tmp_path) as door:
-            with socket.create_connection(("127.0.0.1", door.client_port), timeout=5) as client:
-                session = await door.node.next("opened")
+        async with open_door(tmp_path) as server:
+            with socket.create_connection(("127.0.0.1", server.client_port), timeout=5) as client:
+                session = await server.node.next("opened")
                 assert client.recv(100) == BANNER
                 # No await follows, so the loop cannot notice the change before the write.
                 if ending == "reset":
@@ -24,11 +24,11 @@ def test_write_reports_only_certain_failure(on_loop, tmp_path, ending):
                 elif ending == "half-closed":
                     client.shutdown(socket.SHUT_WR)
                 else:
-                    door.shell.write(session, bytes(16 << 20))
-                door.shell.write(session, b"grant")
+                    server.shell.write(session, bytes(16 << 20))
+                server.shell.write(session, b"grant")
                 assert session.unreachable is (ending in ("reset", "aborted by the node"))
                 if ending == "half-closed":
                     assert client.recv(100) == b"grant"
-            assert await door.node.next("ended") == (session, False)
+            assert await server.node.next("ended") == (session, False)
 
     on_loop(scenario())

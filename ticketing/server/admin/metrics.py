@@ -84,7 +84,9 @@ METRICS = {
     "client_connections_max": MetricSpec("Client connections that this node's descriptor limit allows"),
     "clients_turned_away": MetricSpec("Connections rejected or evicted before authentication", "counter"),
     "certificate_days_left": MetricSpec("Days until the node's certificate expires (TLS only)"),
-    "certificate_expiry_timestamp_seconds": MetricSpec("Unix time of that expiry (TLS only)"),
+    "certificate_expiry_timestamp_seconds": MetricSpec(
+        "Unix time at which the certificate expires (TLS only)"
+    ),
     "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
     "reload_fault": MetricSpec("1 from a failed reload until a successful one"),
 }

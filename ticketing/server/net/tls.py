@@ -7,9 +7,7 @@ links use mutual TLS.
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import ssl
-from collections.abc import Sequence
 
 from ticketing.certificates import NodeCertificate, subject_names
 from ticketing.server.settings import TlsFiles
@@ -254,22 +252,6 @@ class TlsStream:
     def certified_hosts(self) -> tuple[str, ...]:
         """Return the DNS names and IP addresses in the peer's certificate, after the handshake."""
         return subject_names(self._object.getpeercert() or {})
-
-
-def certifies(hosts: Sequence[str], host: str) -> bool:
-    """Whether a certificate with these names is one for `host` (RFC 9525, without wildcards)."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        wanted = host.rstrip(".").lower()
-        return any(name.rstrip(".").lower() == wanted for name in hosts)
-    for name in hosts:
-        try:
-            if ipaddress.ip_address(name) == address:
-                return True
-        except ValueError:
-            continue
-    return False
 
 
 def first_record_complete(data: bytes | bytearray) -> bool:

@@ -1,4 +1,4 @@
-"""Binding addresses, and an accept loop without descriptors."""
+"""Binding addresses, and accepting when descriptors run out."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from ticketing.server.net.listener import (
     ListenError,
     bind_all,
     close_all,
-    is_loopback,
     join_address,
     port_of,
     source_of,
@@ -34,13 +33,13 @@ Run = Callable[[Any], Any]
     ("text", "host", "port"),
     [("127.0.0.1:0", "127.0.0.1", 0), ("[::1]:5225", "::1", 5225), ("node.example:1", "node.example", 1)],
 )
-def test_an_address_is_read_and_written_alike(text: str, host: str, port: int) -> None:
+def test_address_round_trips(text: str, host: str, port: int) -> None:
     assert split_address(text) == (host, port)
     assert join_address(host, port) == text
 
 
 @pytest.mark.parametrize("text", ["", "127.0.0.1", ":80", "::1:80", "h:x", "h:65536", "h:-1", "h:٣"])
-def test_what_is_no_address_is_told(text: str) -> None:
+def test_malformed_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         split_address(text)
 
@@ -49,59 +48,48 @@ def test_what_is_no_address_is_told(text: str) -> None:
     ("remote", "source"),
     [("10.0.0.1", "10.0.0.1"), ("::ffff:10.0.0.1", "10.0.0.1"), ("fe80::1%eth0", "fe80::1"), ("::1", "::1")],
 )
-def test_sources_are_counted_in_one_form(remote: str, source: str) -> None:
+def test_source_addresses_are_normalised(remote: str, source: str) -> None:
     assert source_of(remote) == source
 
 
-def test_loopback_is_told_from_the_rest() -> None:
-    assert [is_loopback(host) for host in ("127.0.0.1", "::1", "localhost", "0.0.0.0", "::", "h")] == [
-        True,
-        True,
-        True,
-        False,
-        False,
-        False,
-    ]
-
-
-def test_a_taken_port_is_named_in_one_line() -> None:
+def test_port_in_use_is_named() -> None:
     first = bind_all("client", "127.0.0.1:0")
     address = f"127.0.0.1:{port_of(first[0])}"
-    with pytest.raises(ListenError) as told:
+    with pytest.raises(ListenError) as caught:
         bind_all("peer", address)
-    assert str(told.value) == f"peer address {address}: in use by another process"
-    assert not told.value.configuration
+    assert str(caught.value) == f"peer address {address}: in use by another process"
+    assert not caught.value.configuration
     close_all(first)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:99999", "::1:80"])
-def test_what_can_never_be_bound_is_a_configuration_error(address: str) -> None:
-    with pytest.raises(ListenError) as told:
+def test_malformed_listen_address_is_a_configuration_error(address: str) -> None:
+    with pytest.raises(ListenError) as caught:
         bind_all("client", address)
-    assert told.value.configuration
-    assert "\n" not in str(told.value)
+    assert caught.value.configuration
+    assert "\n" not in str(caught.value)
 
 
-@pytest.mark.parametrize(("answer", "wrong"), [(socket.EAI_NONAME, True), (socket.EAI_AGAIN, False)])
-def test_a_name_is_wrong_where_a_resolver_says_so(
-    monkeypatch: pytest.MonkeyPatch, answer: int, wrong: bool
+@pytest.mark.parametrize(("code", "permanent"), [(socket.EAI_NONAME, True), (socket.EAI_AGAIN, False)])
+def test_only_a_permanent_resolver_error_is_a_configuration_error(
+    monkeypatch: pytest.MonkeyPatch, code: int, permanent: bool
 ) -> None:
     def look_up(*_what: object, **_how: object) -> None:
-        raise socket.gaierror(answer, "told")
+        raise socket.gaierror(code, "failed")
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    with pytest.raises(ListenError, match=r"client address node\.example:1: told") as told:
+    with pytest.raises(ListenError, match=r"client address node\.example:1: failed") as caught:
         bind_all("client", "node.example:1")
-    assert told.value.configuration is wrong
+    assert caught.value.configuration is permanent
 
 
-def test_a_port_is_free_again_at_once_although_connections_of_it_linger() -> None:
+def test_port_can_be_rebound_during_time_wait() -> None:
     sockets = bind_all("client", "127.0.0.1:0")
     address = f"127.0.0.1:{port_of(sockets[0])}"
     with socket.create_connection(("127.0.0.1", port_of(sockets[0]))) as client:
         served, _ = sockets[0].accept()
         close_all(sockets)
-        served.close()  # we close first: the connection lingers in TIME_WAIT on our side
+        served.close()  # Closing first leaves this side in TIME_WAIT.
         assert client.recv(1) == b""
     close_all(bind_all("client", address))
 
@@ -145,9 +133,9 @@ def take_all_descriptors(hoard: list[int]) -> None:
             hoard.append(os.open(os.devnull, os.O_RDONLY))
 
 
-def test_running_out_of_descriptors_neither_spins_nor_ends_the_listener(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path) as door:
+def test_listener_survives_descriptor_exhaustion(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with open_door(tmp_path) as server:
             limit = resource.getrlimit(resource.RLIMIT_NOFILE)
             sock = socket.socket()
             sock.setblocking(False)
@@ -158,13 +146,13 @@ def test_running_out_of_descriptors_neither_spins_nor_ends_the_listener(on_loop:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (max(later.fileno() + 8, 64), limit[1]))
                 take_all_descriptors(hoard)
-                await loop.sock_connect(sock, ("127.0.0.1", door.client_port))
-                assert await loop.sock_recv(sock, 1) == b"", "whoever cannot be served is closed"
-                assert "out of descriptors" in door.logged()
+                await loop.sock_connect(sock, ("127.0.0.1", server.client_port))
+                assert await loop.sock_recv(sock, 1) == b""
+                assert "out of descriptors" in server.logged()
                 for descriptor in hoard:
                     os.close(descriptor)
                 hoard.clear()
-                await loop.sock_connect(later, ("127.0.0.1", door.client_port))
+                await loop.sock_connect(later, ("127.0.0.1", server.client_port))
                 assert await loop.sock_recv(later, len(BANNER)) == BANNER
             finally:
                 for descriptor in hoard:
@@ -173,15 +161,15 @@ def test_running_out_of_descriptors_neither_spins_nor_ends_the_listener(on_loop:
                 sock.close()
                 later.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_a_flood_is_taken_a_bounded_number_a_turn(on_loop: Run, tmp_path: Path) -> None:
-    async def scene() -> None:
-        async with open_door(tmp_path) as door:
-            connections = await asyncio.gather(*(dial_client(door) for _ in range(60)))
+def test_connection_burst_is_fully_accepted(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with open_door(tmp_path) as server:
+            connections = await asyncio.gather(*(dial_client(server) for _ in range(60)))
             for reader, writer in connections:
                 assert await reader.readline() == BANNER
                 writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())

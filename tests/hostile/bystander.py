@@ -1,9 +1,8 @@
-"""An innocent client in a process of its own: acquires and releases over the library, and says how long it took.
+"""A well-behaved client in its own process, which reports the latency of each acquire.
 
-    python -m tests.hostile.neighbour TOKEN CA|off ADDRESS...
+Usage: python -m tests.hostile.bystander TOKEN CA|off ADDRESS...
 
-One JSON line an acquire: `[began, milliseconds, error or null]`, `began` on the monotonic clock of the machine. It ends
-when its standard input does.
+It prints `[monotonic start, milliseconds, error or null]` per acquire, and exits when stdin closes.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ async def live(token: str, authority: str, addresses: list[str]) -> None:
     loop = asyncio.get_running_loop()
     over = asyncio.Event()
     loop.add_reader(sys.stdin.fileno(), over.set)
-    broker = TicketBroker(addresses, token=token, tls=authority, name="neighbour")
+    broker = TicketBroker(addresses, token=token, tls=authority, name="bystander")
     number = 0
     try:
         while not over.is_set():
             number += 1
             began, error = time.monotonic(), None
             try:
-                ticket = await broker.acquire(f"neighbour/{number % 16}", WAIT_S, LEASE_S, 0)
+                ticket = await broker.acquire(f"bystander/{number % 16}", WAIT_S, LEASE_S, 0)
                 took_ms = (time.monotonic() - began) * 1000
                 await ticket.release()
             except TicketError as failure:

@@ -1,4 +1,4 @@
-"""Hostile TLS on the client port."""
+"""Stalled and excessive TLS input on the client port."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import ssl
 
 from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, TLS, Case, Target
 from tests.hostile.client_port import close
-from tests.hostile.strangers import SOURCES, Stranger, TlsStranger, dial_all, for_seconds
+from tests.hostile.connections import SOURCES, RawConnection, RawTlsConnection, dial_all, for_seconds
 from ticketing.protocol.fields import split_address
 from ticketing.server.net.tls import TlsStream
 
@@ -22,27 +22,27 @@ def client_hello(target: Target) -> bytes:
 
 
 async def stalled_handshakes(target: Target, _seconds: float) -> str:
-    """Half of them begin and never go on, half send half a record."""
+    """Half of the clients stall after their hello, and half in the middle of it."""
     hello = client_hello(target)
-    strangers = await dial_all(target.node.client, 300, SOURCES[4:6])
-    for number, stranger in enumerate(strangers):
-        await stranger.send(hello if number % 2 else hello[:100])
+    connections = await dial_all(target.node.client, 300, SOURCES[4:6])
+    for number, connection in enumerate(connections):
+        await connection.send(hello if number % 2 else hello[:100])
     session = await target.session()
     session.close()
-    await asyncio.gather(*(stranger.ended() for stranger in strangers))
-    close(strangers)
-    return f"{len(strangers)} handshakes; a client came in meanwhile"
+    await asyncio.gather(*(connection.ended() for connection in connections))
+    close(connections)
+    return f"{len(connections)} handshakes; a client came in meanwhile"
 
 
 async def hellos(target: Target, address: str, at_once: int, seconds: float) -> str:
-    """TLS handshakes that are begun and left, so many at once."""
+    """Start and abandon handshakes, `at_once` at a time."""
     hello = client_hello(target)
 
     async def once(number: int) -> None:
-        with await Stranger.dial(address, source=SOURCES[number % len(SOURCES)]) as stranger:
-            await stranger.send(hello)
-            await stranger.read(2)
-            stranger.reset()
+        with await RawConnection.dial(address, source=SOURCES[number % len(SOURCES)]) as connection:
+            await connection.send(hello)
+            await connection.read(2)
+            connection.reset()
 
     return f"{await for_seconds(seconds, at_once, once)} handshakes in {seconds:g} s"
 
@@ -52,26 +52,26 @@ async def handshake_flood(target: Target, seconds: float) -> str:
 
 
 async def endless_first_record(target: Target, _seconds: float) -> str:
-    strangers = await dial_all(target.node.client, 200, SOURCES[:2])
-    said = b"\x16\x03\x01\x40\x00" + bytes(250_000)
-    await asyncio.gather(*(stranger.send(said, 2) for stranger in strangers))
-    close(strangers)
-    return f"{len(strangers)} times 250 kB"
+    connections = await dial_all(target.node.client, 200, SOURCES[:2])
+    payload = b"\x16\x03\x01\x40\x00" + bytes(250_000)
+    await asyncio.gather(*(connection.send(payload, 2) for connection in connections))
+    close(connections)
+    return f"{len(connections)} times 250 kB"
 
 
 async def key_updates(target: Target, _seconds: float) -> str:
-    """TLS 1.3 lets either side renew its keys at any time; each time costs the other one tens of microseconds."""
+    """TLS 1.3 allows unlimited key updates, and each costs the receiver tens of microseconds."""
     context = target.tls
     assert context is not None
 
     async def one(number: int) -> None:
-        stranger = await TlsStranger.dial(target.node.client, context, source=SOURCES[number % 4])
+        connection = await RawTlsConnection.dial(target.node.client, context, source=SOURCES[number % 4])
         try:
-            await stranger.line()
-            await stranger.plain.send(many_key_updates(stranger.stream, 4_000), 3)
-            await stranger.ended()
+            await connection.line()
+            await connection.plain.send(many_key_updates(connection.stream, 4_000), 3)
+            await connection.ended()
         finally:
-            stranger.close()
+            connection.close()
 
     for _ in range(5):
         await asyncio.gather(*(one(number) for number in range(4)))
@@ -79,10 +79,10 @@ async def key_updates(target: Target, _seconds: float) -> str:
 
 
 def many_key_updates(stream: TlsStream, count: int) -> bytes:
-    """The ciphertext of as many key updates that ask for an answer (Python's `ssl` has no call for them)."""
+    """Return the ciphertext of `count` key updates. Python's `ssl` has no API for them."""
     library = _openssl()
     inner: object = stream._object._sslobj  # type: ignore[attr-defined]
-    # CPython's PySSLSocket: the object's head of two words, a weak reference, and the SSL.
+    # CPython's PySSLSocket starts with a two-word header and a weak reference, followed by the SSL pointer.
     pointer = ctypes.c_void_p.from_address(id(inner) + 3 * ctypes.sizeof(ctypes.c_void_p)).value
     for _ in range(count):
         assert library.SSL_key_update(ctypes.c_void_p(pointer), 1) == 1
@@ -97,7 +97,7 @@ def _openssl() -> ctypes.CDLL:
 
 
 def can_update_keys() -> bool:
-    """Whether OpenSSL can be reached beside Python's `ssl`: a shared one that knows TLS 1.3."""
+    """Return whether ctypes can reach a shared OpenSSL with TLS 1.3."""
     try:
         return ssl.HAS_TLSv1_3 and hasattr(_openssl(), "SSL_key_update")
     except (ImportError, OSError, AttributeError):
@@ -107,7 +107,7 @@ def can_update_keys() -> bool:
 CASES = (
     Case("tls: handshakes that stall", stalled_handshakes, TLS, log="handshake took too long", waits=True),
     Case("tls: a flood of handshakes", handshake_flood, (THREE_TLS,)),
-    Case("tls: a first record without end", endless_first_record, (STANDALONE_TLS,), log="not a TLS client"),
+    Case("tls: endless first record", endless_first_record, (STANDALONE_TLS,), log="not a TLS client"),
     *(
         (Case("tls: key updates", key_updates, (STANDALONE_TLS,), log="TLS with a client failed"),)
         if can_update_keys()

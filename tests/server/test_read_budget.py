@@ -1,4 +1,4 @@
-"""What reaches the node in one turn is bounded, whatever lies in the sockets; nothing is lost or overtaken."""
+"""Client input per loop iteration is bounded, and none is lost or reordered."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ Run = Callable[[Any], Any]
 ITERATION_BYTES = 4_096
 
 
-class Bytes:
-    """A source with so many bytes left."""
+class FakeSource:
+    """A fake connection with `left` deferred bytes."""
 
     def __init__(self, name: str, left: int, got: list[tuple[str, int]]) -> None:
         self.name = name
@@ -42,59 +42,59 @@ class Bytes:
         return taken
 
 
-class Turns:
-    """The shell's part: it says when a flush is over."""
+class Driver:
+    """Drives the budget as the shell does."""
 
     def __init__(self, turn_bytes: int, deferred_bytes: int = 1 << 20) -> None:
         self.got: list[tuple[str, int]] = []
         self.intake = ReadBudget(turn_bytes, deferred_bytes)
 
     def source(self, name: str, left: int) -> None:
-        self.intake.defer(Bytes(name, left, self.got))
+        self.intake.defer(FakeSource(name, left, self.got))
 
-    def turn(self) -> list[tuple[str, int]]:
-        """A flush, and what follows it at once."""
+    def iterate(self) -> list[tuple[str, int]]:
+        """Start the next iteration and return what it delivers."""
         self.got.clear()
         self.intake.next_turn()
         return self.got.copy()
 
 
-def test_a_turn_takes_its_bytes_and_no_more() -> None:
-    turns = Turns(10)
-    turns.source("a", 25)
-    assert turns.got == [("a", 10)]
-    assert turns.turn() == [("a", 10)]
-    assert turns.turn() == [("a", 5)]
-    assert turns.turn() == []
-    assert turns.intake.left == 10
+def test_iteration_stays_within_its_budget() -> None:
+    driver = Driver(10)
+    driver.source("a", 25)
+    assert driver.got == [("a", 10)]
+    assert driver.iterate() == [("a", 10)]
+    assert driver.iterate() == [("a", 5)]
+    assert driver.iterate() == []
+    assert driver.intake.left == 10
 
 
-def test_those_behind_take_turns_in_shares() -> None:
-    turns = Turns(3 * FULL_READ_BYTES)
-    turns.source("a", 5 * FULL_READ_BYTES)
-    turns.source("b", 2 * FULL_READ_BYTES)
-    assert turns.got == [("a", 3 * FULL_READ_BYTES)]
-    assert turns.turn() == [("a", FULL_READ_BYTES), ("b", FULL_READ_BYTES), ("a", FULL_READ_BYTES)]
-    assert turns.turn() == [("b", FULL_READ_BYTES)]
+def test_backlog_is_served_round_robin() -> None:
+    driver = Driver(3 * FULL_READ_BYTES)
+    driver.source("a", 5 * FULL_READ_BYTES)
+    driver.source("b", 2 * FULL_READ_BYTES)
+    assert driver.got == [("a", 3 * FULL_READ_BYTES)]
+    assert driver.iterate() == [("a", FULL_READ_BYTES), ("b", FULL_READ_BYTES), ("a", FULL_READ_BYTES)]
+    assert driver.iterate() == [("b", FULL_READ_BYTES)]
 
 
-def test_one_that_is_over_costs_the_others_nothing() -> None:
-    turns = Turns(10)
-    gone = Bytes("gone", 100, turns.got)
-    turns.intake.defer(gone)
-    turns.source("b", 5)
+def test_closed_source_uses_no_budget() -> None:
+    driver = Driver(10)
+    gone = FakeSource("gone", 100, driver.got)
+    driver.intake.defer(gone)
+    driver.source("b", 5)
     gone.left = 0
-    assert turns.turn() == [("gone", 0), ("b", 5)]
+    assert driver.iterate() == [("gone", 0), ("b", 5)]
 
 
-def test_while_enough_are_behind_a_read_brings_little() -> None:
-    turns = Turns(1, 3 * FULL_READ_BYTES)
+def test_reads_shrink_under_a_large_backlog() -> None:
+    driver = Driver(1, 3 * FULL_READ_BYTES)
     for name in "abc":
-        assert len(turns.intake.buffer) == FULL_READ_BYTES
-        turns.source(name, 2)
-    assert len(turns.intake.buffer) == SMALL_READ_BYTES
-    turns.turn()
-    assert len(turns.intake.buffer) == FULL_READ_BYTES
+        assert len(driver.intake.buffer) == FULL_READ_BYTES
+        driver.source(name, 2)
+    assert len(driver.intake.buffer) == SMALL_READ_BYTES
+    driver.iterate()
+    assert len(driver.intake.buffer) == FULL_READ_BYTES
 
 
 @pytest.fixture(params=["plain", "tls"])
@@ -103,80 +103,78 @@ def tls(
 ) -> tuple[TlsFiles | None, ssl.SSLContext | None]:
     if request.param == "plain":
         return None, None
-    return authority.issue("client-door", "127.0.0.1", "localhost"), authority.client_context()
+    return authority.issue("client-port", "127.0.0.1", "localhost"), authority.client_context()
 
 
-def test_a_flood_reaches_the_node_in_turns_whole_and_in_order(
+def test_flood_arrives_complete_and_in_order(
     on_loop: Run, tmp_path: Path, tls: tuple[TlsFiles | None, ssl.SSLContext | None]
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         files, context = tls
         limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
-        async with open_door(tmp_path, tls=files, limits=limits) as door:
-            most = watch_turns(door)
-            reader, writer = await dial_client(door, tls=context)
+        async with open_door(tmp_path, tls=files, limits=limits) as server:
+            sizes = record_input_sizes(server)
+            reader, writer = await dial_client(server, tls=context)
             await reader.readline()
             sent = b"".join(b"%07d\n" % number for number in range(30_000))
             if context is None:
-                writer.write(b"in\n" + sent)  # frames may follow what authenticates at once
+                writer.write(b"in\n" + sent)  # Frames may follow authentication immediately.
             else:
                 writer.write(b"in\n")
-                await door.node.next("data")
+                await server.node.next("data")
                 writer.write(sent)
             echoed = b""
             while len(echoed) < len(sent):
                 echoed += await asyncio.wait_for(reader.read(1 << 16), 20)
             assert echoed == sent
-            assert (
-                ITERATION_BYTES // 2 < max(most) <= 2 * ITERATION_BYTES
-            )  # one of them brought the authentication too
-            assert sorted(most)[-2] <= ITERATION_BYTES
+            assert ITERATION_BYTES // 2 < max(sizes) <= 2 * ITERATION_BYTES  # One includes authentication.
+            assert sorted(sizes)[-2] <= ITERATION_BYTES
             writer.write(b"bye\n")
             assert await asyncio.wait_for(reader.readline(), 20) == b"Mfarewell\n"
             writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_whoever_closes_behind_a_flood_has_it_handed_in_first(
+def test_input_before_eof_is_delivered_first(
     on_loop: Run, tmp_path: Path, tls: tuple[TlsFiles | None, ssl.SSLContext | None]
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         files, context = tls
         limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
-        async with open_door(tmp_path, tls=files, limits=limits) as door:
-            most = watch_turns(door, echo=False)
-            reader, writer = await dial_client(door, tls=context)
+        async with open_door(tmp_path, tls=files, limits=limits) as server:
+            sizes = record_input_sizes(server, echo=False)
+            reader, writer = await dial_client(server, tls=context)
             await reader.readline()
             writer.write(b"in\n")
-            session = await door.node.next("opened")
-            await door.node.next("data")
-            data = door.node.data[session]
+            session = await server.node.next("opened")
+            await server.node.next("data")
+            data = server.node.data[session]
             before = len(data)
             writer.write(bytes(100_000))
             writer.close()
-            await door.node.next("ended")
+            await server.node.next("ended")
             assert len(data) - before == 100_000
-            assert max(most) <= ITERATION_BYTES
+            assert max(sizes) <= ITERATION_BYTES
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_what_was_read_is_handed_in_though_the_connection_breaks(on_loop: Run, tmp_path: Path) -> None:
-    """Say by a damaged record behind it. Releases may be among it. The end is told first, the rest in turns."""
+def test_deferred_input_survives_a_broken_connection(on_loop: Run, tmp_path: Path) -> None:
+    """Deferred input may contain releases. The node learns of the close first, then gets it in batches."""
 
-    async def scene() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as door:
-            reader, writer = await dial_client(door)
+    async def scenario() -> None:
+        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as server:
+            reader, writer = await dial_client(server)
             await reader.readline()
             writer.write(b"in\n")
-            session = await door.node.next("opened")
-            await door.node.next("data")
-            await door.node.next("flush")
-            most = watch_turns(door, echo=False)
-            node: Any = door.node
+            session = await server.node.next("opened")
+            await server.node.next("data")
+            await server.node.next("flush")
+            sizes = record_input_sizes(server, echo=False)
+            node: Any = server.node
             flush = node.flush
-            connection, data = session.io, door.node.data[session]
+            connection, data = session.io, server.node.data[session]
 
             def broken() -> None:
                 flush()
@@ -185,124 +183,120 @@ def test_what_was_read_is_handed_in_though_the_connection_breaks(on_loop: Run, t
 
             node.flush = broken
             writer.write(bytes(3 * ITERATION_BYTES))
-            await door.node.next("ended")
-            rest = door.node.rest_of[session]
+            await server.node.next("ended")
+            rest = server.node.leftover_data[session]
             while connection.backlogged:
-                await door.node.next("rest")
+                await server.node.next("rest")
             assert len(data) + len(rest) == 3 + 3 * ITERATION_BYTES
             assert len(rest) >= ITERATION_BYTES
-            assert max(most) <= ITERATION_BYTES
+            assert max(sizes) <= ITERATION_BYTES
             assert connection.session is None
             writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_many_that_flood_and_break_at_one_stroke_have_their_rests_taken_in_turns(
-    on_loop: Run, tmp_path: Path
-) -> None:
-    """The first `full_reads` of them: rests of more are handed in where they break, what is held is bounded."""
+def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_path: Path) -> None:
+    """Only `full_reads` closed connections may stay queued. The others deliver at once, which bounds memory."""
     count, full_reads = 12, 8
 
-    async def scene() -> None:
+    async def scenario() -> None:
         limits = ShellLimits(
             drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=full_reads * FULL_READ_BYTES
         )
-        async with open_door(tmp_path, limits=limits) as door:
+        async with open_door(tmp_path, limits=limits) as server:
             connections: list[ClientConnection] = []
             writers = []
             for _ in range(count):
-                reader, writer = await dial_client(door)
+                reader, writer = await dial_client(server)
                 await reader.readline()
                 writer.write(b"in\n")
-                connections.append((await door.node.next("opened")).io)
-                await door.node.next("data")
+                connections.append((await server.node.next("opened")).io)
+                await server.node.next("data")
                 writers.append(writer)
-            node: Any = door.node
-            most = watch_turns(door, echo=False)
+            node: Any = server.node
+            sizes = record_input_sizes(server, echo=False)
             flush, intake = node.flush, connections[0].clients.intake
             sessions = [connection.session for connection in connections]
             ended: list[int] = []
 
-            def stroke() -> None:
+            def flush_and_abort_all() -> None:
                 flush()
-                told = sum(session in door.node.rest_of for session in sessions)
-                if not told and all(connection.backlogged for connection in connections):
+                closed = sum(session in server.node.leftover_data for session in sessions)
+                if not closed and all(connection.backlogged for connection in connections):
                     for connection in connections:
                         connection.abort()
-                ended.append(told)
+                ended.append(closed)
 
-            node.flush = stroke
+            node.flush = flush_and_abort_all
             for writer in writers:
                 writer.write(bytes(4 * FULL_READ_BYTES))
             while not all(connection.session is None for connection in connections):
-                await door.node.next("flush")
+                await server.node.next("flush")
                 assert intake.closed_sources <= full_reads
             assert intake.closed_sources == 0
-            assert count in ended[:-1], "all are told to be over before the rest of the last one has come"
+            assert count in ended[:-1], "every close is reported before the last deferred input"
             at_once = FULL_READ_BYTES * (count - full_reads)
-            assert sorted(most)[-2] <= ITERATION_BYTES
-            assert max(most) <= ITERATION_BYTES + at_once
+            assert sorted(sizes)[-2] <= ITERATION_BYTES
+            assert max(sizes) <= ITERATION_BYTES + at_once
             for writer in writers:
                 writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_what_is_held_back_of_many_is_bounded_together(
+def test_total_deferred_input_is_bounded(
     on_loop: Run, tmp_path: Path, tls: tuple[TlsFiles | None, ssl.SSLContext | None]
 ) -> None:
-    """Full reads of a few, and a little of each of the others. TLS adds what completes a record."""
+    """A few connections defer a full read and the others a small one. TLS adds up to one record each."""
     count, full_reads, sent = 24, 4, 200_000
 
-    async def scene() -> None:
+    async def scenario() -> None:
         files, context = tls
         deferred_bytes = full_reads * FULL_READ_BYTES
         limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=deferred_bytes)
-        async with open_door(tmp_path, tls=files, limits=limits) as door:
-            node: Any = door.node
-            flush, most = node.flush, [0, 0]
+        async with open_door(tmp_path, tls=files, limits=limits) as server:
+            node: Any = server.node
+            flush, sizes = node.flush, [0, 0]
             connections: list[ClientConnection] = []
             data: list[bytearray] = []
 
             def measured() -> None:
                 node._echo.clear()
                 held = [len(connection._deferred) for connection in connections]
-                most[:] = max(most[0], *held), max(most[1], sum(held))
+                sizes[:] = max(sizes[0], *held), max(sizes[1], sum(held))
                 flush()
 
             writers = []
             for _ in range(count):
-                reader, writer = await dial_client(door, tls=context)
+                reader, writer = await dial_client(server, tls=context)
                 await reader.readline()
                 writer.write(b"in\n")
-                session = await door.node.next("opened")
-                await door.node.next("data")
+                session = await server.node.next("opened")
+                await server.node.next("data")
                 connections.append(session.io)
-                data.append(door.node.data[session])
+                data.append(server.node.data[session])
                 writers.append(writer)
             node.flush = measured
             for writer in writers:
                 writer.write(bytes(sent))
             while not all(len(got) == 3 + sent for got in data):
-                await door.node.next("flush")
+                await server.node.next("flush")
             record = 0 if context is None else FULL_READ_BYTES
-            assert most[0] <= FULL_READ_BYTES + record
-            assert FULL_READ_BYTES < most[1] <= deferred_bytes + count * (SMALL_READ_BYTES + record)
+            assert sizes[0] <= FULL_READ_BYTES + record
+            assert FULL_READ_BYTES < sizes[1] <= deferred_bytes + count * (SMALL_READ_BYTES + record)
             for writer in writers:
                 writer.close()
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def test_whoever_is_answered_in_every_turn_leaves_the_others_their_share(
-    on_loop: Run, tmp_path: Path
-) -> None:
-    """More ask again and again than a turn takes; what is read first must not always be the same ones."""
+def test_busy_clients_do_not_starve_others(on_loop: Run, tmp_path: Path) -> None:
+    """With more active clients than the budget covers, the same ones must not always be read first."""
     count, size = 32, ITERATION_BYTES // 8
     served = [0] * count
 
-    def ask(port: int) -> None:
+    def run_clients(port: int) -> None:
         connections = [socket.create_connection(("127.0.0.1", port)) for _ in range(count)]
         selector = selectors.DefaultSelector()
         for number, connection in enumerate(connections):
@@ -325,41 +319,41 @@ def test_whoever_is_answered_in_every_turn_leaves_the_others_their_share(
         for connection in connections:
             connection.close()
 
-    async def scene() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as door:
-            node: Any = door.node
+    async def scenario() -> None:
+        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as server:
+            node: Any = server.node
             flush = node.flush
 
             def slow_flush() -> None:
                 flush()
-                time.sleep(0.003)  # long enough for whoever was answered to ask again
+                time.sleep(0.003)  # Lets served clients send again.
 
             node.flush = slow_flush
-            await asyncio.to_thread(ask, door.client_port)
+            await asyncio.to_thread(run_clients, server.client_port)
         assert min(served) >= 5, served
 
-    on_loop(scene())
+    on_loop(scenario())
 
 
-def watch_turns(door: Door, *, echo: bool = True) -> list[int]:
-    """Bytes that each turn brought to the node."""
-    most = [0]
-    node: Any = door.node
+def record_input_sizes(server: Door, *, echo: bool = True) -> list[int]:
+    """Return a live list of the bytes that the node receives in each iteration."""
+    sizes = [0]
+    node: Any = server.node
     data, rest, flush = node.session_data, node.session_rest, node.flush
 
     def session_data(session: Any, piece: bytes) -> None:
-        most[-1] += len(piece)
+        sizes[-1] += len(piece)
         data(session, piece)
 
     def session_rest(session: Any, piece: bytes) -> None:
-        most[-1] += len(piece)
+        sizes[-1] += len(piece)
         rest(session, piece)
 
     def flushed() -> None:
-        most.append(0)
+        sizes.append(0)
         if not echo:
             node._echo.clear()
         flush()
 
     node.session_data, node.session_rest, node.flush = session_data, session_rest, flushed
-    return most
+    return sizes

@@ -1,7 +1,6 @@
-"""All client connections are read into one room: no byte is lost, doubled, out of order or another's, whatever happens.
+"""All client connections share one read buffer. No byte may be lost, duplicated, reordered or misrouted.
 
-The loop here is the test's own and does one thing at a time, in any order that a real one could choose; what a read
-leaves in the room is overwritten before the next one.
+A fake loop runs events in any order that a real loop could, and overwrites the buffer after each read.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ from ticketing.server.settings import ShellLimits
 COUNT = 4
 ITERATION_BYTES = 6_000
 FULL_READS = 2
-OTHER = 0xEE
-"""What overwrites the room; nobody sends it."""
+POISON = 0xEE
+"""Overwrites the buffer. No client sends this byte."""
 
 
 class Loop:
-    """Callbacks wait until they are run; timers never fire."""
+    """Runs callbacks on request. Timers never fire."""
 
     def __init__(self) -> None:
         self.ready: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
@@ -57,41 +56,41 @@ class Loop:
 
 
 class Socket:
-    """A transport, the kernel behind it and the client at the other end."""
+    """A fake transport together with its client."""
 
     def __init__(self, loop: Loop, number: int) -> None:
         self.loop = loop
         self.number = number
         self.sent = bytearray()
-        """By the client, all of it."""
+        """Everything that the client has sent."""
         self.read = 0
         """How much of it the server has read."""
         self.reading = True
         self.closed = False
-        """The client has closed behind `sent`."""
-        self.over = False
+        """The client closed after sending `sent`."""
+        self.aborted = False
         self.protocol: ClientConnection
 
     def send(self, size: int) -> None:
-        """More of a stream in which every byte tells where it stands and whose it is."""
+        """Send bytes whose values depend on their position and their sender."""
         first = len(self.sent)
         self.sent += bytes((at * 7 + self.number * 61) % 200 for at in range(first, first + size))
 
     def serve(self, size: int) -> None:
-        """The loop finds it readable."""
-        if not self.reading or self.over:
+        """Handle one readable event."""
+        if not self.reading or self.aborted:
             return
         if self.read == len(self.sent):
             if self.closed:
                 self.protocol.eof_received()
                 self.close()
             return
-        room = self.protocol.get_buffer(-1)
-        count = min(size, len(room), len(self.sent) - self.read)
-        room[:count] = self.sent[self.read : self.read + count]
+        buffer = self.protocol.get_buffer(-1)
+        count = min(size, len(buffer), len(self.sent) - self.read)
+        buffer[:count] = self.sent[self.read : self.read + count]
         self.read += count
         self.protocol.buffer_updated(count)
-        room[:] = bytes([OTHER]) * len(room)
+        buffer[:] = bytes([POISON]) * len(buffer)
 
     # --- asyncio.Transport
 
@@ -99,8 +98,8 @@ class Socket:
         self.abort()
 
     def abort(self, error: OSError | None = None) -> None:
-        if not self.over:
-            self.over = True
+        if not self.aborted:
+            self.aborted = True
             self.loop.call_soon(self.protocol.connection_lost, error)
 
     def pause_reading(self) -> None:
@@ -123,14 +122,14 @@ class Socket:
 
 
 class Node:
-    """Keeps what reaches it, and ends a session or breaks its connection in the midst of that where it is told so."""
+    """Records input. On request, it finishes or aborts a connection while processing its input."""
 
     def __init__(self) -> None:
         self.got: dict[ClientSession, bytearray] = {}
         self.ended: set[ClientSession] = set()
-        self.in_turn = 0
-        """Bytes of this turn, but for rests at once."""
-        self.begins_turn = False
+        self.iteration_input = 0
+        """Bytes received in this iteration, except leftovers that bypassed the queue."""
+        self.starting_iteration = False
         self.intake: ReadBudget
         self.flush_asked = False
         self.next: str | None = None
@@ -152,7 +151,7 @@ class Node:
             if not connection.admitted:
                 connection.admit()
                 return
-            self.in_turn += len(data)
+            self.iteration_input += len(data)
             what, self.next = self.next, None
             if what == "finish":
                 session.ended = True
@@ -163,15 +162,13 @@ class Node:
     def session_rest(self, session: ClientSession, data: bytes) -> None:
         assert session in self.ended
         assert data
-        assert not session.ended, "whom the node has ended has no more to say"
+        assert not session.ended, "no input may follow a close by the node"
         self.flush_asked = True
         self.got[session] += data
-        if self.begins_turn:
-            self.in_turn += len(data)
+        if self.starting_iteration:
+            self.iteration_input += len(data)
         else:
-            assert self.intake.closed_sources == FULL_READS, (
-                "at once only where as many as may have left a rest"
-            )
+            assert self.intake.closed_sources == FULL_READS, "only a full queue may be bypassed"
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
         assert session not in self.ended
@@ -179,8 +176,8 @@ class Node:
         self.flush_asked = True
 
 
-class Scene:
-    """A few connections, one after another or at once."""
+class Harness:
+    """Several connections and their invariants."""
 
     def __init__(self) -> None:
         self.loop = Loop()
@@ -206,20 +203,20 @@ class Scene:
             connection.connection_made(socket)  # type: ignore[arg-type]
             assert connection.session is not None
             self.sessions.append(connection.session)
-            socket.send(1)  # it authenticates
+            socket.send(1)  # Authenticates.
             socket.serve(1)
-        self.turn()
+        self.flush()
 
-    def turn(self) -> None:
-        """A flush, as the shell does it."""
+    def flush(self) -> None:
+        """Flush as the shell does."""
         if self.node.flush_asked:
             self.node.flush_asked = False
-            self.node.in_turn = 0
-            self.node.begins_turn = True
+            self.node.iteration_input = 0
+            self.node.starting_iteration = True
             self.clients.intake.next_turn()
-            self.node.begins_turn = False
+            self.node.starting_iteration = False
 
-    def happens(self, what: str, who: int, size: int) -> None:
+    def apply(self, what: str, who: int, size: int) -> None:
         socket = self.sockets[who]
         connection = socket.protocol
         match what:
@@ -234,13 +231,13 @@ class Scene:
                     if not each.closed:
                         each.send(size)
                     each.serve(FULL_READ_BYTES)
-            case "turn":
-                self.turn()
+            case "flush":
+                self.flush()
             case "callbacks":
                 self.loop.run()
-            case "write buffer full" if not socket.over:
+            case "write buffer full" if not socket.aborted:
                 connection.pause_writing()
-            case "write buffer drained" if not socket.over:
+            case "write buffer drained" if not socket.aborted:
                 connection.resume_writing()
             case "finish at its next bytes":
                 self.node.next = "finish"
@@ -260,7 +257,7 @@ class Scene:
                 continue
             assert len(got) + len(connection._deferred) >= socket.read * (connection.state < State.FINISHING)
             if connection.backlogged:
-                assert self.node.flush_asked, "whoever is behind has a turn coming"
+                assert self.node.flush_asked, "deferred input needs a pending flush"
                 assert connection.state is not State.OPEN or not socket.reading
             elif connection.state is State.OPEN:
                 assert socket.reading is not connection._write_blocked
@@ -270,29 +267,29 @@ class Scene:
         closed_sources = sum(socket.protocol._draining for socket in self.sockets)
         assert self.clients.intake.closed_sources == closed_sources <= FULL_READS
         assert held <= FULL_READS * FULL_READ_BYTES + COUNT * SMALL_READ_BYTES
-        assert self.node.in_turn <= ITERATION_BYTES
+        assert self.node.iteration_input <= ITERATION_BYTES
 
     def settle(self) -> None:
-        """All comes to rest: nothing is full any more, everything is read."""
+        """Drain all write buffers and read all remaining input."""
         self.node.next = None
         for socket in self.sockets:
-            if not socket.over and socket.protocol._write_blocked:
+            if not socket.aborted and socket.protocol._write_blocked:
                 socket.protocol.resume_writing()
-        while any(self.goes_on(socket) for socket in self.sockets):
+        while any(self.has_work(socket) for socket in self.sockets):
             for socket in self.sockets:
                 socket.serve(FULL_READ_BYTES)
             self.loop.run()
-            self.turn()
+            self.flush()
             self.check()
 
-    def goes_on(self, socket: Socket) -> bool:
-        """Whether something of this connection is still to come. Each round brings one of them further."""
+    def has_work(self, socket: Socket) -> bool:
+        """Return whether the connection has input or callbacks pending."""
         unread = len(socket.sent) - socket.read + socket.closed
-        return socket.protocol.backlogged or bool(self.loop.ready) or bool(not socket.over and unread)
+        return socket.protocol.backlogged or bool(self.loop.ready) or bool(not socket.aborted and unread)
 
 
 NAMES = (
-    *["send", "read", "flood", "turn"] * 2,
+    *["send", "read", "flood", "flush"] * 2,
     *["callbacks", "reset", "write buffer full", "write buffer drained"],
     *["close", "finish at its next bytes", "abort at its next bytes"],
 )
@@ -302,14 +299,14 @@ SIZES = st.one_of(st.integers(1, ITERATION_BYTES // 2), st.integers(ITERATION_BY
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(NAMES), st.integers(0, COUNT - 1), SIZES), min_size=5, max_size=40))
 def test_each_session_gets_its_own_bytes_once_and_in_order(events: list[tuple[str, int, int]]) -> None:
-    scene = Scene()
+    harness = Harness()
     for event in events:
-        scene.happens(*event)
-        scene.check()
-    scene.settle()
-    for socket, session in zip(scene.sockets, scene.sessions, strict=True):
-        got = scene.node.got[session]
+        harness.apply(*event)
+        harness.check()
+    harness.settle()
+    for socket, session in zip(harness.sockets, harness.sessions, strict=True):
+        got = harness.node.got[session]
         if not session.ended:
-            # Whole as far as it was read, whether the connection stands, was closed or has broken.
+            # Everything that was read is delivered, even if the connection closed or broke.
             assert len(got) == socket.read
-            assert socket.over or socket.read == len(socket.sent)
+            assert socket.aborted or socket.read == len(socket.sent)

@@ -1,4 +1,4 @@
-"""Sockets of somebody who keeps to no rule: bytes as they are, from any address of loopback."""
+"""Raw test connections from several loopback source addresses."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from ticketing.protocol.fields import split_address
 from ticketing.server.net.tls import TlsStream
 
 SOURCES = tuple(f"127.0.0.{number}" for number in range(2, 9))
-"""Sources beside 127.0.0.1, which the neighbours have."""
+"""Source addresses other than the bystander's 127.0.0.1."""
 
 
 async def _line(read: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
-    """What comes up to the next line's end, and what came with it; less at the end of all."""
+    """Read until the data contains a newline, or until EOF."""
     found = b""
     while b"\n" not in found and (more := await read(within_s)):
         found += more
     return found
 
 
-class Stranger:
-    """One connection. A reset by the other side is an end like any other."""
+class RawConnection:
+    """One connection. Reads treat a reset as EOF."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._loop = asyncio.get_running_loop()
         self.was_reset = False
-        """The other side took no more since it has ended the connection."""
+        """A send failed because the node closed the connection."""
 
     @classmethod
-    async def dial(cls, address: str, *, source: str = "127.0.0.1", window: int = 0) -> Stranger:
-        """ConnectionError where the other side will not have it. `window`: what the kernel keeps unread."""
+    async def dial(cls, address: str, *, source: str = "127.0.0.1", window: int = 0) -> RawConnection:
+        """Connect from `source`. `window` sets the receive buffer size."""
         sock = socket.socket()
         try:
             if window:
@@ -50,7 +50,7 @@ class Stranger:
         return cls(sock)
 
     async def send(self, data: bytes, within_s: float = 5.0) -> bool:
-        """False where the other side takes no more: it has ended the connection, or does not read."""
+        """Send data. Return False if the node has closed the connection or stopped reading."""
         try:
             async with asyncio.timeout(within_s):
                 await self._loop.sock_sendall(self._sock, data)
@@ -62,7 +62,7 @@ class Stranger:
         return True
 
     async def read(self, within_s: float = 12.0) -> bytes:
-        """The next bytes; none at the end."""
+        """Return the next bytes, or nothing at EOF."""
         try:
             async with asyncio.timeout(within_s):
                 return await self._loop.sock_recv(self._sock, 65_536)
@@ -70,18 +70,18 @@ class Stranger:
             return b""
 
     async def some(self) -> bytes:
-        """The next bytes; ConnectionError at the end."""
+        """Return the next bytes, or raise `ConnectionError` at EOF."""
         data = await self.read()
         if not data:
             raise ConnectionError("the other side has ended it")
         return data
 
     async def line(self, within_s: float = 15.0) -> bytes:
-        """Bytes up to the next line's end, and what came with it."""
+        """Read until the data contains a newline."""
         return await _line(self.read, within_s)
 
     async def ended(self, within_s: float = 12.0) -> bytes:
-        """Everything until the other side ends the connection; TimeoutError where it does not."""
+        """Read until the node closes the connection, or raise `TimeoutError`."""
         found = b""
         async with asyncio.timeout(within_s):
             while more := await self.read(within_s):
@@ -89,19 +89,19 @@ class Stranger:
         return found
 
     def reset(self) -> None:
-        """Ends with RST."""
+        """Close with a TCP reset."""
         self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
 
     def close(self) -> None:
-        """Whoever reads or writes still hears nothing more, and is to be cancelled."""
+        """Close the socket. The caller must cancel any pending read or write."""
         if self._sock.fileno() >= 0:
-            # The next socket may get this number before a cancelled reader has taken itself off the loop.
+            # A new socket may reuse this descriptor before a cancelled reader has unregistered.
             self._loop.remove_reader(self._sock)
             self._loop.remove_writer(self._sock)
         self._sock.close()
 
-    def __enter__(self) -> Stranger:
+    def __enter__(self) -> RawConnection:
         return self
 
     def __exit__(
@@ -110,19 +110,19 @@ class Stranger:
         self.close()
 
 
-class TlsStranger:
-    """A stranger behind a TLS handshake that it has done in full."""
+class RawTlsConnection:
+    """A raw connection with a completed TLS handshake."""
 
-    def __init__(self, plain: Stranger, stream: TlsStream) -> None:
+    def __init__(self, plain: RawConnection, stream: TlsStream) -> None:
         self.plain = plain
         self.stream = stream
 
     @classmethod
     async def dial(
         cls, address: str, context: ssl.SSLContext, *, source: str = "127.0.0.1", window: int = 0
-    ) -> TlsStranger:
-        """ssl.SSLError or ConnectionError where it does not come about."""
-        plain = await Stranger.dial(address, source=source, window=window)
+    ) -> RawTlsConnection:
+        """Connect, or raise `ssl.SSLError` or `ConnectionError`."""
+        plain = await RawConnection.dial(address, source=source, window=window)
         stream = TlsStream(context, dialled_host=split_address(address)[0])
         done = stream.advance(b"")
         try:
@@ -139,7 +139,7 @@ class TlsStranger:
         return await self.plain.send(self.stream.encrypt(data), within_s)
 
     async def read(self, within_s: float = 12.0) -> bytes:
-        """The next plaintext; none at the end."""
+        """Return the next plaintext, or nothing at EOF."""
         while data := await self.plain.read(within_s):
             chunks, _ended = self.stream.decrypt(data[:], 0.0)
             if chunks:
@@ -156,29 +156,29 @@ class TlsStranger:
         self.plain.close()
 
 
-async def dial_all(address: str, count: int, sources: Iterable[str] = ("127.0.0.1",)) -> list[Stranger]:
-    """As many of `count` connections as the other side has taken."""
+async def dial_all(address: str, count: int, sources: Iterable[str] = ("127.0.0.1",)) -> list[RawConnection]:
+    """Try `count` connections and return those that succeed."""
     named = tuple(sources)
     found = await asyncio.gather(
-        *(Stranger.dial(address, source=named[number % len(named)]) for number in range(count)),
+        *(RawConnection.dial(address, source=named[number % len(named)]) for number in range(count)),
         return_exceptions=True,
     )
     for failure in found:
         if isinstance(failure, BaseException) and not isinstance(failure, OSError):
             raise failure
-    return [stranger for stranger in found if isinstance(stranger, Stranger)]
+    return [connection for connection in found if isinstance(connection, RawConnection)]
 
 
-async def dribble(stranger: Stranger, data: bytes, every_s: float = 0.5) -> None:
-    """One byte at a time, until the other side has had enough."""
+async def dribble(connection: RawConnection, data: bytes, every_s: float = 0.5) -> None:
+    """Send one byte at a time until the node closes the connection."""
     for number in range(len(data)):
-        if not await stranger.send(data[number : number + 1]):
+        if not await connection.send(data[number : number + 1]):
             return
         await asyncio.sleep(every_s)
 
 
 async def for_seconds(seconds: float, workers: int, once: Callable[[int], Awaitable[object]]) -> int:
-    """`once` again and again by so many at a time; how often. What the network refuses counts as well."""
+    """Repeat `once` in concurrent workers, and return the number of attempts, including failed ones."""
     loop = asyncio.get_running_loop()
     until = loop.time() + seconds
     done = 0
@@ -186,7 +186,7 @@ async def for_seconds(seconds: float, workers: int, once: Callable[[int], Awaita
     async def work(number: int) -> None:
         nonlocal done
         while loop.time() < until:
-            with contextlib.suppress(OSError):  # resets, timeouts and TLS errors are
+            with contextlib.suppress(OSError):  # Includes resets, timeouts and TLS errors.
                 await once(number)
             done += 1
 

@@ -1,0 +1,24 @@
+"""Runs the `ticketing` commands of the deployment guides, and compares the output that the guides show."""
+
+import re
+import shlex
+
+import pytest
+
+from tests.deploy.generate import init
+from tests.e2e.cluster import PROJECT, run_ticketing
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("target", ["systemd", "compose", "kubernetes", "monitoring"])
+def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, target):
+    page = (PROJECT / f"docs/operations/{target}.md").read_text().replace("\\\n", "")
+    steps = re.findall(r"^\$ ticketing ((?:init|deploy) .*)\n((?:Wrote .*\n)*)", page, re.MULTILINE)
+    if not steps[0][0].startswith("init"):
+        init(tmp_path, ("a.example", "b.example", "c.example"))
+    for command, expected in steps:
+        result = run_ticketing(*shlex.split(command), folder=tmp_path)
+        assert result.status == 0, result
+        assert result.out.startswith(expected)
+    for path in re.findall(r"ticketing-cluster/[\w@./-]+", page):
+        assert (tmp_path / path).exists()
