@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from tests.server.scripted import BANNER, dial_client, open_door, settings_for
+from ticketing.protocol.fields import split_address
 from ticketing.server.net.listener import (
     ListenError,
     bind_all,
@@ -22,7 +23,6 @@ from ticketing.server.net.listener import (
     join_address,
     port_of,
     source_of,
-    split_address,
 )
 from ticketing.server.service import Listeners
 
@@ -34,14 +34,14 @@ Run = Callable[[Any], Any]
     [("127.0.0.1:0", "127.0.0.1", 0), ("[::1]:5225", "::1", 5225), ("node.example:1", "node.example", 1)],
 )
 def test_address_round_trips(text: str, host: str, port: int) -> None:
-    assert split_address(text) == (host, port)
+    assert split_address(text, allow_zero_port=True) == (host, port)
     assert join_address(host, port) == text
 
 
 @pytest.mark.parametrize("text", ["", "127.0.0.1", ":80", "::1:80", "h:x", "h:65536", "h:-1", "h:٣"])
 def test_malformed_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
-        split_address(text)
+        split_address(text, allow_zero_port=True)
 
 
 @pytest.mark.parametrize(

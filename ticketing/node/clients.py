@@ -98,7 +98,7 @@ class Clients:
     def reload(self, settings: NodeSettings) -> None:
         """Apply new client tokens and the legacy-client policy. Open sessions stay authenticated."""
         self._settings = settings
-        self.tokens = tuple(form for token in settings.client_tokens for form in token_spellings(token))
+        self._tokens = tuple(form for token in settings.client_tokens for form in token_spellings(token))
 
     # --- status
 
@@ -141,7 +141,7 @@ class Clients:
                 node_address=self._address,
             )
         )
-        handshake = ServerHandshake(banner, nonce, self.tokens)
+        handshake = ServerHandshake(banner, nonce, self._tokens)
         session = ClientSession(source, remote, handshake, shell.elapsed_ns())
         session.domain = self._domain
         self._opening[session] = None

@@ -14,6 +14,7 @@ import msgspec
 
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
+from ticketing.protocol.fields import split_address
 from ticketing.server import chrony
 from ticketing.server.faults import Faults
 from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets, signatures
@@ -24,7 +25,6 @@ from ticketing.server.net.listener import (
     close_all,
     join_address,
     port_of,
-    split_address,
 )
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
@@ -80,7 +80,7 @@ class Listeners:
         for purpose, sockets in self.sockets.items():
             address = getattr(place, purpose)
             if address and sockets:
-                host, port = split_address(address)
+                host, port = split_address(address, allow_zero_port=True)
                 fields[purpose] = join_address(host, port or port_of(sockets[0]))
         return place._replace(**fields)
 
@@ -107,7 +107,7 @@ class Service:
         places = tuple(self.place if place.name == own.place else place for place in own.places)
         self.settings = msgspec.structs.replace(settings, node=msgspec.structs.replace(own, places=places))
         addresses = (self.place.peer, self.place.client, self.place.admin)
-        self._hosts = [split_address(address)[0] for address in addresses if address]
+        self._hosts = [split_address(address, allow_zero_port=True)[0] for address in addresses if address]
         """The hosts that the node's certificate must cover, starting with the one that peers dial."""
         self.log = log
         self.reload_fault: str | None = None

@@ -14,7 +14,7 @@ import os
 import socket
 from collections.abc import Callable
 
-from ticketing.protocol import fields
+from ticketing.protocol.fields import split_address
 
 BACKLOG = 1024
 PAUSE_S = 0.1
@@ -34,11 +34,6 @@ class ListenError(Exception):
     def __init__(self, message: str, *, configuration: bool) -> None:
         super().__init__(message)
         self.configuration = configuration
-
-
-def split_address(text: str) -> tuple[str, int]:
-    """Split a listen address, which may have port 0."""
-    return fields.split_address(text, allow_zero_port=True)
 
 
 def join_address(host: str, port: int) -> str:
@@ -62,14 +57,6 @@ def network_of(source: str) -> str:
     return str(ipaddress.IPv6Address(int(ipaddress.IPv6Address(source)) >> 64 << 64))
 
 
-def is_loopback(host: str) -> bool:
-    """Whether a host to listen on means this machine alone."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host.lower().rstrip(".") == "localhost"
-
-
 def bind_all(purpose: str, address: str) -> list[socket.socket]:
     """Listen on every IP address that `address` resolves to, or bind nothing and raise `ListenError`.
 
@@ -78,7 +65,7 @@ def bind_all(purpose: str, address: str) -> list[socket.socket]:
     cannot share a port.
     """
     try:
-        host, port = split_address(address)
+        host, port = split_address(address, allow_zero_port=True)
         if host == "::" and not socket.has_dualstack_ipv6():
             host = "0.0.0.0"  # noqa: S104 - the operator asked for every interface
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
