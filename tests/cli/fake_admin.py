@@ -1,4 +1,4 @@
-"""A cluster's admin planes, scripted: real HTTP on loopback, answers by the test, every request kept."""
+"""Scripted admin servers on loopback that record every request."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DOMAIN = "1883295816089600.00112233445566ff"
 
 
 class Asked(NamedTuple):
-    """One request."""
+    """One recorded request."""
 
     place: str
     method: str
@@ -32,14 +32,14 @@ Route = Reply | Callable[[Asked], Reply]
 
 
 class FakeAdmin:
-    """Nodes `node-1`, `node-2`, `node-3`; `routes` by place (or `*`), method and path. What is missing is 404."""
+    """Nodes `node-1` to `node-N`. `routes` maps a node name (or `*`), method and path to a reply; others get 404."""
 
     def __init__(self, count: int = 3) -> None:
         self.routes: dict[tuple[str, str, str], Route] = {}
         self.asked: list[Asked] = []
         self.down: set[str] = set()
         self.tokens = {TOKEN}
-        """Which admin tokens let in."""
+        """The accepted admin tokens."""
         self._lock = threading.Lock()
         self.servers = {f"node-{n}": self._server(f"node-{n}") for n in range(1, count + 1)}
 
@@ -50,7 +50,7 @@ class FakeAdmin:
         self.routes[place, method, path] = reply
 
     def statuses(self, *facts: dict[str, Any] | None) -> None:
-        """Each node's `/v1/status`; None: it does not run."""
+        """Set each node's `/v1/status`. None stops the node."""
         for number, own in enumerate(facts, start=1):
             place = f"node-{number}"
             if own is None:
@@ -59,18 +59,18 @@ class FakeAdmin:
                 self.on("GET", "/v1/status", own, place)
 
     def stop(self, place: str) -> None:
-        """From now on nobody listens there."""
+        """Close a node's port."""
         if place not in self.down:
             self.down.add(place)
             self.servers[place].shutdown()
             self.servers[place].server_close()
 
     def commands(self) -> list[Asked]:
-        """What was asked for beside reading."""
+        """Return the requests other than GET."""
         return [asked for asked in self.asked if asked.method != "GET"]
 
     def write_files(self, folder: Path) -> Path:
-        """`client.toml` and `admin.toml` of this cluster; the folder."""
+        """Write this cluster's `client.toml` and `admin.toml`, and return the directory."""
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "client.toml").write_text(
             'addrs = ["127.0.0.1:1"]\ntoken = "a-client-token-of-the-tests"\n'
@@ -149,7 +149,7 @@ def error(status: int, code: str, message: str, **more: Any) -> tuple[int, dict[
 
 
 def facts(number: int, *, leads: int = 1, **more: Any) -> dict[str, Any]:
-    """What a healthy node says of itself."""
+    """Return the status of a healthy node."""
     others = [n for n in (1, 2, 3) if n != number]
     own: dict[str, Any] = {
         "place": f"node-{number}",

@@ -22,10 +22,8 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from ticketing.admin.diagnosis import Diagnosis, diagnose
-from ticketing.admin.errors import AdminError as AdminError
-from ticketing.admin.errors import tls_reason as tls_reason
+from ticketing.admin.errors import AdminError, tls_reason
 from ticketing.admin.models import ErrorBody, NodeStatus, parse
-from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.inputs.addresses import is_loopback, parse_address
 
 if TYPE_CHECKING:
@@ -317,56 +315,3 @@ def _tls_context(mode: str) -> ssl.SSLContext | None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
-
-
-# Deprecated below this line.
-
-ANSWER_BYTES_MAX = RESPONSE_BYTES_MAX
-
-
-class Answer(NamedTuple):
-    """What one node said: its facts, or why there are none."""
-
-    place: str
-    address: str
-    facts: dict[str, Any] | None
-    error: AdminError | None = None
-
-
-def ask_all(access: AdminAccess, path: str, *, timeout_s: float = TIMEOUT_S) -> list[Answer]:
-    """Deprecated: use `call_all`."""
-    from ticketing.admin.models import sound
-
-    return [
-        Answer(r.name, r.address, r.body and sound(r.body), r.error)
-        for r in call_all(access, path, timeout_s=timeout_s)
-    ]
-
-
-def failed(error: AdminError) -> CommandFailed:
-    """An admin plane's refusal as the end of a command."""
-    code = {
-        "unauthorized": ExitCode.REFUSED,
-        "tls": ExitCode.REFUSED,
-        "unreachable": ExitCode.UNREACHABLE,
-        "not_an_admin_plane": ExitCode.UNREACHABLE,
-        "no_leader": ExitCode.UNREACHABLE,
-        "not_leader": ExitCode.UNREACHABLE,
-        "indeterminate": ExitCode.INDETERMINATE,
-    }.get(error.code, ExitCode.FAILURE)
-    return CommandFailed(str(error), code, hint=error.hint)
-
-
-def all_failed(answers: Sequence[Answer]) -> CommandFailed:
-    """Not one node gave its facts: each with its reason; refused rather than unreachable if one refused."""
-    errors = [answer.error for answer in answers if answer.error is not None]
-    refused = next((error for error in errors if error.code in ("unauthorized", "tls")), None)
-    lines = "; ".join(f"{answer.place} {answer.error}" for answer in answers if answer.error is not None)
-    if refused is not None:
-        hint = refused.hint or "the token and the CA come from admin.toml: is it the file of this cluster?"
-        return CommandFailed(f"no node let us in: {lines}", ExitCode.REFUSED, hint=hint)
-    return CommandFailed(
-        f"no node answers: {lines}",
-        ExitCode.UNREACHABLE,
-        hint="are the nodes running? `ticketing node start`",
-    )

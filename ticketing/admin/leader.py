@@ -15,7 +15,6 @@ from ticketing.admin.client import (
     AdminClient,
     Reply,
     diagnose_replies,
-    failed,
     require_any,
     run_blocking,
     with_query,
@@ -25,7 +24,7 @@ from ticketing.admin.errors import AdminError
 WITHIN_S = 10.0
 """An election takes much less than this, so a cluster that has no leader for longer needs an operator."""
 
-AGAIN_S = 0.2
+RETRY_S = 0.2
 """The pause between two rounds over all nodes."""
 
 COMMAND_S = 15.0
@@ -84,9 +83,9 @@ class LeaderClient:
                     indeterminate = error if error.code == "indeterminate" else indeterminate
                 else:
                     return response
-            if not electing or time.monotonic() + AGAIN_S >= deadline_s:
+            if not electing or time.monotonic() + RETRY_S >= deadline_s:
                 break
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
         if indeterminate is not None:
             raise indeterminate
         if not electing:
@@ -109,33 +108,3 @@ def key_path(key: str) -> str:
     encoded = quote(key, safe="", errors="surrogateescape")
     # URL normalization would remove a segment of one or two dots.
     return "/v1/locks/" + (encoded.replace(".", "%2E") if encoded in (".", "..") else encoded)
-
-
-# Deprecated below this line.
-
-
-class Leader(LeaderClient):
-    """Deprecated: use `LeaderClient`."""
-
-    def __init__(self, access: AdminAccess, **_: object) -> None:
-        super().__init__(access)
-
-    def request(
-        self, method: str, path: str, body: object = None, *, within_s: float = WITHIN_S
-    ) -> dict[str, Any]:
-        """Raise `CommandFailed` for every error."""
-        try:
-            return super().request(method, path, body, within_s=within_s)
-        except AdminError as error:
-            raise failed(error) from None
-
-    ask = request
-
-    def try_ask(
-        self, method: str, path: str, body: object = None, *, within_s: float = WITHIN_S
-    ) -> dict[str, Any]:
-        """Raise `CommandFailed` only if there is no leader."""
-        try:
-            return super().request(method, path, body, within_s=within_s)
-        except AdminError as error:
-            raise (failed(error) if error.code in _TRY_NEXT_NODE else error) from None

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
-import msgspec
 import typer
 
-from ticketing.admin.client import Reply, fetch_statuses, require_any
+from ticketing.admin.client import fetch_statuses, require_any
 from ticketing.admin.health import ClockReport, clock_report
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, measurement, text
@@ -83,11 +82,3 @@ def _show(clocks: ClockReport) -> None:
             write_line(f"{node.place} wall-clock steps: {node.steps}, the last by {last}")
     for fault in clocks.faults:
         warn(fault)
-
-
-# Deprecated below this line.
-
-
-def clock_view(answers: Any) -> Any:
-    """Deprecated: use `clock_report`."""
-    return msgspec.to_builtins(clock_report([Reply(*answer) for answer in answers]))

@@ -102,8 +102,3 @@ def _print_once(access: AdminAccess, query: Query, *, as_json: bool, ascii_only:
     if snapshot.cluster.leader.serving:
         return ExitCode.DONE
     return ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
-
-
-# Deprecated below this line.
-
-live, need_terminal = run_dashboard, require_terminal

@@ -101,7 +101,7 @@ def _show(listing: dict[str, Any]) -> None:
         ],
     )
     for change in listing["changes"]:
-        write_line(describe_change(parse(Change, change)))
+        write_line(describe_change(change))
     for node in listing["nodes"]:
         if not node["reachable"]:
             warn(f"{node['place']} does not answer ({node['error']})")
@@ -109,9 +109,9 @@ def _show(listing: dict[str, Any]) -> None:
         say(str(listing["diagnosis"]))
 
 
-def describe_change(change: Change | dict[str, Any]) -> str:
-    """Describe a replacement in one line."""
-    change = change if isinstance(change, Change) else parse(Change, change)
+def describe_change(body: dict[str, Any]) -> str:
+    """Describe one entry of `changes` in `/v1/members` in one line."""
+    change = parse(Change, body)
     learner = change.learner
     node = f", node {learner.node_id}" if learner.node_id else ""
     progress = "" if learner.snapshot_percent is None else f" (snapshot {learner.snapshot_percent} %)"

@@ -1,5 +1,0 @@
-"""Deprecated: use `ticketing.tui.query`."""
-
-from ticketing.tui.query import Query
-
-Want = Query
