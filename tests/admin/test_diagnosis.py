@@ -95,3 +95,8 @@ def test_majority_is_reported_lost_exactly_when_a_majority_has_restarted(size, o
                 diagnosis = diagnosis_of(visible)
                 assert (diagnosis.state == "majority_lost") == (len(restarted) > size // 2), fates
                 assert (FORM in diagnosis.advice) == (len(members) <= size // 2), fates
+
+
+def test_ending_the_countdown_is_offered_only_if_the_node_supports_it():
+    assert FORM in diagnosis_of([voter(1, serves_in_s=9, membership={"has_permit": False})]).advice
+    assert FORM not in diagnosis_of([voter(1, serves_in_s=9)]).advice

@@ -140,11 +140,13 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
     if view.serving:
         return Diagnosis(ClusterState.SERVING, f"{view.place} is the leader")
     if view.serves_in_s > 0:
+        advice = f"Wait, and follow the countdown with `{_STATUS}`."
+        if view.membership.has_permit is not None or view.standalone:  # Older nodes cannot end the wait.
+            advice += f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait."
         return Diagnosis(
             ClusterState.WAITING_FOR_LEASES,
             f"leases from before the restart may still be valid; serving starts in {math.ceil(view.serves_in_s)} s",
-            f"Wait, and follow the countdown with `{_STATUS}`."
-            f" If you are sure that {FIRST_PRECONDITION}, `{FORM} --first` ends the wait.",
+            advice,
             _STATUS,
             view.serves_in_s,
         )

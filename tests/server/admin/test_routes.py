@@ -435,3 +435,25 @@ def test_openmetrics_is_negotiated(on_loop: Run, tmp_path: Path) -> None:
 def test_histogram_bounds_have_exact_labels() -> None:
     assert metrics.BOUND_NAMES[:4] == ("0.000125", "0.00025", "0.0005", "0.001")
     assert metrics.BOUND_NAMES[-1] == "131.072"
+
+
+@pytest.mark.parametrize("order", ["key", "age", "lease_left", "queue"])
+def test_contains_finds_substrings_in_both_unicode_forms(on_loop, tmp_path, order):
+    twins = {"a/\xe9-17", "a/e\u0301-17"}
+
+    async def scenario():
+        async with standalone(tmp_path) as server:
+            for key in ("concert/2026/seat-0", *twins):
+                await server.hold(key)
+                server.wait_for(key)
+            await server.hold("other")
+            for text, expected in (
+                ("seat", {"concert/2026/seat-0"}),
+                ("\xe9", twins),
+                ("e\u0301", twins),
+                (".", set()),
+            ):
+                page = await server.get(f"/v1/locks?order={order}&limit=2&contains={quote(text)}")
+                assert {lock["key"] for lock in page["locks"]} == expected
+
+    on_loop(scenario())

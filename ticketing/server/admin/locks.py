@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import unicodedata
+from collections.abc import Callable
 from functools import partial
 
 from aiohttp import web
@@ -59,18 +61,18 @@ class LockRoutes:
         router.add_post("/v1/locks/{key:[^/]+}/revoke", self._revoke)
 
     async def _list(self, request: web.Request) -> web.Response:
-        query = read_query(request, "prefix", "after", "limit", "order")
+        query = read_query(request, "prefix", "contains", "after", "limit", "order")
         limit = _limit(query)
         prefix, after = _utf8("prefix", query["prefix"]), _utf8("after", query["after"])
-        order = query["order"]
+        order, matches = query["order"], _substring_filter(query["contains"])
         if order and order != "key":
             if order not in LOCK_ORDERS.values():
                 raise bad_request(f"order must be one of {', '.join(LOCK_ORDERS.values())}")
             if after:
                 raise bad_request(f"after needs order=key, because order={order} has only one page")
-            return json_response(self._node.reports.first(order, prefix, limit))
+            return json_response(self._node.reports.first(order, prefix, limit, matches))
         async with self._listings:
-            listing = self._node.reports.keys(prefix, after, limit)
+            listing = self._node.reports.keys(prefix, after, limit, matches)
             try:
                 while not listing.step():  # noqa: ASYNC110 - this does work rather than polling
                     await asyncio.sleep(PAUSE_S)
@@ -118,6 +120,20 @@ class LockRoutes:
             return outcome
 
         return await self._commands.run(request, body, action)
+
+
+def _substring_filter(text: str) -> Callable[[bytes], bool] | None:
+    """Match keys that contain `text` as given, in NFC or in NFD, so that a search finds keys that look alike."""
+    if not text:
+        return None
+    given = _utf8("contains", text)
+    composed, decomposed = (
+        unicodedata.normalize("NFC", text).encode(),
+        unicodedata.normalize("NFD", text).encode(),
+    )
+    if given == composed == decomposed:
+        return lambda key: given in key
+    return lambda key: given in key or composed in key or decomposed in key
 
 
 def _limit(query: dict[str, str]) -> int:
