@@ -267,7 +267,9 @@ def check(harness: Harness) -> None:
     counted = 0
     for key, state in manager.keys.states.items():
         assert state.key == key
-        assert not state.idle, "state for a key that needs none"
+        assert state.in_flight or state.first or state.try_waiter or state.backlog or state.undelivered, (
+            "state for a key that needs none"
+        )
         assert (state.grantee is not None) == (state.in_flight == GRANTING)
         length = 0
         waiter = state.first

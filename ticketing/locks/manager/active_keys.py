@@ -36,7 +36,7 @@ class ActiveKeys:
 
     def drop_if_idle(self, state: KeyState) -> bool:
         """Forget a key that has nothing pending, and return whether it was dropped."""
-        if not state.idle:
+        if state.in_flight or state.first or state.try_waiter or state.backlog or state.undelivered:
             return False
         del self.states[state.key]
         self.free_count -= state.free

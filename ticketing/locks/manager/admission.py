@@ -41,7 +41,7 @@ class Admission:
     ) -> None:
         self.probes: list[ManagerSession] = []
         self._held = table.held
-        self._cancelled = table.cancelled
+        self._cancelled = table.cancelled.owners
         self._keys = keys
         self._waiters = waiters
         self._proposals = proposals

@@ -164,8 +164,3 @@ class KeyState:
         """The key had no holder when last settled. The key limit counts such keys on top of the table."""
         self.deferred_in: dict[KeyState, None] | None = None
         """The queue of `ActiveKeys` in which the key is deferred."""
-
-    @property
-    def idle(self) -> bool:
-        """Whether this record can be dropped."""
-        return not (self.in_flight or self.first or self.try_waiter or self.backlog or self.undelivered)

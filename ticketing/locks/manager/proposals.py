@@ -50,17 +50,13 @@ class ProposalBuffer:
             self.ends_blocked = False
         self._budget, self._reserve = budget, reserve
 
-    def add(self, command: LockCommand, *, reserve: bool) -> bool:
-        """Buffer a command if it fits the budget, and return whether it did."""
-        fits = self._charge(size_of(command), reserve)
-        if fits:
-            self._pending.append(command)
-        return fits
-
-    def _charge(self, size: int, reserve: bool) -> bool:
+    def add(self, command: LockCommand | None, size: int, reserve: bool) -> bool:
+        """Buffer a command of `size` bytes if it fits, and return whether it did. None only charges the bytes."""
         size += self.pending_bytes
         if size <= self._budget or (reserve and size <= self._budget + self._reserve):
             self.pending_bytes = size
+            if command is not None:
+                self._pending.append(command)
             return True
         self.grants_blocked = self.congested = True
         self.ends_blocked |= reserve
@@ -123,7 +119,7 @@ class ProposalBuffer:
         owners = self._cancel_owners
         if request.ident not in owners:
             size = INTEGER_BYTES_MAX if owners else INTEGER_BYTES_MAX + _CANCEL_BYTES
-            if len(owners) >= CANCELS_PER_BATCH or not self._charge(size, reserve=True):
+            if len(owners) >= CANCELS_PER_BATCH or not self.add(None, size, reserve=True):
                 return False
             owners[request.ident] = None
         elif len(self._cancels) >= 2 * CANCELS_PER_BATCH:

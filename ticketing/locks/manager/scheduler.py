@@ -6,6 +6,7 @@ from collections import deque
 from itertools import takewhile
 from typing import Final
 
+from ticketing.locks.codec import size_of
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.locks.manager import keystate
 from ticketing.locks.manager.active_keys import ActiveKeys
@@ -245,7 +246,7 @@ class KeyScheduler:
         request: Request | None,
         reserve: bool = True,
     ) -> bool:
-        if not self._proposals.add(command, reserve=reserve):
+        if not self._proposals.add(command, size_of(command), reserve):
             return False
         state.batch = self._proposals.batch
         state.request = request

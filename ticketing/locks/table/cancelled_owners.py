@@ -15,19 +15,20 @@ class CancelledOwners:
     stays occupied, so eviction depends only on the number of cancels.
     """
 
-    __slots__ = ("_begin", "_newest", "_slots", "size")
+    __slots__ = ("_begin", "_slots", "owners", "size")
 
     def __init__(self, size: int = RING_SIZE) -> None:
         self.size = size
         self._slots = array("Q")
         self._begin = 0  # the oldest slot, once the ring is full
-        self._newest: dict[int, int] = {}  # owner -> slot of its newest cancel
+        self.owners: dict[int, int] = {}
+        """Maps each cancelled owner to the slot of its newest cancel. Hot paths test membership here directly."""
 
     def __len__(self) -> int:
         return len(self._slots)
 
     def __contains__(self, owner: int) -> bool:
-        return owner in self._newest
+        return owner in self.owners
 
     def add(self, owner: int) -> None:
         """Record a cancel, evicting the oldest one if the ring is full."""
@@ -38,11 +39,11 @@ class CancelledOwners:
             slots.append(owner)
         else:
             evicted = slots[slot]
-            if self._newest[evicted] == slot:
-                del self._newest[evicted]
+            if self.owners[evicted] == slot:
+                del self.owners[evicted]
             slots[slot] = owner
             self._begin = (slot + 1) % self.size
-        self._newest[owner] = slot
+        self.owners[owner] = slot
 
     def to_bytes(self) -> bytes:
         """Serialize the owners, oldest first, as 8 big-endian bytes each."""
@@ -62,5 +63,5 @@ class CancelledOwners:
             slots.byteswap()
         ring = cls(size)
         ring._slots = slots
-        ring._newest = dict(zip(slots, range(len(slots)), strict=True))
+        ring.owners = dict(zip(slots, range(len(slots)), strict=True))
         return ring

@@ -189,11 +189,12 @@ class LockTable:
         end = self.due[held.lease]
         after = end if before is None else before
         last = after.due_prev
-        if last.stamp_ns > held.stamp_ns:
-            held.stamp_ns = last.stamp_ns
         held.due_prev = last
         held.due_next = after
         last.due_next = after.due_prev = held
+        if last.stamp_ns >= held.stamp_ns:
+            held.stamp_ns = last.stamp_ns
+            return
         due_ns = held.stamp_ns + held.lease * SECOND
         if due_ns < self._due_floor_ns:
             self._due_floor_ns = due_ns
