@@ -120,7 +120,8 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
     handle.with(|core| core.compensate(grant.token, args.key.clone(), grant.domain, args.lease, now));
     Err(TicketError::InsufficientLease {
         detail: format!(
-            "'{}' is being released: only {:.3} s of its {} s lease remained, less than the work budget of {} s; use a longer lease",
+            "'{}' is being released: only {:.3} s of its {} s lease remained, less than the work budget of \
+             {} s; use a longer lease",
             escaped(args.key.as_bytes()),
             left as f64 / SECOND as f64,
             args.lease,

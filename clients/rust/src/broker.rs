@@ -35,9 +35,9 @@ const BACKOFF: (Nanos, Nanos) = (100 * MILLISECOND, 3_200 * MILLISECOND);
 /// and the last ticket closes the broker in the background.
 ///
 /// If the runtime shuts down first, the broker writes pending releases and cancels to the leader once, without
-/// waiting or retrying. It does the same for tickets dropped later, until the next call. If it has no leader
-/// connection, or the socket is full or resets, the locks stay held until their leases expire. That also happens
-/// after `std::process::exit`, a fatal signal or an abort.
+/// retrying. It does the same for tickets dropped later, until the next call. The last drop then blocks for up to
+/// one second while the server reads them. Without a leader connection, or if the socket is full, the locks stay
+/// held until their leases expire. That also happens after `std::process::exit`, a fatal signal or an abort.
 #[derive(Clone)]
 pub struct TicketBroker {
     handle: Arc<Handle>,

@@ -5,6 +5,7 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
 
 use rustls::ClientConnection;
 
@@ -12,6 +13,8 @@ use crate::core::requests::SessionId;
 
 /// Limit on bytes drained from a socket before it closes.
 const UNREAD_MAX: usize = 64 * READ_BUFFER;
+/// How long the final drop waits for the server to read the frames and close.
+const LINGER: Duration = Duration::from_secs(1);
 const READ_BUFFER: usize = 4 * 1024;
 
 /// The detached socket and the frames for it. Either may arrive first.
@@ -55,6 +58,15 @@ impl ExitFlush {
         }
     }
 
+    /// Closes the socket when the broker is dropped, and blocks for up to `LINGER` if it wrote frames.
+    ///
+    /// A reply to a closed socket resets the connection, and the server then discards the releases it has not read.
+    pub(crate) fn finish(&mut self) {
+        if let Some(mut socket) = self.socket.take().filter(|socket| socket.wrote) {
+            socket.linger = LINGER;
+        }
+    }
+
     /// Closes the socket, because the broker has bound to a new runtime.
     pub(crate) fn close(&mut self) {
         self.closed = true;
@@ -67,18 +79,22 @@ pub(crate) struct Socket {
     tcp: TcpStream,
     tls: Option<Box<ClientConnection>>,
     unwritten: Vec<u8>,
+    /// Whether the server may have frames left to read.
+    wrote: bool,
+    linger: Duration,
 }
 
 impl Socket {
     /// `tcp` must be non-blocking. `unwritten` is the rest of the task's output buffer.
     pub(crate) fn new(tcp: TcpStream, tls: Option<Box<ClientConnection>>, unwritten: Vec<u8>) -> Self {
-        let mut socket = Self { tcp, tls, unwritten };
+        let mut socket = Self { tcp, tls, unwritten, wrote: false, linger: Duration::ZERO };
         socket.send(&[]);
         socket
     }
 
     fn send(&mut self, payload: &[u8]) {
         self.unwritten.extend_from_slice(payload);
+        self.wrote |= !self.unwritten.is_empty();
         // Unwritten bytes go out with the next frames, if any. Otherwise the leases expire.
         if let Err(error) = self.write() {
             log::debug!("could not write the final {} bytes: {error}", self.unwritten.len());
@@ -117,7 +133,11 @@ impl Socket {
         // Closing with unread bytes resets the connection, which discards frames that the server has not read.
         let mut buffer = [0; READ_BUFFER];
         let mut unread = 0;
+        let deadline = Instant::now() + self.linger;
         while unread < UNREAD_MAX {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            self.tcp.set_nonblocking(remaining.is_zero())?;
+            self.tcp.set_read_timeout(Some(remaining).filter(|time| !time.is_zero()))?;
             match self.tcp.read(&mut buffer)? {
                 0 => break,
                 size => unread += size,
@@ -191,6 +211,21 @@ mod tests {
         assert_eq!(read_to_end(&mut server), "");
         drop(exit_flush);
         assert_eq!(read_to_end(&mut next), "in time");
+    }
+
+    #[test]
+    fn a_slow_server_can_reply_without_being_reset() {
+        let mut exit_flush = ExitFlush::default();
+        let (socket, mut server) = pair(b"release");
+        exit_flush.take(5, socket, true);
+        let client = std::thread::spawn(move || exit_flush.finish());
+        assert_eq!(read_to_end(&mut server), "release");
+        for _ in 0..3 {
+            std::thread::sleep(Duration::from_millis(10));
+            server.write_all(b"reply").expect("the client must keep its socket open");
+        }
+        drop(server);
+        client.join().unwrap();
     }
 
     #[test]

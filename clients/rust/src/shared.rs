@@ -84,6 +84,12 @@ impl Shared {
     }
 }
 
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.exit_flush().finish();
+    }
+}
+
 /// Notifies the core when a task finishes or its runtime drops it.
 pub(crate) struct TaskGuard {
     pub(crate) shared: Arc<Shared>,

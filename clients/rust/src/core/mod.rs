@@ -49,7 +49,8 @@ const DRAIN: Nanos = 5 * SECOND;
 pub(crate) enum Next {
     /// Keep running, and call `on_timer` at this time.
     Continue(Nanos),
-    /// Close the socket. With `flush`, finish the current write first; with `expects_reply`, let the server close first.
+    /// Close the socket. With `flush`, finish the current write first.
+    /// With `expects_reply`, let the server close first.
     Close { flush: bool, expects_reply: bool },
     /// Detach the socket, because the runtime is shutting down.
     Detach,
