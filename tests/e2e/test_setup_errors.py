@@ -73,7 +73,7 @@ def test_init_refuses_ports_out_of_range(tmp_path: Path) -> None:
 
 
 def without_last_node(text: str) -> str:
-    return text[: text.rindex("[[cluster.nodes]]")] + text[text.index("# Where to listen") :]
+    return text[: text.rindex("[[cluster.nodes]]")] + text[text.index("\n[listen]") :]
 
 
 CORRUPTIONS: dict[str, tuple[Callable[[str], str | bytes], str]] = {
