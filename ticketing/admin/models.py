@@ -213,6 +213,14 @@ class Lock(Model, frozen=True):
     longest_wait_ms: Number | None = None
     remote: str | None = None
     remotes: tuple[str, ...] = ()
+    keys: tuple[str, ...] = ()
+    """For a key set, all of its keys. They share one fencing token and one lease."""
+    slot: Count | None = None
+    """For a semaphore, this permit's slot."""
+    limit: Count | None = None
+    """For a semaphore, its number of slots."""
+    in_use: Count | None = None
+    """For a semaphore, the number of permits held."""
 
 
 class Waiter(Model, frozen=True):
@@ -224,6 +232,8 @@ class Waiter(Model, frozen=True):
     waited_ms: Number | None = None
     wait_left_ms: Number | None = None
     lease_s: Number | None = None
+    keys: tuple[str, ...] = ()
+    """For a key set, all of its keys."""
 
 
 class LockPage(Model, frozen=True):
@@ -240,6 +250,8 @@ class LockDetail(Model, frozen=True):
     waiters: tuple[Waiter, ...] = ()
     waiting: Count = 0
     next: str | None = None
+    permits: tuple[Lock, ...] = ()
+    """For a semaphore, a page of its held permits. `lock` is one of them."""
 
 
 class Learner(Model, frozen=True):
