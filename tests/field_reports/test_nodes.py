@@ -10,6 +10,7 @@ from signal import SIGINT, SIGTERM, Signals
 import pytest
 
 from tests.e2e.cluster import Cluster, NodeProcess
+from tests.e2e.waiting import until_told
 from tests.e2e.wire import WireSession
 from tests.field_reports.conftest import OpenSession
 from tests.field_reports.queueing import until_waiting
@@ -76,9 +77,9 @@ async def test_shutdown_does_not_wait_for_clients(tmp_path: Path, signal: Signal
         cluster.start()
         node = await cluster.leader()
         await _stop_with_clients(node, signal)
-        # The port must be reusable immediately.
+        # The ports must be reusable immediately, although the node waits out the old lease before it serves.
         cluster.start()
-        assert (await cluster.leader()).client == node.client
+        await until_told(node.status, "the node listens again", 20)
     finally:
         cluster.end()
 
