@@ -131,7 +131,9 @@ def _with_majority(view: NodeStatus, statuses: Sequence[NodeStatus]) -> Diagnosi
     # A follower's report about its leader counts only when the leader's own status is not at hand.
     excluded = {"", *view.links.missing, *(status.place for status in statuses)}
     if view.leader_serves and view.leader.place not in excluded:
-        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader")
+        # Only the leader's gate decides on grants, and a follower cannot see it.
+        clocks = f", but {_clocks_apart(view).cause}" if view.clock.gate == "closed" else ""
+        return Diagnosis(ClusterState.SERVING, f"{view.leader.place} is the leader{clocks}")
     # This precedes the clock check, because a leader without a majority also closes its clock gate.
     if not _reaches_majority(view):
         return None
@@ -238,7 +240,7 @@ def _wait(state: ClusterState, cause: str) -> Diagnosis:
 def _start(local: bool) -> tuple[str, str]:
     """Return the command that starts missing nodes, alone and as a phrase."""
     command = "ticketing node start --all" if local else "ticketing node start"
-    return command, f"`{command}`" if local else f"`{command}` for each stopped node"
+    return command, f"`{command}`" if local else f"`{command}` (or start the service) for each stopped node"
 
 
 def _reaches_majority(status: NodeStatus) -> bool:

@@ -223,7 +223,7 @@ def _service_findings(leader: NodeStatus, diagnosis: Diagnosis, size: int) -> It
     if diagnosis.state is not ClusterState.SERVING:
         yield Finding("not_serving", diagnosis.summary)
     elif not leader.serving:
-        yield Finding("not_serving", f"{diagnosis.cause}, but its admin API does not respond")
+        yield Finding("not_serving", f"the leader's admin API does not respond ({diagnosis.cause})")
     if leader.raft.redundancy == 0 and size > 1:
         yield Finding("no_redundancy", "one more node failure loses the majority and all locks")
 
