@@ -62,7 +62,7 @@ def test_a_key_with_a_new_holder_is_marked():
     state = DashboardState()
     for tokens in ({"a": "1", "b": "2"}, {"a": "1", "b": "3", "c": "4"}):
         state.update(snapshot(*({"key": key, "token": token} for key, token in tokens.items())))
-    assert state.handed_over == {"b"}
+    assert state.handed_over == {("b", None)}
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)

@@ -222,6 +222,18 @@ class Lock(Model, frozen=True):
     in_use: Count | None = None
     """For a semaphore, the number of permits held."""
 
+    @property
+    def identity(self) -> tuple[str, int | None]:
+        """What identifies this row across hand-overs."""
+        return self.key, self.slot
+
+    @property
+    def label(self) -> str:
+        """A short description of a key set or a permit. It is empty for a plain lock."""
+        if self.limit:
+            return f"slot {self.slot}, {self.in_use}/{self.limit} used"
+        return f"set of {len(self.keys)}" if self.keys else ""
+
 
 class Waiter(Model, frozen=True):
     """One queued request."""
@@ -252,6 +264,11 @@ class LockDetail(Model, frozen=True):
     next: str | None = None
     permits: tuple[Lock, ...] = ()
     """For a semaphore, a page of its held permits. `lock` is one of them."""
+
+    @property
+    def grants(self) -> tuple[Lock, ...]:
+        """The listed permits of a semaphore, or else the one holder, if there is one."""
+        return self.permits or ((self.lock,) if self.lock and self.lock.token else ())
 
 
 class Learner(Model, frozen=True):

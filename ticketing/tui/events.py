@@ -118,16 +118,22 @@ class KeyHistory:
 
     def __init__(self) -> None:
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
-        self._last: Lock | None = None
+        self._last: dict[int | None, Lock] | None = None
 
     def add(self, view: KeyView, wall_ms: int) -> None:
         """Log the difference from the previous refresh."""
         if view.error:
             return
-        lock = view.detail.lock or Lock()
-        if self._last is None or lock.token != self._last.token:
-            text = f"held by {holder_name(lock)}, token {lock.token}" if lock.token else "free"
-            self.events.append(Event(wall_ms, text))
-        elif lock.renewal != self._last.renewal:
-            self.events.append(Event(wall_ms, f"extended, token {lock.token}"))
-        self._last = lock
+        grants = {lock.slot: lock for lock in view.detail.grants}
+        if not grants and self._last != {}:
+            self.events.append(Event(wall_ms, "free"))
+        for slot, lock in grants.items():
+            before = (self._last or {}).get(slot, Lock())
+            subject = "" if slot is None else f"slot {slot} "
+            if lock.token != before.token:
+                self.events.append(
+                    Event(wall_ms, f"{subject}held by {holder_name(lock)}, token {lock.token}")
+                )
+            elif lock.renewal != before.renewal:
+                self.events.append(Event(wall_ms, f"{subject}extended, token {lock.token}"))
+        self._last = grants

@@ -149,8 +149,8 @@ class Reader:
             if query.order == "queue" and len(locks) < min(query.limit, held):
                 # Fill up with keys that have no queue. Only the order by key applies a filter to every key.
                 rest, searched = await self._read_page(cluster, query, "key" if query.filtered else "age")
-                queued = {lock.key for lock in locks}
-                locks += tuple(lock for lock in rest.locks if lock.key not in queued)
+                queued = {lock.identity for lock in locks}
+                locks += tuple(lock for lock in rest.locks if lock.identity not in queued)
         except AdminError as error:
             return replace(last, error=str(error))
         searched = searched if searched and searched < held else None

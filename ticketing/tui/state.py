@@ -29,14 +29,16 @@ class DashboardState:
     rates: Rates = field(default_factory=Rates)
     log: EventLog = field(default_factory=EventLog)
     key_history: KeyHistory = field(default_factory=KeyHistory)
-    handed_over: set[str] = field(default_factory=set)
-    """The keys whose holder changed in the latest refresh."""
+    handed_over: set[tuple[str, int | None]] = field(default_factory=set)
+    """The keys and slots whose holder changed in the latest refresh."""
 
     def update(self, snapshot: Snapshot) -> None:
         """Apply the result of a refresh."""
-        tokens = {lock.key: lock.token for lock in self.snapshot.locks.locks} if self.snapshot else {}
+        tokens = {lock.identity: lock.token for lock in self.snapshot.locks.locks} if self.snapshot else {}
         self.handed_over = {
-            lock.key for lock in snapshot.locks.locks if tokens.get(lock.key, lock.token) != lock.token
+            lock.identity
+            for lock in snapshot.locks.locks
+            if tokens.get(lock.identity, lock.token) != lock.token
         }
         self.snapshot = snapshot
         if self.leader is not None:

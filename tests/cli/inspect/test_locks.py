@@ -132,7 +132,10 @@ def test_free_key_exits_with_10(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 0, "next": None})
     assert run_cli("locks", "show", "k") == (10, "k is free\nwaiters: 0\n", "")
     code, out, _ = run_cli("locks", "show", "k", "-o", "json")
-    assert (code, json.loads(out)) == (10, {"key": "k", "lock": None, "waiters": [], "waiting": 0})
+    assert (code, json.loads(out)) == (
+        10,
+        {"key": "k", "lock": None, "permits": [], "waiters": [], "waiting": 0},
+    )
 
 
 @pytest.mark.parametrize(("key", "path"), [("a/ü%", "/v1/locks/a%2F%C3%BC%25"), ("..", "/v1/locks/%2E%2E")])
@@ -259,3 +262,14 @@ def test_nfc_and_nfd_keys_look_different(fake_admin, run_cli):
     rows = run_cli("locks", "list")[1].splitlines()[1:]
     assert [row.split("  ")[0] for row in rows] == ["좌석-17", "좌석-17 (NFD)"]
     assert [row["key"] for row in json.loads(run_cli("locks", "list", "-o", "json")[1])["locks"]] == keys
+
+
+@pytest.mark.parametrize(("token", "in_use", "sent"), [(8, 2, True), (9, 2, False), (9, 5_000, True)])
+def test_a_permit_is_revoked_if_it_is_listed_or_may_be_on_a_later_page(
+    fake_admin, run_cli, token, in_use, sent
+):
+    permits = [lock("k", 7 + slot, slot=slot, limit=10_000, in_use=in_use) for slot in (0, 1)]
+    fake_admin.on("GET", "/v1/locks/k", detail(lock=permits[0], permits=permits))
+    fake_admin.on("POST", "/v1/locks/k/revoke", {"revoked": True})
+    assert run_cli("locks", "revoke", "k", str(token), "--reason", "r", "--yes")[0] == (0 if sent else 10)
+    assert [command.body["token"] for command in fake_admin.commands()] == [str(token)] * sent

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
@@ -89,9 +90,12 @@ def list_locks(
     leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def fetch() -> dict[str, Any]:
-        rows, last = _fetch_pages(leader, "/v1/locks", "locks", count, order=order, prefix=prefix)
+        rows, pages = _fetch_pages(leader, "/v1/locks", "locks", count, order=order, prefix=prefix)
         # The other orders have a first page only, so they never report a next one.
-        return {"locks": rows, "more": last.get("next") is not None if order == "key" else len(rows) == count}
+        return {
+            "locks": rows,
+            "more": pages[-1].get("next") is not None if order == "key" else len(rows) == count,
+        }
 
     report(fetch, _show_list, as_json=as_json, watch=watch, interval_s=interval_s)
     return ExitCode.DONE
@@ -101,16 +105,16 @@ def list_locks(
 def show(
     key: Key = None,
     key_option: KeyOption = None,
-    limit: Annotated[str, typer.Option(metavar="N", help="List at most N waiters, or 0 for all.")] = str(
-        PAGE_MAX
-    ),
+    limit: Annotated[
+        str, typer.Option(metavar="N", help="List at most N waiters (0 for all) and permits.")
+    ] = str(PAGE_MAX),
     watch: Watch = False,
     every: Interval = "2",
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """Show one lock and its queue.
+    """Show one lock or semaphore and its queue.
 
     Exits with 10 if the key has no holder and no waiters.
     """
@@ -119,12 +123,13 @@ def show(
     leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
 
     def fetch() -> dict[str, Any]:
-        waiters, last = _fetch_pages(leader, key_path(name), "waiters", count)
+        waiters, pages = _fetch_pages(leader, key_path(name), "waiters", count)
         return {
             "key": name,
-            "lock": last.get("lock"),
+            "lock": pages[-1].get("lock"),
+            "permits": objects(pages[0].get("permits")),
             "waiters": waiters,
-            "waiting": last.get("waiting") or 0,
+            "waiting": pages[-1].get("waiting") or 0,
         }
 
     found = report(fetch, _show_detail, as_json=as_json, watch=watch, interval_s=interval_s)
@@ -148,6 +153,7 @@ def revoke(
 ) -> int:
     """Take a lock away from its holder.
 
+    Any key of a key set revokes the whole set. For a semaphore, TOKEN selects one permit.
     The holder is not notified, so only fencing stops its writes. Exits with 10 if TOKEN no longer holds the key.
     """
     as_json = wants_json(output)
@@ -157,12 +163,18 @@ def revoke(
     if not reason.strip():
         raise usage_error("--reason is missing: the audit log records why a lock was revoked")
     leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
-    lock = parse(LockDetail, leader.get(key_path(name), {"limit": 1})).lock
+    detail = parse(LockDetail, leader.get(key_path(name), {"limit": PAGE_MAX}))
+    lock = next((grant for grant in detail.grants if grant.token == token), None)
     revoked = False
-    if lock is not None and lock.token == token:
-        say(_describe(name, lock))
+    # The permit may be beyond the first page of a large semaphore. The leader then decides.
+    if lock is not None or _more_permits(detail):
+        say(
+            _describe(name, lock)
+            if lock
+            else f"This revokes the permit of {display_key(name)} with token {token}."
+        )
         confirm(
-            "The key goes to the next waiter, while the holder may keep working until its lease expires.",
+            "The whole grant goes to the next waiter, while the holder may keep working until its lease expires.",
             yes=yes,
         )
         response = leader.post(
@@ -182,23 +194,39 @@ def revoke(
 
 def _fetch_pages(
     leader: LeaderClient, path: str, field: str, limit: int, **query: object
-) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """Return up to `limit` rows (0 for all) and the last page. Rows stay unparsed, so JSON output keeps every key."""
+) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """Return up to `limit` rows (0 for all) and their pages. Rows stay unparsed, so JSON output keeps every key."""
     rows: list[dict[str, Any]] = []
+    pages = []
     page: dict[str, Any] = {"next": ""}
     limit = limit or LIMIT_MAX
     while page.get("next") is not None and len(rows) < limit:
         page = leader.get(path, query | {"after": page["next"], "limit": min(PAGE_MAX, limit - len(rows))})
         rows += objects(page.get(field))
-    return rows, page
+        pages.append(page)
+    return rows, pages
 
 
 def _show_list(listing: dict[str, Any]) -> None:
-    if not listing["locks"]:
+    if listing["locks"]:
+        _write_locks(parse(LockPage, listing).locks)
+    else:
         say("no locks found")
-        return
+    if listing["more"]:
+        say(_TRUNCATED)
+
+
+def _write_locks(rows: Sequence[Lock]) -> None:
     write_table(
-        ("KEY", "TOKEN", "HOLDER", "LEFT", "LEASE", "WAITERS"),
+        (
+            "KEY",
+            "TOKEN",
+            "HOLDER",
+            "LEFT",
+            "LEASE",
+            "WAITERS",
+            "TYPE" if any(lock.label for lock in rows) else "",
+        ),
         [
             (
                 display_key(lock.key),
@@ -207,26 +235,45 @@ def _show_list(listing: dict[str, Any]) -> None:
                 seconds(lock.lease_left_ms),
                 cell(lock.lease_s, "{} s"),
                 cell(lock.waiting),
+                lock.label,
             )
-            for lock in parse(LockPage, listing).locks
+            for lock in rows
         ],
     )
-    if listing["more"]:
-        say(_TRUNCATED)
+
+
+def _more_permits(detail: LockDetail) -> bool:
+    return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
 
 
 def _show_detail(found: dict[str, Any]) -> None:
-    detail = parse(LockDetail, found)
+    detail, key = parse(LockDetail, found), display_key(found["key"])
     lock = detail.lock
-    write_line(_describe(found["key"], lock) if lock else f"{display_key(found['key'])} is free")
-    if lock and lock.remotes:
-        write_line(f"connected from: {', '.join(map(text, lock.remotes))}")
-    if lock and lock.renewal:
-        write_line(f"extensions: {lock.renewal}")
+    if lock is None:
+        write_line(f"{key} is free")
+    elif lock.limit:
+        write_line(f"{key} is a semaphore with {lock.in_use} of {lock.limit} permits in use")
+        _write_locks(detail.permits)
+        if _more_permits(detail):
+            say(f"only the first {len(detail.permits)} permits are listed")
+    else:
+        write_line(_describe(found["key"], lock))
+        if lock.remotes:
+            write_line(f"connected from: {', '.join(map(text, lock.remotes))}")
+        if lock.renewal:
+            write_line(f"extensions: {lock.renewal}")
     write_line(f"waiters: {detail.waiting}")
     if detail.waiters:
         write_table(
-            ("#", "CLIENT", "FROM", "WAITED", "TIMEOUT IN", "LEASE"),
+            (
+                "#",
+                "CLIENT",
+                "FROM",
+                "WAITED",
+                "TIMEOUT IN",
+                "LEASE",
+                "KEY SET" if any(w.keys for w in detail.waiters) else "",
+            ),
             [
                 (
                     str(position),
@@ -235,6 +282,7 @@ def _show_detail(found: dict[str, Any]) -> None:
                     seconds(waiter.waited_ms),
                     seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
+                    ", ".join(map(display_key, waiter.keys)),
                 )
                 for position, waiter in enumerate(detail.waiters, start=1)
             ],
@@ -246,7 +294,10 @@ def _show_detail(found: dict[str, Any]) -> None:
 def _describe(key: str, lock: Lock) -> str:
     # This compares the wall clocks of two machines, which is good enough for display.
     since = f" for {seconds(max(0, time.time() * 1000 - lock.granted_at_ms))}" if lock.granted_at_ms else ""
+    subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
+    if lock.limit:
+        subject = f"slot {lock.slot} of {subject}"
     return (
-        f"{display_key(key)} is held by {text(lock.name or 'an unnamed client')} (token {text(lock.token)}){since},"
+        f"{subject} is held by {text(lock.name or 'an unnamed client')} (token {text(lock.token)}){since},"
         f" {seconds(lock.lease_left_ms)} of its lease left"
     )

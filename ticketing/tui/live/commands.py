@@ -24,8 +24,16 @@ class Command(NamedTuple):
 
 def revoke(lock: Lock, glyphs: Glyphs) -> Command:
     """Revoke exactly this grant. A later holder of the key is not affected."""
+    what = (
+        f"slot {lock.slot} of this semaphore"
+        if lock.limit
+        else "this whole key set"
+        if lock.keys
+        else "this lock"
+    )
+    keys = ", ".join(map(glyphs.safe_key, lock.keys or (lock.key,)))
     question = (
-        f"Revoke this lock?\nkey    {glyphs.safe_key(lock.key)}\nholder {glyphs.safe(holder_name(lock))}\n"
+        f"Revoke {what}?\nkey    {keys}\nholder {glyphs.safe(holder_name(lock))}\n"
         f"token  {glyphs.safe(lock.token)}\n\nThe holder is not notified. Only fencing stops its writes."
     )
     return Command(

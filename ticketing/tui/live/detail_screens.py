@@ -19,7 +19,7 @@ from ticketing.tui.live.styles import panel
 from ticketing.tui.model import KeyView
 from ticketing.tui.query import rows_for
 from ticketing.tui.render.columns import header_line
-from ticketing.tui.render.locks import WAITER_COLUMNS, key_lines, waiter_row
+from ticketing.tui.render.locks import PERMIT_COLUMNS, WAITER_COLUMNS, key_lines, permit_row, waiter_row
 from ticketing.tui.render.nodes import node_lines
 from ticketing.tui.render.summary import event_lines, health_line
 from ticketing.tui.state import DashboardState
@@ -51,8 +51,9 @@ class _DetailScreen(DashboardScreen):
 
 
 class KeyScreen(_DetailScreen):
-    """One key: its holder, its queue and its recent holders."""
+    """One key or semaphore: its holders, its queue and its recent holders."""
 
+    AUTO_FOCUS = "#waiters"
     BINDINGS: ClassVar[list[BindingType]] = [*LOCK_BINDINGS]
 
     def compose(self) -> ComposeResult:
@@ -61,6 +62,11 @@ class KeyScreen(_DetailScreen):
         header = partial(header_line, WAITER_COLUMNS, glyphs=glyphs)
         yield Lines(glyphs, id="health")
         yield panel("Lock", Lines(glyphs, id="detail"))
+        permit_header = partial(header_line, PERMIT_COLUMNS, glyphs=glyphs)
+        yield panel(
+            "Permits (tab switches to the queue)",
+            Rows(glyphs, permit_header, lambda lock: lock.slot, id="permits"),
+        )
         yield panel("Queue", Rows(glyphs, header, lambda entry: entry[1].owner, id="waiters"))
         yield panel("Changes seen (UTC)", Lines(glyphs, id="history"))
         yield KeyBar(glyphs)
@@ -71,19 +77,24 @@ class KeyScreen(_DetailScreen):
         self.change_query(key=self.subject, waiters=rows_for(self.app.size.height))
 
     def on_rows_moved(self) -> None:
-        """Request more waiters as the cursor moves down."""
-        self.change_query(waiters=rows_for(self.query_one(Rows).cursor + self.size.height))
+        """Request more waiters and permits as the cursor moves down."""
+        self.change_query(waiters=rows_for(max(rows.cursor for rows in self.query(Rows)) + self.size.height))
 
     def selected_lock(self) -> Lock:
-        """Return the key's lock, which has no token while the key is free."""
-        return self._view().detail.lock or Lock(self.subject)
+        """Return the permit under the cursor or the key's lock, which has no token while the key is free."""
+        return self.query_one("#permits", Rows).row or self._view().detail.lock or Lock(self.subject)
 
     def show(self) -> None:
         """Draw the current state."""
         state, view = self.state, self._view()
         self.query_one("#health", Lines).show([health_line(state)])
-        self.query_one("#detail", Lines).show(key_lines(state, view))
-        self.query_one(Rows).show(
+        self.query_one("#detail", Lines).show(key_lines(state, view, self.size.width - 2))
+        permits = self.query_one("#permits", Rows)
+        permits.show(view.detail.permits, partial(permit_row, self.glyphs, view.wall_ms))
+        if view.detail.permits and not permits.display:
+            permits.display = True
+            self.set_focus(permits)
+        self.query_one("#waiters", Rows).show(
             list(enumerate(view.detail.waiters, start=1)), partial(waiter_row, self.glyphs)
         )
         history = self.query_one("#history", Lines)

@@ -63,7 +63,7 @@ class MainScreen(DashboardScreen):
             select_on_focus=False,
         )
         yield panel(
-            "Locks", Rows(glyphs, partial(lock_header, self.state), lambda lock: lock.key, id="locks")
+            "Locks", Rows(glyphs, partial(lock_header, self.state), lambda lock: lock.identity, id="locks")
         )
         yield panel("Events (UTC)", Lines(glyphs, id="events"))
         yield KeyBar(glyphs)
@@ -105,7 +105,7 @@ class MainScreen(DashboardScreen):
         )
         # A plain string would be parsed as markup, and the title contains keys.
         self._locks.border_title = Content(locks_title(state, snapshot))
-        self._locks.show(snapshot.locks.locks, partial(lock_row, state, snapshot.locks))
+        self._locks.show(snapshot.locks.locks, partial(lock_row, state, snapshot.locks.wall_ms))
 
     def _lay_out(self, nodes: int, problem_lines: list[int]) -> dict[str, int]:
         heights = panel_heights(self.app.size.height, nodes, problem_lines)

@@ -54,7 +54,7 @@ class Rows(ScrollView, can_focus=True):
         self,
         glyphs: Glyphs,
         header: Callable[[int], Line],
-        identify: Callable[[Any], str],
+        identify: Callable[[Any], object],
         *,
         id: str,  # noqa: A002
     ) -> None:
@@ -65,7 +65,7 @@ class Rows(ScrollView, can_focus=True):
         self._draw: Callable[[Any, int], Line] = lambda _row, _width: ()
         self.rows: Sequence[Any] = ()
         self.cursor = 0
-        self._followed: str | None = None
+        self._followed: object = None
         self._styles: dict[Tone, Style] | None = None
 
     def show(self, rows: Sequence[Any], draw: Callable[[Any, int], Line]) -> None:

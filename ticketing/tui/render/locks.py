@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from ticketing.admin.models import Lock, Waiter
-from ticketing.tui.model import KeyView, LockList, Snapshot, held_ms, holder_name
+from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
 from ticketing.tui.render.columns import Column, header_line, row_line
 from ticketing.tui.render.numbers import bar, count, duration
 from ticketing.tui.state import DashboardState
-from ticketing.tui.text import Cell, Glyphs, Line, Tone
+from ticketing.tui.text import Cell, Glyphs, Line, Tone, wrap
 
 BAR_WIDTH = 8
 LEASE_WARNING = 0.2
@@ -23,6 +23,10 @@ LOCK_COLUMNS = (
     Column("LEASE", BAR_WIDTH, rank=3),
     Column("WAITERS", 8, right=True),
     Column("MAX WAIT", 8, rank=2, right=True),
+)
+PERMIT_COLUMNS = (
+    Column("SLOT", 6, right=True),
+    *(column for column in LOCK_COLUMNS if column.title in ("HOLDER", "TOKEN", "HELD", "LEFT", "LEASE")),
 )
 WAITER_COLUMNS = (
     Column("#", 5, right=True),
@@ -68,17 +72,17 @@ def lock_header(state: DashboardState, width: int) -> Line:
     return header_line(LOCK_COLUMNS, width, state.glyphs, column, rising)
 
 
-def lock_row(state: DashboardState, listed: LockList, lock: Lock, width: int) -> Line:
+def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: int) -> Line:
     """Return one row of the lock table."""
     glyphs, left = state.glyphs, _lease_fraction(lock)
-    changed = Tone.CHANGED if lock.key in state.handed_over else None
+    changed = Tone.CHANGED if lock.identity in state.handed_over else None
     expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
     cells = [
-        Cell(glyphs.safe_key(lock.key), Tone.NAME),
+        Cell(glyphs.safe_key(lock.key) + (f" ({lock.label})" if lock.label else ""), Tone.NAME),
         Cell(glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
         Cell(glyphs.safe(lock.remote), Tone.DIM),
         Cell(glyphs.safe(lock.token), changed or Tone.DIM),
-        Cell(duration(held_ms(lock, listed.wall_ms))),
+        Cell(duration(held_ms(lock, wall_ms))),
         Cell("expired", Tone.BAD)
         if left == 0
         else Cell(duration(lock.lease_left_ms), expiring or Tone.PLAIN),
@@ -89,12 +93,25 @@ def lock_row(state: DashboardState, listed: LockList, lock: Lock, width: int) ->
     return row_line(LOCK_COLUMNS, cells, width, glyphs)
 
 
+def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) -> Line:
+    """Return the row for one permit of a semaphore."""
+    cells = [
+        Cell(count(permit.slot), Tone.NAME),
+        Cell(glyphs.safe(holder_name(permit))),
+        Cell(glyphs.safe(permit.token), Tone.DIM),
+        Cell(duration(held_ms(permit, wall_ms))),
+        Cell(duration(permit.lease_left_ms)),
+        Cell(bar(_lease_fraction(permit), BAR_WIDTH, glyphs), Tone.BAR),
+    ]
+    return row_line(PERMIT_COLUMNS, cells, width, glyphs)
+
+
 def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
     """Return the row for a queue position and its waiter."""
     position, waiter = entry
     cells = [
         Cell(str(position), Tone.DIM),
-        Cell(glyphs.safe(waiter.name)),
+        Cell(glyphs.safe(waiter.name) + (f" (set of {len(waiter.keys)})" if waiter.keys else "")),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
         Cell(duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN),
@@ -104,17 +121,19 @@ def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
     return row_line(WAITER_COLUMNS, cells, width, glyphs)
 
 
-def key_lines(state: DashboardState, view: KeyView) -> list[Line]:
-    """Return a key's holder, lease and queue length."""
+def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
+    """Return a key's holder, lease, queue length and key set, or a semaphore's usage."""
     glyphs, detail = state.glyphs, view.detail
     lock = detail.lock or Lock()
     rows = {"key": [Cell(glyphs.safe_key(view.key), Tone.NAME)]}
     if view.taken_ns:
-        rows["holder"] = [Cell(glyphs.safe(holder_name(lock)), Tone.NAME)]
-        rows["lease"] = []
+        if lock.limit:
+            rows["permits"] = [Cell(f"{count(lock.in_use)} of {count(lock.limit)} in use", Tone.NAME)]
+        else:
+            rows |= {"holder": [Cell(glyphs.safe(holder_name(lock)), Tone.NAME)], "lease": []}
         listed = f", the first {count(len(detail.waiters))} are listed" if detail.next else ""
         rows["queue"] = [Cell(f"{count(detail.waiting)} waiting"), Cell(listed, Tone.DIM)]
-    if lock.token:
+    if lock.token and not lock.limit:
         remote = next(iter(lock.remotes), lock.remote)
         rows["holder"].append(Cell(glyphs.safe(f"{f' from {remote}' if remote else ''}  token {lock.token}")))
         rows["lease"] = [
@@ -128,7 +147,8 @@ def key_lines(state: DashboardState, view: KeyView) -> list[Line]:
     if view.error:
         age = f"data {duration(state.age_ms(view.taken_ns))} old: " if view.taken_ns else ""
         rows["error"] = [Cell(glyphs.safe(age + view.error), Tone.BAD)]
-    return [[Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()]
+    key_set = wrap(Cell(", ".join(map(glyphs.safe_key, lock.keys))), width, Cell("key set ", Tone.DIM))
+    return [*([Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()), *key_set]
 
 
 def _lease_fraction(lock: Lock) -> float | None:
