@@ -55,6 +55,12 @@ def complete(capsys):
         ("release stock/1 ", "77"),
         ("release --key stock/1 ", "77"),
         ("release nothing ", ""),
+        ("run ev", "event:7"),
+        ("locks show ev", "event:7"),
+        ("locks revoke stock/1 ", "77"),
+        ("locks list --sort a", "age"),
+        ("token add --kind ", "client peer admin"),
+        ("node replace --node node-3", "node-3"),
         ("completion z", "zsh"),
     ],
 )

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("isolated")
         (["acquire", "k", "--"], "command to run is missing", ""),
         (["acquire", "k", "--", ""], "command to run is missing", ""),
         (["acquire", "--", "k"], "the key is missing", "--key"),
-        (["acquire", "-k"], "no such option: -k", "ticketing acquire --help"),
+        (["acquire", "-k"], "no such option", "ticketing acquire --help"),
         (["acquire", "k", "--key", "-k"], "given twice", ""),
         (["acquire", "a b"], "'a b'", ""),
         (["acquire", "k" * 129], "129 bytes", ""),

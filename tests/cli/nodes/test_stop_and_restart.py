@@ -16,7 +16,7 @@ def skip_exit_wait(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Treat each stopped node as gone at once, and return the list that collects their names."""
     waited: list[str] = []
     monkeypatch.setattr(
-        "ticketing.cli.commands.node.stop.wait_until_gone", lambda _access, place, *_: waited.append(place)
+        "ticketing.cli.commands.node.stop.wait_until_gone", lambda _access, name, *_: waited.append(name)
     )
     return waited
 
@@ -169,9 +169,9 @@ class RestartingNodes:
         self._publish()
         return {"accepted": True}
 
-    def _gone(self, _access: object, place: str, *_: object) -> None:
-        self.order.append(place)
-        number = int(place[-1])
+    def _gone(self, _access: object, name: str, *_: object) -> None:
+        self.order.append(name)
+        number = int(name[-1])
         self.ids[number] += 10
         self._publish()
 
