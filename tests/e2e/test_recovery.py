@@ -6,7 +6,11 @@ import time
 
 import pytest
 
+from tests.e2e.cluster import PROJECT
 from tests.e2e.waiting import until, until_told
+from tests.operations import test_upgrade
+
+previous = test_upgrade.previous
 
 
 async def stop_all(cluster, *, clean):
@@ -78,3 +82,32 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
     )
     assert "ticketing form" in logged("cluster state", "message")[-1]
     assert sorted(logged("peer lost", "peer")) == [node.place for node in cluster.others(survivor)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", ["9c2d369"])
+@pytest.mark.parametrize("size", [1, 3])
+async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, previous, size):
+    """The old version leaves `leases.json` untouched. With three nodes, only the leader is rolled back."""
+    cluster = make_cluster(size, program=previous)
+    first = cluster.nodes[0]
+    for node in cluster.nodes:
+        node.program = PROJECT
+    cluster.start()
+    await cluster.whole()
+    await stop_all(cluster, clean=True)
+
+    first.program = previous
+    status = await start_and_form(cluster)
+    if size == 1:
+        session = await open_session(await cluster.leader())
+        assert (await session.acquire(b"seat", 5, 200)).what == "G"
+    else:
+        assert status["serves_in_s"] > 220
+        for node in cluster.others(first):
+            assert (await until_told(node.status, "the node responds"))["serves_in_s"] > 220
+    await stop_all(cluster, clean=True)
+
+    first.program = PROJECT
+    assert (await start_and_form(cluster))["serves_in_s"] > 220
+    assert "cannot be read" not in first.log.read_text()

@@ -162,6 +162,7 @@ class Node:
         elif local.member is not None:
             self._records.raise_floor(local.member.state.table.next_token)
         if local.member is not None:
+            self.journal.tick(local.member)
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)

@@ -155,21 +155,34 @@ def test_survivor_reports_from_memory():
     assert 67 < form(cluster) < 69
 
 
-@pytest.mark.parametrize(("end", "most_s"), [(stop, 95), (kill, 250)])
-def test_lease_from_a_replaced_leader_counts(end, most_s):
+@pytest.mark.parametrize("end", [stop, kill])
+def test_lease_from_a_replaced_leader_counts(end):
     cluster = formed()
     acquire(cluster, 100)
+    cluster.world.run(200 * MS)  # The next leader applies the grant as a follower, so it reserves nothing.
     rejoin(cluster, cluster.leader)
     end_all(cluster, end)
-    assert 93 < form(cluster) < most_s
+    assert 93 < form(cluster) < 95
 
 
-def test_unapplied_entries_after_a_membership_change_prevent_an_exact_bound():
+def test_clean_stop_soon_after_a_rejoin_is_still_exact():
     cluster = formed()
     rejoin(cluster, cluster.followers[0])
     acquire(cluster, 1)
     end_all(cluster, stop)
-    assert form(cluster) > 240
+    assert form(cluster) <= 1
+
+
+def test_entry_unapplied_since_a_membership_change_prevents_an_exact_bound():
+    cluster = formed()
+    acquire(cluster, 1)
+    follower = cluster.followers[0]
+    assert follower.up.raft.last_index > follower.up.state.applied_index
+    follower.up.state.members.highest += 1
+    follower.up.journal.members_changed(follower.up.local.member)
+    stop(follower)
+    bound = follower.lease_bound[0]
+    assert (bound.exact_index, bound.remaining_ns) == (0, QUARANTINE_NS)
 
 
 def test_directory_of_a_replaced_node_is_not_trusted():

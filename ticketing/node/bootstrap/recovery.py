@@ -63,6 +63,8 @@ class LeaseJournal:
         self._previous_at_ns = shell.elapsed_ns()
         self._epoch: Epoch | None = None
         self._removed_members_until_ns = 0
+        self._removed_members_index = 0
+        """The last log index that may have come from a removed member, whose messages are dropped from then on."""
         self._reserved_until_ns = 0
         self._stored_until_ns = 0
         self._closed = False
@@ -76,7 +78,7 @@ class LeaseJournal:
     def joined(self, member: MemberState) -> None:
         """Start the journal for a domain."""
         self._epoch = _epoch(member.state)
-        self._removed_members_until_ns = 0
+        self._removed_members_until_ns = self._removed_members_index = 0
         if not member.state.applied_index:
             self._previous = None  # A learner learns the quarantine from its snapshot.
         self.store(member)
@@ -87,7 +89,15 @@ class LeaseJournal:
         if epoch != self._epoch:
             self._epoch = epoch
             self._removed_members_until_ns = self._shell.elapsed_ns() + QUARANTINE_NS
+            self._removed_members_index = member.raft.last_index
             self.store(member)
+
+    def tick(self, member: MemberState) -> None:
+        """Replace the worst case for removed members by the real leases, once their entries are applied."""
+        if 0 < self._removed_members_index <= member.state.applied_index:
+            self._removed_members_index = 0
+            self._removed_members_until_ns = member.state.table.last_expiry_ns()
+            self.store(member, lambda: None)
 
     def reserve(self, member: MemberState) -> None:
         """Make the stored bound cover every applied lease. The leader calls this before it responds."""
@@ -132,7 +142,7 @@ class LeaseJournal:
 
     def _final_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
         raft, state = member.raft, member.state
-        if raft.last_index > state.applied_index and now_ns < self._removed_members_until_ns:
+        if state.applied_index < self._removed_members_index:
             return self._running_bound(member, now_ns)
         remaining_ns = max(state.quarantine_left_ns(now_ns), state.table.last_expiry_ns() - now_ns)
         return LeaseBound(_epoch(state), raft.me.node_id, remaining_ns, state.applied_index)
