@@ -52,7 +52,7 @@ class LoopProfile:
         self.leaves_rest = chance((0.0, 1.0))
         """The probability that a connection closes before its last bytes reach the node."""
 
-    def calm_down(self) -> None:
+    def slow_down(self) -> None:
         """Switch to fewer and larger iterations, which run faster."""
         self.alone = self.late_flush = self.cut_up = 0.0
         self.loop_ns = (1 * MS, 6 * MS)

@@ -9,7 +9,7 @@ from tests.sim.swarm import RHO_PPB
 from tests.sim.world import MS, S, Violation
 
 if TYPE_CHECKING:
-    from tests.sim.clients import Client
+    from tests.sim.clients.client import Client
     from tests.sim.scenario import Scenario
 
 ANSWER_WITHIN_NS = 10 * S

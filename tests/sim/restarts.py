@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.sim.clients.behaviour import Behaviour
 from tests.sim.world import MS, S, Violation
 
 RESTART_EVERY = 6
@@ -13,6 +14,15 @@ ENDINGS = (["stop"], ["stop"], ["kill"], ["kill"], ["stop", "kill"], ["stop", "k
 def restart_cluster(scenario) -> None:
     """Restart twice. The second restart may interrupt the first quarantine."""
     world = scenario.world
+    holder = Behaviour.well_behaved(world)
+    holder.prefix, holder.keys, holder.abandon, holder.leases = (
+        b"held",
+        1_000,
+        1.0,
+        (world.rng.choice((3, 20)),),
+    )
+    scenario.new_client(holder)
+    world.run(world.now + 500 * MS)
     for _ in range(2):
         _end_domain(scenario)
         world.run(world.now + world.rng.choice((100 * MS, 1 * S, 6 * S)))

@@ -10,12 +10,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from tests.sim.clients import Client
+from tests.sim.clients.behaviour import Behaviour
+from tests.sim.clients.client import Client
 from tests.sim.faults import Faults
 from tests.sim.history import History
-from tests.sim.history_serving import Serving, ServingNotes
+from tests.sim.history.serving import Serving, ServingRecorder
 from tests.sim.invariants.checker import Invariants
-from tests.sim.manners import Manners
 from tests.sim.network import CLIENT_TIMEOUT_NS, KERNEL_BYTES, PEER_TIMEOUT_NS, Network
 from tests.sim.operators import DISTURBED_MAX, Operator
 from tests.sim.process import LoopProfile, Process
@@ -90,7 +90,7 @@ class Scenario:
         self.swarm = swarm = Swarm(world)
         self.loop_profile = LoopProfile(world)
         self.network.usual = (100_000, swarm.far)
-        self.manners = Manners(world)
+        self.behaviour = Behaviour(world)
         self.history = History()
         self.history.bounds_are_wide = not swarm.tiny
         self.history.stale_ns = self._stale_ns()
@@ -117,12 +117,12 @@ class Scenario:
             every_index=not swarm.long and world.chance(0.1),
             snapshot_ns=swarm.snapshot_ns,
         )
-        self._serving_notes = ServingNotes(world, self.history.serving)
+        self._serving_recorder = ServingRecorder(world, self.history.serving)
         self._majority_ns = swarm.nodes // 2 * swarm.snapshot_ns
         """The total snapshot time needed to bring a majority up to date."""
         self._sessions = 0
-        self.manners.resend = swarm.resend
-        self.manners.follow(swarm.theme, world)
+        self.behaviour.resend = swarm.resend
+        self.behaviour.follow(swarm.theme, world)
         self._init_disks()
         for machine in self.machines.values():
             world.after(world.between(0, swarm.start_within_ns), lambda machine=machine: self.start(machine))  # type: ignore[misc]
@@ -214,7 +214,7 @@ class Scenario:
         for machine in self.machines.values():
             machine.disk.files[PERMIT] = msgspec.json.encode(permit)
 
-    def _client(self, number: int, manners: Manners | None = None) -> Client:
+    def _client(self, number: int, behaviour: Behaviour | None = None) -> Client:
         def next_session() -> int:
             self._sessions += 1
             return self._sessions
@@ -224,16 +224,16 @@ class Scenario:
             self.network,
             self._clock(node=False),
             self.history,
-            manners or self.manners,
+            behaviour or self.behaviour,
             self._client_addresses,
             f"client-{number}",
             next_session,
             self.clients,
         )
 
-    def new_client(self) -> None:
-        """Add a client with the same behaviour as the others."""
-        self.clients.append(self._client(len(self.clients)))
+    def new_client(self, behaviour: Behaviour | None = None) -> None:
+        """Add a client, by default with the same behaviour as the others."""
+        self.clients.append(self._client(len(self.clients), behaviour))
 
     def new_machine(self, name: str, spec: NodeSpec) -> Machine:
         """Add an idle machine with an empty disk."""
@@ -299,7 +299,7 @@ class Scenario:
             self.invariants,
             self._exited,
         )
-        machine.process.on_iteration = self._serving_notes.after_iteration
+        machine.process.on_iteration = self._serving_recorder.after_iteration
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
         machine.process.shell.snapshot_fills = self.swarm.snapshot_fills
         if self.swarm.narrow:
@@ -464,8 +464,8 @@ class Scenario:
         self.unhealed.choose()
         self.network.heal_all()
         self.network.usual = (100_000, 1 * MS)
-        self.manners.calm_down()
-        self.loop_profile.calm_down()
+        self.behaviour.slow_down()
+        self.loop_profile.slow_down()
         for client in self.clients:
             client.listen()
         apart_ns = self.swarm.delta_ns * 2 // 5 if self.swarm.row else 0
@@ -480,7 +480,7 @@ class Scenario:
             self.start(machine)
         self.restart_with_new_addresses()
         self.unhealed.inject()
-        self.healthy_client = self._client(len(self.clients), Manners.well_behaved(self.world))
+        self.healthy_client = self._client(len(self.clients), Behaviour.well_behaved(self.world))
         self.clients.append(self.healthy_client)
 
     def _form_successor(self) -> bool:

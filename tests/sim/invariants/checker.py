@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.raft.invariants import Witness, entry_at
-from tests.sim.answers import Answers
 from tests.sim.history import Request
+from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration
 from tests.sim.invariants.clocks import Clocks
 from tests.sim.invariants.log_size import check_compacted, check_kept, check_uncommitted
@@ -59,8 +59,8 @@ class Invariants:
         self._rates_hold = rates_hold
         self._observations: dict[Process, Observation] = {}
         self._processes: dict[Member, Process] = {}
-        self._answers = Answers()
-        self._majorities = Majorities(self._processes, self._answers)
+        self._acks = Acknowledgements()
+        self._majorities = Majorities(self._processes, self._acks)
         self.stops = StopChecks(self._processes)
         self._clocks = Clocks(delta_ns)
         self._applied = Applied(
@@ -75,7 +75,7 @@ class Invariants:
         """Check Raft's output before the node executes it."""
         raft = process.node.raft
         assert raft is not None
-        self._answers.before_output(process.name, raft, output)
+        self._acks.before_output(process.name, raft, output)
         for _member, message in output.messages:
             if isinstance(message, PreVoteAnswer) and message.granted:
                 check_pre_vote(process, raft)
@@ -88,7 +88,7 @@ class Invariants:
         if process.node.lead is not None:
             observed = self._observations.get(process)
             if observed is not None:
-                observed.owed.before_applying(process.node.lead)
+                observed.manager_checks.before_applying(process.node.lead)
         domain = self._domain_of(process, state)
         self._applied.check_committed(process, domain, entries)
         check_kept(process.name, raft)
@@ -156,7 +156,7 @@ class Invariants:
         lead = election.lead
         if lead is not None:
             self._majorities.check_answers(process, raft)
-            self._answers.after_leaders_turn(raft, lead)
+            self._acks.after_leader_iteration(raft, lead)
             self.stops.after_iteration(process, raft)
             if process.unconfirmed_term == replica.term and lead.confirmed and not node.settings.standalone:
                 raise Violation(
@@ -165,7 +165,7 @@ class Invariants:
         if node.worked:
             node.worked = False
             if node.lead is not None:
-                observed.owed.after_iteration(process, raft, node.lead)
+                observed.manager_checks.after_iteration(process, raft, node.lead)
 
     def _new_raft(self, process: Process, raft: Raft, observed: Observation) -> None:
         observed.raft = raft
@@ -198,7 +198,7 @@ class Invariants:
             and raft.term == observed.term
             and not self._led(raft, observed)
         ):
-            self._answers.check_commit(process.name, raft)
+            self._acks.check_commit(process.name, raft)
         self._check_applied(process, raft, state, domain, observed)
         if raft.role is Role.LEADER:
             self._majorities.leading(process, raft)

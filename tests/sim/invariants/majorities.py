@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from tests.sim.answers import Answers
+from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
@@ -28,9 +28,9 @@ ITERATION_MAX_NS = 100 * MS
 class Majorities:
     """`processes` holds every past and present member. A dead one keeps its last state."""
 
-    def __init__(self, processes: Mapping[Member, Process], answers: Answers) -> None:
+    def __init__(self, processes: Mapping[Member, Process], answers: Acknowledgements) -> None:
         self._processes = processes
-        self._answers = answers
+        self._acks = answers
         self._promoted: dict[Raft, int] = {}
         """The index of each leader's last checked configuration."""
         self._committed: dict[Raft, int] = {}
@@ -81,7 +81,7 @@ class Majorities:
         for member, progress in lead.replication.members.items():
             if progress is lead.replication.own:
                 continue
-            if progress.acked_round > self._answers.answered_round(member, term):
+            if progress.acked_round > self._acks.answered_round(member, term):
                 raise Violation(
                     "counted rounds were acknowledged",
                     f"{process.name} counts round {progress.acked_round} of {member}",

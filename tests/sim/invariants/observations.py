@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.raft.invariants import Witness
 from tests.sim.invariants.idle import Idle
-from tests.sim.invariants_desk import Owed
+from tests.sim.invariants.lock_manager import ManagerChecks
 from tests.sim.world import MS, S, Violation
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.snapshots.stream import SnapshotSender
@@ -32,7 +32,7 @@ class Observation:
         "idle",
         "last",
         "last_index",
-        "owed",
+        "manager_checks",
         "raft",
         "role",
         "sender",
@@ -47,7 +47,7 @@ class Observation:
 
     def __init__(self) -> None:
         self.idle = Idle()
-        self.owed = Owed()
+        self.manager_checks = ManagerChecks()
         self.raft: Raft | None = None
         self.witness: Witness | None = None
         self.facts: tuple[object, ...] = ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.sim.answers import Answers
+from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.invariants.log_size import check_uncommitted
 from tests.sim.invariants.observations import Domain
 from tests.sim.scenario import Scenario
@@ -64,7 +64,7 @@ def test_two_votes_in_one_iteration_are_detected() -> None:
     assert machine.process is not None
     raft = machine.process.node.raft
     assert raft is not None
-    answers, output = Answers(), Output()
+    answers, output = Acknowledgements(), Output()
     output.messages = [(Member(7, 7), VoteAnswer(9, True)), (Member(7, 7), VoteAnswer(9, True))]
     answers.before_output("node-1", raft, output)
     output.messages = [(Member(7, 7), VoteAnswer(10, True)), (Member(8, 8), VoteAnswer(10, True))]

@@ -8,7 +8,7 @@ from tests.sim.swarm import Theme
 from tests.sim.world import MS, S, World
 
 
-class Manners:
+class Behaviour:
     """Ranges and probabilities, drawn once per run and shared by its clients."""
 
     __slots__ = (
@@ -102,18 +102,18 @@ class Manners:
         self.hold_ns = (0, choice((100, 1500)) * MS)
         self.think_ns = (1 * MS, choice((20, 100)) * MS)
 
-    def calm_down(self) -> None:
+    def slow_down(self) -> None:
         """Lower the request rate for the final liveness checks."""
         self.think_ns = (1 * MS, max(self.think_ns[1], 400 * MS))
 
     @classmethod
-    def well_behaved(cls, world: World) -> Manners:
+    def well_behaved(cls, world: World) -> Behaviour:
         """Return the behaviour of a correct client that uses its own keys and releases promptly."""
-        manners = cls(world)
-        manners.prefix = b"calm"
-        manners.keys, manners.leases, manners.waits, manners.outstanding = 5, (2,), (0, 1), 2
-        manners.hold_ns = manners.think_ns = (1 * MS, 200 * MS)
-        manners.elsewhere = manners.legacy = manners.cancel = manners.abandon = manners.late = (
-            manners.garbage
-        ) = manners.mistakes = 0.0
-        return manners
+        behaviour = cls(world)
+        behaviour.prefix = b"calm"
+        behaviour.keys, behaviour.leases, behaviour.waits, behaviour.outstanding = 5, (2,), (0, 1), 2
+        behaviour.hold_ns = behaviour.think_ns = (1 * MS, 200 * MS)
+        behaviour.elsewhere = behaviour.legacy = behaviour.cancel = behaviour.abandon = behaviour.late = (
+            behaviour.garbage
+        ) = behaviour.mistakes = 0.0
+        return behaviour

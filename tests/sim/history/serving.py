@@ -16,7 +16,7 @@ STALL_NS = 200 * MS
 """A leader runs every 50 ms, so a longer pause than this is a stall."""
 
 
-class Stretch:
+class Period:
     """A period in which a node served in one term, with unchanged abilities and no stall."""
 
     __slots__ = ("ends", "from_ns", "gate", "lead", "to_ns")
@@ -41,13 +41,13 @@ class Serving:
     def __init__(self, within_ns: int) -> None:
         self.within_ns = within_ns
         """A leader that keeps serving for this long must have committed its earlier proposals."""
-        self.nodes: dict[str, list[Stretch]] = {}
-        self._long: list[tuple[Stretch, int]] | None = None
+        self.nodes: dict[str, list[Period]] = {}
+        self._long: list[tuple[Period, int]] | None = None
         """A cache of the periods of at least that length, each with the start of its term."""
 
-    def add(self, node: str, stretch: Stretch) -> None:
+    def add(self, node: str, period: Period) -> None:
         """Add a node's next period."""
-        self.nodes.setdefault(node, []).append(stretch)
+        self.nodes.setdefault(node, []).append(period)
         self._long = None
 
     def expired_by(self, granted_ns: int, lasts_ns: int, carried_ns: int) -> int:
@@ -57,28 +57,28 @@ class Serving:
         """
         if self._long is None:
             began: dict[int, int] = {}
-            for stretches in self.nodes.values():
-                for stretch in stretches:
-                    began.setdefault(stretch.lead, stretch.from_ns)
+            for periods in self.nodes.values():
+                for period in periods:
+                    began.setdefault(period.lead, period.from_ns)
             self._long = [
-                (stretch, began[stretch.lead])
-                for stretches in self.nodes.values()
-                for stretch in stretches
-                if stretch.ends and stretch.to_ns - stretch.from_ns >= self.within_ns
+                (period, began[period.lead])
+                for periods in self.nodes.values()
+                for period in periods
+                if period.ends and period.to_ns - period.from_ns >= self.within_ns
             ]
         found = NEVER_NS
-        for stretch, began_ns in self._long:
+        for period, began_ns in self._long:
             over_ns = max(granted_ns, min(granted_ns + carried_ns, began_ns)) + lasts_ns
-            by_ns = max(stretch.from_ns, over_ns) + self.within_ns
-            if by_ns <= stretch.to_ns:
+            by_ns = max(period.from_ns, over_ns) + self.within_ns
+            if by_ns <= period.to_ns:
                 found = min(found, by_ns)
         return found
 
     def could_grant(self, node: str, from_ns: int, to_ns: int) -> bool:
         """Return whether the node was able to grant a free key in this interval."""
         return any(
-            stretch.ends and stretch.gate and stretch.spans_ns(from_ns, to_ns) >= self.within_ns
-            for stretch in self.nodes.get(node, ())
+            period.ends and period.gate and period.spans_ns(from_ns, to_ns) >= self.within_ns
+            for period in self.nodes.get(node, ())
         )
 
     def gate_was_open(self, node: str, from_ns: int, to_ns: int) -> bool:
@@ -87,24 +87,24 @@ class Serving:
         The gate is not observed at the start of a period's first iteration, or in a term's last one.
         """
         return any(
-            stretch.gate and stretch.from_ns <= from_ns and stretch.to_ns >= to_ns
-            for stretch in self.nodes.get(node, ())
+            period.gate and period.from_ns <= from_ns and period.to_ns >= to_ns
+            for period in self.nodes.get(node, ())
         )
 
     def led_throughout(self, node: str, from_ns: int, to_ns: int) -> bool:
         """Return whether the node served in one term throughout."""
-        stretches = self.nodes.get(node, ())
-        before = {stretch.lead for stretch in stretches if stretch.from_ns <= from_ns}
-        return any(stretch.lead in before for stretch in stretches if stretch.to_ns >= to_ns)
+        periods = self.nodes.get(node, ())
+        before = {period.lead for period in periods if period.from_ns <= from_ns}
+        return any(period.lead in before for period in periods if period.to_ns >= to_ns)
 
 
-class ServingNotes:
+class ServingRecorder:
     """Builds `Serving` by observing simulated processes."""
 
     def __init__(self, world: World, serving: Serving) -> None:
         self._world = world
         self._serving = serving
-        self._present: dict[Process, tuple[ServingLeader, Stretch]] = {}
+        self._present: dict[Process, tuple[ServingLeader, Period]] = {}
         self._leads = 0
 
     def after_iteration(self, process: Process) -> None:
@@ -121,13 +121,13 @@ class ServingNotes:
         present = self._present.get(process)
         number = -1
         if present is not None and present[0] is lead:
-            stretch = present[1]
-            if stretch.ends is ends and stretch.gate is gate and now - stretch.to_ns <= STALL_NS:
-                stretch.to_ns = now
+            period = present[1]
+            if period.ends is ends and period.gate is gate and now - period.to_ns <= STALL_NS:
+                period.to_ns = now
                 return
-            number = stretch.lead
+            number = period.lead
         if number < 0:
             self._leads = number = self._leads + 1
-        stretch = Stretch(number, now, now, ends=ends, gate=gate)
-        self._present[process] = lead, stretch
-        self._serving.add(process.node.local.spec.client, stretch)
+        period = Period(number, now, now, ends=ends, gate=gate)
+        self._present[process] = lead, period
+        self._serving.add(process.node.local.spec.client, period)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.history_serving import Serving
+from tests.sim.history.serving import Serving
 from tests.sim.world import S
 
 SURE = 998

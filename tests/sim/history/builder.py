@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.history import History, Hold, Request
-from tests.sim.history_serving import Serving, Stretch
+from tests.sim.history.serving import Period, Serving
 from tests.sim.world import S, Violation
 
 KEY = b"seat"
@@ -13,14 +13,14 @@ NODE = "node-1:5225"
 T0 = 100 * S
 
 
-class Story:
+class HistoryBuilder:
     """A history builder. Times are in seconds."""
 
     def __init__(self) -> None:
         self.history = History()
         self._owner = 1 << 63
 
-    def asks(
+    def acquires(
         self, at: float, *, wait: int = 5, lease: int = 10, session: int = 1, key: bytes = KEY, op: str = "Q"
     ) -> Request:
         self._owner += 1
@@ -40,7 +40,7 @@ class Story:
         self.history.holds.append(hold)
         return hold
 
-    def says(self, op: str, hold: Hold, at: float, answer: str, took: float = 0.1) -> Request:
+    def sends(self, op: str, hold: Hold, at: float, answer: str, took: float = 0.1) -> Request:
         ident = hold.request.ident if op == "C" else hold.token
         request = Request(op, hold.key, ident, hold.request.session, ns_at(at))
         if op in "RC" and hold.released_ns is None:
@@ -64,10 +64,10 @@ class Story:
             self.history.serving = Serving(1 * S)
             self.history.stale_ns = 1 * S
         ends, gate = state.get("ends", True), state.get("gate", True)
-        self.history.serving.add(node, Stretch(lead, ns_at(since), ns_at(until), ends=ends, gate=gate))
+        self.history.serving.add(node, Period(lead, ns_at(since), ns_at(until), ends=ends, gate=gate))
         self.history.nodes = dict.fromkeys(range(1, 9), NODE)
 
-    def breaks(self, rule: str) -> None:
+    def violates(self, rule: str) -> None:
         with pytest.raises(Violation) as caught:
             self.history.check()
         assert caught.value.rule == rule

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from tests.sim.history_facts import LOST, SURE, Hold, Observations, Request
+from tests.sim.history.observations import LOST, SURE, Hold, Observations, Request
 from tests.sim.world import S, Violation
 
 REFUSED = ("T", "B", "V")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from tests.sim.clients.behaviour import Behaviour
+from tests.sim.clients.mistakes import draw_mistake, encode_mistake
+from tests.sim.clients.session import TOP_BIT, Session
 from tests.sim.history import LOST, History, Hold, Request
-from tests.sim.manners import Manners
-from tests.sim.mistakes import draw_mistake, encode_mistake
 from tests.sim.network import End, Network
-from tests.sim.sessions import TOP_BIT, Session
 from tests.sim.world import MS, Clock, S, Violation, World
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import READY
@@ -33,7 +33,7 @@ class Client:
         network: Network,
         clock: Clock,
         history: History,
-        manners: Manners,
+        behaviour: Behaviour,
         addresses: dict[str, str],
         name: str,
         next_session: Callable[[], int],
@@ -43,7 +43,7 @@ class Client:
         self.network = network
         self.clock = clock
         self.history = history
-        self.manners = manners
+        self.behaviour = behaviour
         self.name = name
         self.alive = True
         self.grants = 0
@@ -148,9 +148,9 @@ class Client:
                     )
                 if request.op not in "AQ":
                     continue
-                if self.manners.resend and world.rng.random() < self.manners.resend:
+                if self.behaviour.resend and world.rng.random() < self.behaviour.resend:
                     self._to_resend.append(request)
-                elif world.chance(self.manners.cancel_lost):
+                elif world.chance(self.behaviour.cancel_lost):
                     self._to_cancel.append((request.ident, request.key))
         session.open.clear()
         del self._to_cancel[:-RETRIES_MAX]
@@ -177,7 +177,7 @@ class Client:
     def _act_soon(self) -> None:
         if not self._act_scheduled:
             self._act_scheduled = True
-            self.world.after(self.world.between(*self.manners.think_ns), self._act)
+            self.world.after(self.world.between(*self.behaviour.think_ns), self._act)
 
     def _act(self) -> None:
         """Send the next request. If that is not possible, the next reply triggers another attempt."""
@@ -185,26 +185,26 @@ class Client:
         session = self._session
         if not self.alive or session is None or not session.ready:
             return
-        world, manners = self.world, self.manners
-        if world.chance(manners.garbage):
+        world, behaviour = self.world, self.behaviour
+        if world.chance(behaviour.garbage):
             self._send_raw(session, world.rng.randbytes(world.rng.randrange(1, 40)))
             session.garbled = True
             self._act_soon()
             return
-        if world.chance(manners.mistakes):
+        if world.chance(behaviour.mistakes):
             self._make_mistake(session)
         if session.leads:
             self._catch_up(session)
-        if len(session.open) >= manners.outstanding:
+        if len(session.open) >= behaviour.outstanding:
             return
-        if session.leads or world.chance(manners.stray):
+        if session.leads or world.chance(behaviour.stray):
             self.acquire(session)
         elif session.leader == self._former and world.now < self._stays_until_ns:
             pass
         elif session.leader is not None and session.leader != session.own:
             self._disconnect(session, session.leader)
             return
-        elif not manners.stray:
+        elif not behaviour.stray:
             return
         self._act_soon()
 
@@ -222,16 +222,16 @@ class Client:
 
     def acquire(self, session: Session) -> None:
         """Send a new acquire."""
-        world, manners = self.world, self.manners
-        key = b"%b-%d" % (manners.prefix, world.rng.randrange(manners.keys))
-        wait = world.rng.choice(manners.waits)
-        lease = world.rng.choice(manners.leases)
+        world, behaviour = self.world, self.behaviour
+        key = b"%b-%d" % (behaviour.prefix, world.rng.randrange(behaviour.keys))
+        wait = world.rng.choice(behaviour.waits)
+        lease = world.rng.choice(behaviour.leases)
         owner = world.rng.getrandbits(63) | TOP_BIT
-        op = "A" if world.chance(manners.legacy) else "Q"
+        op = "A" if world.chance(behaviour.legacy) else "Q"
         request = Request(op, key, owner, session.number, world.now, wait=wait, lease=lease)
         encode = frames.encode_acquire if op == "A" else frames.encode_q
         self._send(session, request, "acquire", encode(wait, lease, owner, key))
-        if wait and world.chance(manners.cancel):
+        if wait and world.chance(behaviour.cancel):
             world.after(world.between(0, wait * S), lambda: self._cancel_if_open(session, request))
 
     def _resend(self, session: Session, lost: Request) -> None:
@@ -286,7 +286,7 @@ class Client:
         session = self._session
         if not self.alive or session is None or not session.ready or hold.released_ns is not None:
             return
-        if self.world.chance(self.manners.elsewhere):
+        if self.world.chance(self.behaviour.elsewhere):
             self.world.rng.choice(self._companions).extend_for_another(hold)
             return
         self._send_extend(session, hold)
@@ -352,7 +352,7 @@ class Client:
         if opcode == "L":
             session.leader = key.decode()
         elif opcode in "ME":
-            if opcode == "E" and key == b"bad_frame" and not self.manners.garbage:
+            if opcode == "E" and key == b"bad_frame" and not self.behaviour.garbage:
                 raise Violation("bad_frame", f"{self.name} sent none")
             self._disconnect(session, key.decode() if opcode == "M" else None)
         elif opcode in "AGTBV":
@@ -375,7 +375,7 @@ class Client:
         self, session: Session, opcode: str, token: int, ident: int, waited_ms: int, key: bytes, kind: str
     ) -> None:
         requests = session.open.get((ident, key, kind))
-        if requests is None and self.manners.garbage:
+        if requests is None and self.behaviour.garbage:
             self._disconnect(session, None)  # the garbage merged with the next frame
             return
         if requests is None:
@@ -399,7 +399,7 @@ class Client:
             self._granted(request)
         elif kind == "cancel":
             self.history.on_cancel_answered(ident, key)
-            if self.world.chance(self.manners.late_copies) and (ident, key, kind) not in session.open:
+            if self.world.chance(self.behaviour.late_copies) and (ident, key, kind) not in session.open:
                 self._send_late_copy(session, request)
         elif opcode == "V":
             session.leader = None
@@ -425,7 +425,7 @@ class Client:
                 return
 
     def _granted(self, request: Request) -> None:
-        world, manners = self.world, self.manners
+        world, behaviour = self.world, self.behaviour
         read_ns = self.clock.elapsed_ns()
         waited_ns = request.waited_ms * MS
         end_ns = request.clock_ns + (request.lease * S + waited_ns) * 998 // 1000
@@ -436,17 +436,17 @@ class Client:
         if (request.ident, request.key) in self._to_cancel or self._is_cancelling(request):
             hold.released_ns = world.now
             return
-        if world.chance(manners.abandon):
+        if world.chance(behaviour.abandon):
             return
-        keep_ns = world.between(*manners.hold_ns)
-        if world.chance(manners.late):
+        keep_ns = world.between(*behaviour.hold_ns)
+        if world.chance(behaviour.late):
             keep_ns = request.lease * S + world.between(-10 * MS, 200 * MS)
-        if world.chance(manners.extend):
+        if world.chance(behaviour.extend):
             if request.lease < 30 and world.chance(0.5):
                 # Hold beyond the original lease, relying on the extension.
                 keep_ns = request.lease * S + world.between(0, 2 * S)
             world.after(world.between(0, request.lease * S), lambda: self._extend(hold))
-            for _ in range(manners.extend_times - 1):
+            for _ in range(behaviour.extend_times - 1):
                 world.after(int(keep_ns * world.rng.random()), lambda: self._extend(hold))
         world.after(max(keep_ns, 0), lambda: self._done(hold))
 
@@ -459,7 +459,7 @@ class Client:
             return
         if hold.released_ns is None:
             session = self._session
-            if self.world.chance(self.manners.elsewhere) and self.world.rng.choice(
+            if self.world.chance(self.behaviour.elsewhere) and self.world.rng.choice(
                 self._companions
             ).release_for_another(hold):
                 return

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.sim.history_endings import not_held_is_true, releases_are_true
-from tests.sim.history_facts import LOST, SURE, Hold, Observations, Request, first_cancels
-from tests.sim.history_leases import leases_expire, not_free_is_true
-from tests.sim.history_queue import first_come_first_served, no_waiter_is_skipped
+from tests.sim.history.leases import leases_expire, not_free_is_true
+from tests.sim.history.observations import LOST, SURE, Hold, Observations, Request, first_cancels
+from tests.sim.history.queue import first_come_first_served, no_waiter_is_skipped
+from tests.sim.history.releases import not_held_is_true, releases_are_true
 from tests.sim.world import MS, S, Violation
 
 __all__ = ["LOST", "History", "Hold", "Request"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
-from tests.sim.history_facts import SURE, Hold, Observations, Request, first_cancels
+from tests.sim.history.observations import SURE, Hold, Observations, Request, first_cancels
 from tests.sim.world import S, Violation
 
 

@@ -51,7 +51,7 @@ class _Undelivered:
         self.since_ns = 0
 
 
-class Owed:
+class ManagerChecks:
     """Tracks the work that a leader has left pending from one iteration to the next."""
 
     __slots__ = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from tests.sim.history_facts import LOST, SURE, Observations, Request, first_cancels
+from tests.sim.history.observations import LOST, SURE, Observations, Request, first_cancels
 from tests.sim.world import S, Violation
 
 NOT_GRANTED = ("T", "B", "V", "R")

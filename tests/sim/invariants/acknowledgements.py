@@ -42,7 +42,7 @@ class BarrierRounds:
         """By barrier id: the newest round before the iteration that began the barrier."""
 
 
-class Answers:
+class Acknowledgements:
     """The votes and acknowledgements of all members in all domains."""
 
     def __init__(self) -> None:
@@ -101,7 +101,7 @@ class Answers:
         me, term = raft.me, raft.term
         return majority(lambda voter: voter == me or self.answered_round(voter, term) > round_, configuration)
 
-    def after_leaders_turn(self, raft: Raft, lead: LeaderState) -> None:
+    def after_leader_iteration(self, raft: Raft, lead: LeaderState) -> None:
         """Record the round that preceded each new barrier."""
         rounds, begun = self._barrier_rounds.get(raft), raft._barriers_begun
         if rounds is None or rounds.lead is not lead:
