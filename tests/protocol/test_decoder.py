@@ -14,7 +14,7 @@ from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, 
 Encode = Callable[[int, int, int, bytes], bytes]
 
 OWNER = OWNER_TOP_BIT | 0x0A0A
-UNFINISHED_MAX = 21 + KEY_LINE_MAX
+UNFINISHED_MAX = 25 + KEY_LINE_MAX
 """The size of the longest incomplete frame."""
 
 keys = st.one_of(

@@ -18,6 +18,7 @@ from ticketing.protocol.fields import (
     LEASE_MAX,
     OWNER_TOP_BIT,
     REASON_BYTES_MAX,
+    SET_KEYS_MAX,
     TOKEN_LIMIT,
     address_problem,
     escaped,
@@ -46,7 +47,10 @@ from ticketing.protocol.frames import (
 )
 
 Request = tuple[int, int, int, int, bytes]
-"""(opcode, wait, lease, owner or fencing token, key). Missing fields are 0, and the text of `H` is the key."""
+"""(opcode, wait, lease, owner or fencing token, key). Missing fields are 0, and the text of `H` is the key.
+
+For `W` the last field holds the rest of the frame, which `frames.split_w` parses.
+"""
 
 Reply = tuple[int, int, int, int, bytes]
 """(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
@@ -64,6 +68,8 @@ def _sizes(table: dict[int, int]) -> bytes:
 
 _ACQUIRE_SIZE: Final = frames.ACQUIRE_HEADER.size
 _EXTEND_SIZE: Final = frames.EXTEND_HEADER.size
+_W_SIZE: Final = _ACQUIRE_SIZE + frames.W_OPTIONS.size
+_W_TEXT_MAX: Final = SET_KEYS_MAX * (KEY_BYTES_MAX + 1) - 1
 _ID_SIZE: Final = frames.ID_HEADER.size
 _GRANTED_SIZE: Final = frames.GRANTED_HEADER.size
 _WAITED_SIZE: Final = frames.GRANTED_WAITED_HEADER.size
@@ -83,6 +89,9 @@ _REPLY_SIZES: Final = _sizes(
         GRANTED: _GRANTED_SIZE,
         GRANTED_WAITED: _WAITED_SIZE,
         frames.TIMEOUT: _ID_SIZE,
+        frames.PERMIT: frames.PERMIT_HEADER.size,
+        frames.CONFLICT: _ID_SIZE,
+        frames.UNSUPPORTED: _ID_SIZE,
         frames.BUSY: _ID_SIZE,
         frames.NOT_LEADING: _ID_SIZE,
         RELEASED: _ID_SIZE,
@@ -94,8 +103,8 @@ _REPLY_SIZES: Final = _sizes(
 # Replies whose single id goes into the token field of a `Reply`.
 _ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED])
 
-# Maximum text length by opcode, for frames without a header.
-_REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX}
+# Maximum text length by opcode, for frames whose text is not a single key.
+_REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX, frames.W: _W_TEXT_MAX}
 _REPLY_TEXTS = {LEADER: ADDRESS_BYTES_MAX, MOVED: ADDRESS_BYTES_MAX, ERROR: REASON_BYTES_MAX}
 
 _unpack_acquire: Final = frames.ACQUIRE_HEADER.unpack_from
@@ -169,14 +178,11 @@ class RequestDecoder(_Decoder):
                 position = end + 1
             elif opcode == NEWLINE:
                 position += 1
-            elif opcode == HELLO:
-                end = find(b"\n", position)
-                if not position < end <= position + 1 + HELLO_BYTES_MAX:
-                    break
-                append((opcode, 0, 0, 0, data[position + 1 : end]))
-                position = end + 1
             else:
-                break
+                end = _read_w_or_hello(data, position, requests)
+                if end < 0:
+                    break
+                position = end + 1
         if position < size:
             self._stop(data, position)
         return requests
@@ -194,7 +200,7 @@ class RequestDecoder(_Decoder):
         elif opcode == EXTEND and not 0 < (lease := _unpack_extend(data, position)[2]) <= LEASE_MAX:
             self.problem, self.detail = BAD_FRAME, f"an extension with a lease of {lease} s"
         else:
-            problem = key_problem(line)
+            problem = _keys_problem(line) if opcode == frames.W else key_problem(line)
             assert problem is not None, (opcode, line)
             self.problem, self.detail = BAD_KEY, problem
 
@@ -237,6 +243,8 @@ class ReplyDecoder(_Decoder):
                     waited = 0
                     if header == _WAITED_SIZE:
                         _, token, owner, waited = _unpack_waited(data, position)
+                    elif opcode == frames.PERMIT:
+                        _, token, owner, waited = frames.PERMIT_HEADER.unpack_from(data, position)
                     else:
                         _, token, owner = _unpack_granted(data, position)
                     if not 0 < token < TOKEN_LIMIT:
@@ -270,13 +278,44 @@ class ReplyDecoder(_Decoder):
             self.problem, self.detail = MALFORMED, problem or "a grant whose token is out of range"
 
 
+def _read_w_or_hello(data: bytes, position: int, requests: list[Request]) -> int:
+    """Append a complete, valid `W` or `H` and return the position of its newline. Otherwise return -1."""
+    opcode = data[position]
+    if opcode == frames.W:
+        start = position + _W_SIZE
+        end = data.find(b"\n", start, start + _W_TEXT_MAX + 1)
+        if end < 0 or _keys_problem(data[start:end]) is not None:
+            return -1
+        _, wait, lease, owner = _unpack_acquire(data, position)
+        requests.append((opcode, wait, lease, owner, data[position + _ACQUIRE_SIZE : end]))
+        return end
+    end = data.find(b"\n", position, position + HELLO_BYTES_MAX + 2) if opcode == HELLO else -1
+    if end >= 0:
+        requests.append((opcode, 0, 0, 0, data[position + 1 : end]))
+    return end
+
+
+def _keys_problem(text: bytes) -> str | None:
+    if (
+        0 < len(text) <= KEY_BYTES_MAX
+        and text.isascii()
+        and SPACE not in text
+        and CARRIAGE_RETURN not in text
+    ):
+        return None
+    keys = text.split(b" ")
+    if len(keys) > SET_KEYS_MAX:
+        return f"the key set has {len(keys)} keys, more than {SET_KEYS_MAX}"
+    return next(filter(None, map(key_problem, keys)), None)
+
+
 def _line(data: bytes, position: int, sizes: bytes, texts: dict[int, int]) -> tuple[str, bytes | None]:
     """Return (framing error, key or text) for the frame at `position`.
 
     The result is ("", None) if more bytes are needed, which lasts only up to the longest allowed text.
     """
     opcode = data[position]
-    header = sizes[opcode]
+    header = _W_SIZE if opcode == frames.W and opcode in texts else sizes[opcode]
     if not header and opcode not in texts:
         return f"unknown opcode '{escaped(bytes([opcode]))}'", None
     line_max = texts.get(opcode, KEY_LINE_MAX)

@@ -19,6 +19,10 @@ LEASE_MAX: Final = 250
 KEY_BYTES_MAX: Final = 128
 KEY_LINE_MAX: Final = 192
 """An overlong key is `bad_key` up to this length, and `bad_frame` beyond it."""
+SET_KEYS_MAX: Final = 16
+"""The largest key set."""
+PERMITS_MAX: Final = 10_000
+"""The largest limit of a semaphore."""
 HELLO_BYTES_MAX: Final = 64
 """The length limit of the client name in an `H` frame."""
 ADDRESS_BYTES_MAX: Final = 120

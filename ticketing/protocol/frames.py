@@ -7,6 +7,7 @@ a second frame. A number that overflows its field raises `struct.error`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
@@ -15,6 +16,8 @@ ACQUIRE: Final = 0x41
 """`A`: the legacy acquire, answered by GRANTED."""
 Q: Final = 0x51
 """`Q`: acquire, answered by GRANTED_WAITED, or by NOT_LEADING on a node that is not the leader."""
+W: Final = 0x57
+"""`W`: acquire a key, a key set or a permit, queueing by the time at which the call began."""
 RELEASE: Final = 0x52
 CANCEL: Final = 0x43
 EXTEND: Final = 0x58
@@ -24,6 +27,9 @@ HELLO: Final = 0x48
 # Server to client.
 GRANTED: Final = 0x41
 GRANTED_WAITED: Final = 0x47
+PERMIT: Final = 0x50
+CONFLICT: Final = 0x4B
+UNSUPPORTED: Final = 0x55
 TIMEOUT: Final = 0x54
 BUSY: Final = 0x42
 NOT_LEADING: Final = 0x56
@@ -71,6 +77,10 @@ ACQUIRE_HEADER = Struct(">BHHQ")
 EXTEND_HEADER = Struct(">BQH")
 GRANTED_HEADER = Struct(">BQQ")
 GRANTED_WAITED_HEADER = Struct(">BQQI")
+PERMIT_HEADER = Struct(">BQQQ")
+"""The last field combines slot and waited; see `split_permit`."""
+W_OPTIONS = Struct(">HQQ")
+"""Follows ACQUIRE_HEADER in `W`: limit, first_us and now_us."""
 
 _pack_id: Final = ID_HEADER.pack
 _pack_acquire: Final = ACQUIRE_HEADER.pack
@@ -89,6 +99,31 @@ def encode_q(wait: int, lease: int, owner: int, key: bytes) -> bytes:
     """Encode `Q`, which needs a `+x` server. Wait and lease are whole seconds."""
     assert NEWLINE not in key
     return _pack_acquire(Q, wait, lease, owner) + key + b"\n"
+
+
+def encode_w(
+    wait: int, lease: int, owner: int, keys: Sequence[bytes], limit: int, first_us: int, now_us: int
+) -> bytes:
+    """Encode `W`, which needs a `+w` server.
+
+    `limit` is 0 for a lock or key set. `first_us` and `now_us` are the client's elapsed clock when the call began
+    and now. Equal values mark a new request.
+    """
+    text = b" ".join(keys)
+    assert NEWLINE not in text
+    assert text.count(b" ") == len(keys) - 1
+    return _pack_acquire(W, wait, lease, owner) + W_OPTIONS.pack(limit, first_us, now_us) + text + b"\n"
+
+
+def split_w(tail: bytes) -> tuple[list[bytes], int, int, int]:
+    """Return (keys, limit, first_us, now_us) from the last field of a decoded `W`."""
+    limit, first_us, now_us = W_OPTIONS.unpack_from(tail)
+    return tail[W_OPTIONS.size :].split(b" "), limit, first_us, now_us
+
+
+def reply_key(op: int, key: bytes) -> bytes:
+    """Return the key that a reply echoes, given the opcode and last field of a decoded request."""
+    return split_w(key)[0][0] if op == W else key
 
 
 def encode_release(token: int, key: bytes) -> bytes:
@@ -125,6 +160,26 @@ def encode_granted_waited(token: int, owner: int, waited_ms: int, key: bytes) ->
     return _pack_granted_waited(GRANTED_WAITED, token, owner, waited_ms) + key + b"\n"
 
 
+def encode_permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes) -> bytes:
+    """Encode `P`, the grant of a semaphore's permit."""
+    return PERMIT_HEADER.pack(PERMIT, token, owner, slot << 32 | waited_ms) + key + b"\n"
+
+
+def split_permit(field: int) -> tuple[int, int]:
+    """Return (slot, waited_ms) from the fourth field of a decoded `P`."""
+    return field >> 32, field & 0xFFFF_FFFF
+
+
+def encode_conflict(owner: int, key: bytes) -> bytes:
+    """Encode `K`, for W only: a requested name is in use with a different limit."""
+    return _pack_id(CONFLICT, owner) + key + b"\n"
+
+
+def encode_unsupported(owner: int, key: bytes) -> bytes:
+    """Encode `U`, for W only: some member does not support key sets and semaphores."""
+    return _pack_id(UNSUPPORTED, owner) + key + b"\n"
+
+
 def encode_timeout(owner: int, key: bytes) -> bytes:
     """Encode `T`: the wait ran out, or a try-acquire found the key taken."""
     return _pack_id(TIMEOUT, owner) + key + b"\n"
@@ -136,7 +191,7 @@ def encode_busy(owner: int, key: bytes) -> bytes:
 
 
 def encode_not_leading(owner: int, key: bytes) -> bytes:
-    """Encode `V`, for Q only: this node is not the leader and proposed nothing."""
+    """Encode `V`, for Q and W: this node is not the leader and proposed nothing."""
     return _pack_id(NOT_LEADING, owner) + key + b"\n"
 
 

@@ -85,6 +85,8 @@ class Banner(NamedTuple):
     node_address: str | None = None
     """This node's client address, spelled as in `L` frames."""
     version: str = "1"
+    scheduling: bool = False
+    """`+w`: the server supports `W P K U`."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
@@ -109,6 +111,8 @@ def build_banner(banner: Banner) -> bytes:
     parts = ["TICKETING/", banner.version]
     if banner.extended:
         parts.append("+x")
+    if banner.scheduling:
+        parts.append("+w")
     if banner.standalone:
         parts.append("+s")
     if banner.domain is not None:
@@ -150,7 +154,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "s", "d", "n"):
+        if name in ("x", "w", "s", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -162,7 +166,7 @@ def parse_banner(line: bytes) -> Banner:
     address = known.get("n")
     if address is not None and address_problem(address) is not None:
         raise BannerError(f"the server's banner has an invalid address: '{escaped(address.encode())}'")
-    return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version)
+    return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, "w" in known)
 
 
 def _nonce_problem(nonce: str) -> str | None:

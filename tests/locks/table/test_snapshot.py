@@ -49,7 +49,7 @@ class Reading:
         self.clock_ns = clock_ns
         self.stamps = {held.token: held.stamp_ns for held in table.held.values()}
         self.reader = table.begin_snapshot()
-        self.checksummer = TableChecksum(table)
+        self.checksummer = TableChecksum(table.begin_snapshot())
         self.sliced_checksum: int | None = None
         self.slices: list[bytes] = []
         self.done = False

@@ -1,0 +1,61 @@
+"""The frames that `+w` announces."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from ticketing.protocol import frames
+from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
+from ticketing.protocol.handshake import Banner, build_banner, parse_banner
+
+GOLDEN = json.loads(Path(__file__).with_name("golden_scheduling.json").read_text())
+HEADER = frames.encode_w(1, 1, 1, [b""], 0, 0, 0)[:-1]
+
+
+def decode(kind, data):
+    """Return the frames and the problem, which must be the same in one chunk and byte by byte."""
+    whole, bytewise = kind(), kind()
+    found = whole.feed(data)
+    assert [frame for byte in data for frame in bytewise.feed(bytes([byte]))] == found
+    assert whole.problem == bytewise.problem
+    return found, whole.problem
+
+
+@pytest.mark.parametrize("case", GOLDEN["requests"], ids=lambda case: case["name"])
+def test_golden_request(case):
+    head = case["wait"], case["lease"], int(case["owner"])
+    rest = [key.encode() for key in case["keys"]], case["limit"], case["first_us"], case["now_us"]
+    assert frames.encode_w(*head, *rest) == bytes.fromhex(case["hex"])
+    (request,), _ = decode(RequestDecoder, bytes.fromhex(case["hex"]))
+    assert request[:4] == (frames.W, *head)
+    assert frames.split_w(request[4]) == rest
+    assert frames.reply_key(frames.W, request[4]) == rest[0][0]
+
+
+@pytest.mark.parametrize("case", GOLDEN["replies"], ids=lambda case: case["name"])
+def test_golden_reply(case):
+    names = ("token", "owner", "slot", "waited_ms")
+    encode = getattr(frames, f"encode_{case['name']}")
+    data = bytes.fromhex(case["hex"])
+    assert encode(*(int(case[name]) for name in names if name in case), b"s") == data
+    ((op, token, owner, field, key),), _ = decode(ReplyDecoder, data)
+    assert [token, owner, *frames.split_permit(field)] == [int(case.get(name, 0)) for name in names]
+    assert (op, key) == (data[0], b"s")
+
+
+@pytest.mark.parametrize("text", [b"", b"a ", b"a  b", b"a \xff", b"a\r", b"k" * 129, b"k " * 16 + b"k"])
+def test_invalid_keys_are_refused(text):
+    assert decode(RequestDecoder, HEADER + text + b"\n") == ([], "bad_key")
+
+
+def test_largest_set_fits_and_nothing_longer_is_buffered():
+    text = b" ".join([b"k" * 128] * 16)
+    assert len(decode(RequestDecoder, HEADER + text + b"\n")[0]) == 1
+    assert decode(RequestDecoder, HEADER + text + b"k") == ([], "bad_frame")
+
+
+@pytest.mark.parametrize("scheduling", [False, True])
+def test_banner_announces_the_frames(scheduling):
+    line = build_banner(Banner("n" * 16, extended=True, scheduling=scheduling))
+    assert (b"+w" in line) == parse_banner(line[:-1]).scheduling == scheduling
