@@ -182,3 +182,8 @@ def test_admin_file_defaults_the_port_and_trims_the_token(tmp_path):
     text = ADMIN.replace(":7225", "").replace("an-admin", "\ufeffan-admin ")
     admin = read_admin_file(put(tmp_path / "admin.toml", text))
     assert (admin.nodes, admin.token) == ((("node-1", "10.0.0.1:7225"),), "an-admin")
+
+
+def test_empty_node_name_causes_a_warning(tmp_path):
+    admin = read_admin_file(put(tmp_path / "admin.toml", ADMIN.replace("node-1", "")))
+    assert [warning.key for warning in admin.warnings] == ["nodes[1].name"]

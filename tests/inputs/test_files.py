@@ -67,3 +67,10 @@ def test_strings_and_comments_do_not_count_as_nesting(tmp_path, quote):
     path = tmp_path / "client.toml"
     path.write_text(f"\ufefftoken = {quote}{value}{quote} # {value}\r\n")
     assert read_toml(path).data == {"token": value}
+
+
+def test_markdown_fence_is_named(tmp_path):
+    path = tmp_path / "client.toml"
+    path.write_text('```toml\naddrs = ["a"]\n```\n')
+    with pytest.raises(ConfigError, match="backticks"):
+        read_toml(path)

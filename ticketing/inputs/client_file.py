@@ -147,6 +147,8 @@ def read_admin_file(path: Path) -> AdminSettings:
         file.problem("nodes", "is empty; list each node's name and admin address")
     targets = [(entry.ssh, entry.directory.rstrip("/") or entry.name) for entry in model.nodes]
     for n, entry in enumerate(model.nodes, start=1):
+        if not entry.name or entry.name in (other.name for other in model.nodes[: n - 1]):
+            file.warning(f"nodes[{n}].name", "is empty or repeated; use the name from node.toml")
         if entry.directory and not entry.directory.rstrip("/").startswith("/"):
             file.problem(f"nodes[{n}].directory", "must be the absolute path of a node directory")
         if entry.ssh.startswith("-") or len(entry.ssh.split()) > 1:

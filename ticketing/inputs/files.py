@@ -79,12 +79,14 @@ def _check_syntax(path: Path, text: str) -> None:
     It recurses once per bracket, needs quadratic memory for a dotted key, and does not name stray characters.
     """
     depth = dots = 0
-    for match in re.finditer(_STRING_OR_COMMENT + r"|[][{}.,=\n]|[^\t -~]", text):
+    for match in re.finditer(_STRING_OR_COMMENT + r"|[][{}.,=`\n]|[^\t -~]", text):
         symbol = match[0][0]
         depth += (symbol in "[{") - (symbol in "]}")
         dots = 0 if symbol in ",=\n" else dots + (symbol == ".")
         if depth > NESTING_MAX or dots >= NESTING_MAX:
             message = f"is nested deeper than the limit of {NESTING_MAX} levels"
+        elif symbol == "`":
+            message = "is not valid TOML: remove the Markdown backticks"
         elif symbol != "\n" and not " " <= symbol <= "~":
             column = match.start() - text.rfind("\n", 0, match.start())
             name = unicodedata.name(symbol, "control character").lower()
