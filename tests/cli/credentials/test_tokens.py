@@ -187,4 +187,5 @@ def test_rotate_keeps_other_tokens_and_uses_token_files(hosts):
     (hosts.root / "token").write_text(f"{old} \n")
     set_values(hosts.root / "client.toml", {"token": "", "token_file": "token"})
     hosts.run("token rotate --yes")
+    assert fingerprint("another-application") in hosts.output
     assert hosts.accepted() == ("another-application", read_client_file(hosts.root / "client.toml").token)

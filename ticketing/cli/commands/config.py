@@ -21,6 +21,7 @@ from ticketing.config.check import Checked, check_path, display_value, effective
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 from ticketing.inputs.problems import ConfigError
 
@@ -140,12 +141,16 @@ def push_files(
         (say if as_json else write_line)(f"{plan.node.name}: {text}")
     if as_json:
         write_json({"dry_run": dry_run, "nodes": rows})
+    elif not rows:
+        write_line("All nodes are on this machine; there is nothing to push.")
     return code
 
 
 def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:
     targets, selected = ssh_targets(cluster.root), cluster.nodes(only)
     nodes = [node for node in selected if node.name in targets]
+    if not nodes and all(is_loopback(parse_address(node.spec.client).host) for node in selected):
+        return []
     if skipped := [node.name for node in selected if node.name not in targets]:
         message = f"admin.toml has no SSH target for {', '.join(skipped)}"
         if not nodes:

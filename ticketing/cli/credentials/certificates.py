@@ -50,7 +50,7 @@ def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
             distribute(cluster, "Checking the nodes")
             rotation = cluster.operations.rotations["ca"] = Rotation(new=name)
         cluster.commit(changes)
-        distribute(cluster, f"Trusting CA {name}")
+        distribute(cluster, f"{'Checking' if rotation.announced else 'Trusting'} CA {name}")
         if not (confirmed and rotation.announced):
             rotation.announced = True
             cluster.commit()

@@ -11,7 +11,10 @@ import typer
 Dir = Annotated[
     Path | None,
     typer.Option(
-        "--dir", metavar="DIR", help="A cluster or node directory. Default: . or ticketing-cluster."
+        "--dir",
+        "--config",
+        metavar="DIR",
+        help="A cluster or node directory. Default: . or ticketing-cluster.",
     ),
 ]
 Finish = Annotated[

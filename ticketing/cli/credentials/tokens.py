@@ -12,7 +12,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.reload import node_status, reload_node
 from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
 from ticketing.cli.diagnostics.port_probe import probe
-from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.client.tls import context
 from ticketing.config.credentials.secret_files import (
     add_secret,
@@ -110,7 +110,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     new = known[rotation.new]
     if old := known.get(rotation.old):
         cluster.commit(add_secret(cluster.nodes(), kind, new))
-        distribute(cluster, f"Adding {kind} token {rotation.new}")
+        distribute(cluster, f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}")
         if file := user_file(cluster.root, kind):
             if current_secret(cluster, kind) == old:
                 switch_token(cluster, file, kind, new)
@@ -127,6 +127,8 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     distribute(cluster, f"Removing {kind} token {rotation.old}")
     del cluster.operations.rotations[kind]
     cluster.commit()
+    if others := [name for name in known if name not in (rotation.old, rotation.new)]:
+        say(f"Other {kind} tokens remain valid: {', '.join(others)}. `ticketing token remove` revokes one.")
     return Progress(rotation.new)
 
 

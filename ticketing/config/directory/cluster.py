@@ -75,6 +75,8 @@ class ClusterDirectory:
         """Open `path`, or else search `TICKETING_CONFIG`, the working directory and `./ticketing-cluster`."""
         if path is None and (named := environment.get("TICKETING_CONFIG")):
             path = Path(named) if Path(named).is_dir() else Path(named).parent
+        elif path is not None and path.name in (CLIENT_FILE, ADMIN_FILE, NODE_FILE):
+            path = path.parent
         candidates = [path] if path is not None else [Path.cwd(), Path.cwd() / CLUSTER_FOLDER]
         # A stray node directory in the working directory must not hide ./ticketing-cluster.
         candidates.sort(
