@@ -65,7 +65,7 @@ def cut_off(wire: Network, client: str) -> Outage:
             return callers.outage(inject)
         finally:
             for host in cut:
-                wire.mend(host)
+                wire.reconnect(host)
 
 
 @contextlib.contextmanager

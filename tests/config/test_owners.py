@@ -15,10 +15,10 @@ from ticketing.config.credentials.secret_files import add_secret
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.find import choose_node
-from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner, give_to_owner
-from ticketing.config.directory.replacement import adopt, prepare
 from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import load_node
+from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner, give_to_owner
+from ticketing.config.replacement import adopt, prepare
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.reader import read_toml
 from ticketing.node.settings import OperatorCommand

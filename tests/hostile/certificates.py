@@ -15,7 +15,7 @@ from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, Case, Target
 from tests.hostile.connections import RawTlsConnection
 from tests.hostile.peer_port import impostor, run_handshake, secret_of
 from tests.hostile.probes import LogReader
-from ticketing.config.credentials.issuing import NODE_DAYS, Pem, make_authority, make_node_certificate
+from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 from ticketing.node.peers.handshake import LinkFailure, Refusal
 
 HOSTS = ("127.0.0.1", "localhost")
@@ -48,7 +48,7 @@ async def invalid_peer_certificates(target: Target, _seconds: float) -> str:
         "none": None,
         "expired": make_node_certificate(authority, "x", HOSTS, _ago(NODE_DAYS + 3)),
         "not yet valid": make_node_certificate(authority, "x", HOSTS, _ago(-10)),
-        "of another authority": make_node_certificate(make_authority("else", _ago(0)), "x", HOSTS, _ago(0)),
+        "of another authority": make_node_certificate(make_ca("else", _ago(0)), "x", HOSTS, _ago(0)),
     }
     host, secret = await impostor(target), secret_of(target)
     for name, pair in presented.items():

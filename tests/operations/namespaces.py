@@ -61,7 +61,7 @@ class Network:
         """Disconnect a host."""
         self._in(host, "link", "set", "eth0", "down")
 
-    def mend(self, host: str) -> None:
+    def reconnect(self, host: str) -> None:
         self._in(host, "link", "set", "eth0", "up")
 
     def remove(self) -> None:

@@ -14,7 +14,7 @@ import pytest
 from tests.e2e.cluster import Cluster, Ended, NodeProcess, run_ticketing, told_status
 from tests.e2e.conftest import MakeCluster, OpenSession
 from tests.e2e.waiting import until, until_told
-from ticketing.config.credentials.issuing import NODE_DAYS, Pem, make_authority, make_node_certificate
+from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -40,7 +40,7 @@ def for_another_host(ca: Pem) -> Pem:
 
 
 def from_another_ca(_ca: Pem) -> Pem:
-    return make_node_certificate(make_authority("somebody else", ago(0)), "node", HOSTS, ago(0))
+    return make_node_certificate(make_ca("somebody else", ago(0)), "node", HOSTS, ago(0))
 
 
 FAULTS: dict[str, tuple[Issue, str]] = {

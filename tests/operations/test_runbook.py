@@ -124,7 +124,7 @@ def test_replacement_and_restarts_lose_no_lock(operator, load):
     before = operator.healthy()
     assert before["nodes"][1]["admin"] == "d.example:7225"
     assert "d.example" in machines.hosts["a.example"].path("/var/lib/ticketing/node-1/node.toml").read_text()
-    machines.network.mend("b.example")
+    machines.network.reconnect("b.example")
     assert machines.hosts["b.example"].exit_code("node-2", within_s=30) == REMOVED
 
     # The restarts then prove that new links work with rotated credentials.

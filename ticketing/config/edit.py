@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ticketing.config.directory.ownership import permissions_for
+from ticketing.config.ownership import permissions_for
 from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml

@@ -25,8 +25,8 @@ from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.credentials.secret_files import KINDS, secrets_of
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.journal import digest
-from ticketing.config.directory.replacement import read_command
 from ticketing.config.load import load_node
+from ticketing.config.replacement import read_command
 from ticketing.inputs.reader import read_toml
 
 NODES = ("node-1", "node-2", "node-3")

@@ -9,7 +9,9 @@ from tests.cli.credentials.hosts import INTERRUPTED, NODES, trusts
 from ticketing.admin.errors import AdminError
 from ticketing.config.credentials.certificate_files import host_names
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.replacement import (
+from ticketing.config.edit import set_values
+from ticketing.config.load import load_node
+from ticketing.config.replacement import (
     adopt,
     default_folder,
     moved_ssh_destination,
@@ -17,8 +19,6 @@ from ticketing.config.directory.replacement import (
     read_command,
     unfinished_replacements,
 )
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.node.settings import OperatorCommand
 from ticketing.server.state_dir import StateLock

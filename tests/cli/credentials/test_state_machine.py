@@ -19,7 +19,7 @@ from tests.cli.credentials.hosts import NODES, trusts
 from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.credentials.secret_files import KINDS, by_fingerprint
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.replacement import unfinished_replacements
+from ticketing.config.replacement import unfinished_replacements
 
 STEPS = 40
 SEEDS = int(os.environ.get("TICKETING_OPERATOR_SEEDS", "8"))

@@ -18,7 +18,7 @@ from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
-from ticketing.inputs.layout import ADMIN_FILE, AUTHORITY_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 
 app = new_app()
@@ -99,7 +99,7 @@ def _summary(cluster: Cluster, folder: Path) -> dict[str, object]:
         "folder": str(folder.absolute()),
         "config": str(folder.absolute() / CLIENT_FILE),
         "admin_config": str(folder.absolute() / ADMIN_FILE),
-        "tls": str(folder.absolute() / AUTHORITY_FOLDER / "ca.pem") if cluster.tls else "off",
+        "tls": str(folder.absolute() / CA_FOLDER / "ca.pem") if cluster.tls else "off",
         "permit": bool(cluster.permit),
         "nodes": [
             {

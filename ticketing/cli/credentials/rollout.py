@@ -18,8 +18,8 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote.push import plan_push, push
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.replacement import unfinished_replacements
 from ticketing.config.load import LoadedNode
+from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.problems import ConfigError, Problem
 
 VERIFY_S = 15.0

@@ -17,8 +17,8 @@ from ticketing.client.errors import TicketError
 from ticketing.client.tls import context
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.replacement import unfinished_replacements
 from ticketing.config.load import LoadedNode
+from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.addresses import is_name, parse_address
 from ticketing.inputs.client_file import Access, AdminSettings
 from ticketing.inputs.layout import JOURNAL_FILE

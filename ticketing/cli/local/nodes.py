@@ -16,8 +16,8 @@ from ticketing.cli.local.processes import START_S, NodeProcess, running_director
 from ticketing.cli.options import admin_access
 from ticketing.cli.polling import attempts
 from ticketing.config.directory.find import node_files
-from ticketing.config.directory.replacement import default_folder
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.replacement import default_folder
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE

@@ -16,9 +16,9 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.polling import attempts
 from ticketing.cli.process_control import die_with_parent
-from ticketing.config.directory.ownership import give_to_owner
-from ticketing.config.directory.replacement import default_folder
 from ticketing.config.load import load_node
+from ticketing.config.ownership import give_to_owner
+from ticketing.config.replacement import default_folder
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import running_pid

@@ -20,17 +20,17 @@ from ticketing.config.credentials.certificate_files import (
     renew_certificates,
     signing_ca,
 )
-from ticketing.config.credentials.issuing import Pem, make_authority
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import Changes
+from ticketing.config.issuing import Pem, make_ca
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import AUTHORITY_FOLDER
+from ticketing.inputs.layout import CA_FOLDER
 from ticketing.inputs.problems import config_error
 from ticketing.server.fingerprints import fingerprint
 
 CA_BUNDLE, _KEY, _NEXT, _NEXT_KEY = (
-    Path(AUTHORITY_FOLDER, name) for name in ("ca.pem", "ca.key", "next.pem", "next.key")
+    Path(CA_FOLDER, name) for name in ("ca.pem", "ca.key", "next.pem", "next.key")
 )
 
 
@@ -45,7 +45,7 @@ def add_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
     """Trust a new CA, or the one already added, next to the current one. Return its fingerprint."""
     root, now = cluster.root, datetime.datetime.now(datetime.UTC)
     # OpenSSL looks up issuers by name, so the name is unique.
-    new = next_ca(root) or make_authority(f"ticketing CA {now:%Y-%m-%d} {secrets.token_hex(4)}", now)
+    new = next_ca(root) or make_ca(f"ticketing CA {now:%Y-%m-%d} {secrets.token_hex(4)}", now)
     both = [signing_ca(root).parsed, new.parsed]
     if not set(load_certificates(root / CA_BUNDLE)) <= set(both):
         hint = "finish the previous rotation with `ticketing cert remove-ca`"

@@ -13,12 +13,12 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from ticketing.config.check import check_certificate
-from ticketing.config.credentials.issuing import Pem, make_node_certificate
 from ticketing.config.directory.journal import Changes
+from ticketing.config.issuing import Pem, make_node_certificate
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import certificate_hosts
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import AUTHORITY_FOLDER
+from ticketing.inputs.layout import CA_FOLDER
 from ticketing.inputs.problems import ConfigError, config_error
 
 
@@ -65,7 +65,7 @@ def _describe(path: Path, certificate: x509.Certificate) -> dict[str, Any]:
 
 def signing_ca(root: Path) -> Pem:
     """Return `ca/ca.key` and the certificate in `ca/ca.pem` that matches it, or raise `ConfigError`."""
-    key_file, bundle = root / AUTHORITY_FOLDER / "ca.key", root / AUTHORITY_FOLDER / "ca.pem"
+    key_file, bundle = root / CA_FOLDER / "ca.key", root / CA_FOLDER / "ca.pem"
     try:
         key = read_bytes(key_file)
     except ConfigError as error:
@@ -102,7 +102,7 @@ def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
             ca, node.name, list(dict.fromkeys(hosts)), datetime.datetime.now(datetime.UTC)
         )
     except (ValueError, TypeError, x509.ExtensionNotFound) as error:
-        raise config_error(f"cannot sign with the CA in {AUTHORITY_FOLDER}/: {error}") from None
+        raise config_error(f"cannot sign with the CA in {CA_FOLDER}/: {error}") from None
 
 
 def renew_certificates(nodes: Sequence[LoadedNode], ca: Pem) -> Changes:

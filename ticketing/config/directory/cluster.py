@@ -14,7 +14,7 @@ from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import (
     ADMIN_FILE,
-    AUTHORITY_FOLDER,
+    CA_FOLDER,
     CLIENT_FILE,
     CLUSTER_FOLDER,
     NODE_FILE,
@@ -65,7 +65,7 @@ class ClusterDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
         parent = self.path.parent
-        in_cluster = any((parent / name).exists() for name in (CLIENT_FILE, ADMIN_FILE, AUTHORITY_FOLDER))
+        in_cluster = any((parent / name).exists() for name in (CLIENT_FILE, ADMIN_FILE, CA_FOLDER))
         self.root = parent if in_cluster and (path / NODE_FILE).is_file() else self.path
         self.operations = self._read_operations()
         """Callers modify this under the lock, and `commit` saves it."""

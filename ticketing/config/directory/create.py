@@ -28,7 +28,7 @@ from ticketing.inputs.addresses import (
 from ticketing.inputs.files import reason
 from ticketing.inputs.layout import (
     ADMIN_FILE,
-    AUTHORITY_FOLDER,
+    CA_FOLDER,
     CLIENT_FILE,
     NODE_FILE,
     STATE_FOLDER,
@@ -175,13 +175,13 @@ def _write_all(cluster: Cluster, folder: Path) -> None:
 
 
 def _write_certificates(cluster: Cluster, folder: Path) -> None:
-    from ticketing.config.credentials.issuing import make_authority, make_node_certificate
+    from ticketing.config.issuing import make_ca, make_node_certificate
 
     now = datetime.datetime.now(datetime.UTC)
-    ca = make_authority(f"ticketing cluster of {cluster.places[0].client}"[:64], now)
-    make_folder(folder / AUTHORITY_FOLDER)
-    write_secret(folder / AUTHORITY_FOLDER / "ca.pem", ca.certificate)
-    write_secret(folder / AUTHORITY_FOLDER / "ca.key", ca.key)
+    ca = make_ca(f"ticketing cluster of {cluster.places[0].client}"[:64], now)
+    make_folder(folder / CA_FOLDER)
+    write_secret(folder / CA_FOLDER / "ca.pem", ca.certificate)
+    write_secret(folder / CA_FOLDER / "ca.key", ca.key)
     for node in cluster.places:
         pair = make_node_certificate(ca, node.name, certificate_hosts(node), now)
         home = folder / node.name / TLS_FOLDER

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.config.directory.ownership import permissions_for, user_name
 from ticketing.config.edit import replace_file
+from ticketing.config.ownership import permissions_for, user_name
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import JOURNAL_FILE
 from ticketing.inputs.problems import ConfigError, config_error

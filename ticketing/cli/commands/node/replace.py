@@ -41,7 +41,7 @@ from ticketing.cli.options import (
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote import ssh
 from ticketing.cli.remote.push import add_initial_state, plan_host, plan_push, push, ssh_targets
-from ticketing.config.directory import replacement
+from ticketing.config import replacement
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address

@@ -35,7 +35,7 @@ class Pem(NamedTuple):
         return x509.load_pem_x509_certificate(self.certificate)
 
 
-def make_authority(name: str, now: datetime.datetime) -> Pem:
+def make_ca(name: str, now: datetime.datetime) -> Pem:
     """Create a self-signed CA that can sign only leaf certificates."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)

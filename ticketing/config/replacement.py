@@ -17,9 +17,9 @@ from ticketing.config.credentials.secret_files import KINDS, secrets_of, set_sec
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import make_folder, write_secret
 from ticketing.config.directory.journal import Changes
-from ticketing.config.directory.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.topology import certificate_hosts, node_addresses, parse_host, wildcard_listeners
 from ticketing.inputs.addresses import Address, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
