@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ticketing.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
 
 INTEGER_BYTES_MAX = 9
 ENTRY_OVERHEAD_MAX = 64
@@ -56,6 +56,8 @@ def size_of(command: LockCommand) -> int:
         return _EXTEND_FIXED + len(command.key)
     if isinstance(command, Cancel):
         return _CANCEL_FIXED + INTEGER_BYTES_MAX * len(command.owners)
+    if isinstance(command, Grant):
+        return _CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name)
     assert isinstance(command, Revoke), f"not a lock command: {command!r}"
     texts = len(command.command_id) + len(command.who) + len(command.why)
     return _REVOKE_FIXED + 4 * (texts + len(command.turn.name)) + len(command.turn.key)

@@ -56,4 +56,18 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     why: str
 
 
-LockCommand = ChangeOwner | Extend | Cancel | Revoke
+class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
+    """Grants all of `keys` or none. With a `limit`, it grants one permit of the semaphore `keys[0]` instead.
+
+    An older node stops on this command, so a leader proposes it only if every member supports it.
+    """
+
+    keys: tuple[bytes, ...]
+    limit: int
+    owner: int
+    lease: int
+    wall_ms: int
+    name: str
+
+
+LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant

@@ -6,6 +6,7 @@ Keys are compared as bytes and never normalised. Out-of-range values are refused
 from __future__ import annotations
 
 import unicodedata
+from collections.abc import Sequence
 from typing import Final
 
 WAIT_MAX: Final = 255
@@ -69,6 +70,11 @@ def key_problem(key: bytes) -> str | None:
     if not is_utf8(key):
         return "the key is not valid UTF-8"
     return None
+
+
+def is_valid_group(keys: Sequence[bytes], limit: int) -> bool:
+    """Return whether these are distinct keys within the size of a set, or one name with a semaphore's limit."""
+    return 0 <= limit <= PERMITS_MAX and 0 < len(set(keys)) == len(keys) <= (1 if limit else SET_KEYS_MAX)
 
 
 def new_owner(random_bytes: bytes) -> int:

@@ -21,6 +21,9 @@ BUDGET = 1 << 20
 NAMES = {
     frames.GRANTED: "A",
     frames.GRANTED_WAITED: "G",
+    frames.PERMIT: "P",
+    frames.CONFLICT: "K",
+    frames.UNSUPPORTED: "U",
     frames.TIMEOUT: "T",
     frames.BUSY: "B",
     frames.NOT_LEADING: "V",
@@ -59,6 +62,8 @@ class Harness:
         table: LockTable | None = None,
         budget: int = BUDGET,
         gate: bool = True,
+        new_term: bool = False,
+        now: int = 100 * S,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
         self.stats = LockStats()
@@ -66,11 +71,12 @@ class Harness:
         self.lock_manager = LockManager(
             self.table, limits or ManagerLimits(), legacy_resend=legacy, stats=self.stats, dirty=self.dirty
         )
-        self.now = 100 * S
+        self.now = now
         self.log: list[list[LockCommand]] = []
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
-        self.lock_manager.open()
+        self.lock_manager.open(self.now if new_term else 0)
+        self.lock_manager.groups.enabled = True
         self.budget = budget
         self.reserve = budget
         self.lock_manager.gate_open = gate
@@ -105,6 +111,23 @@ class Harness:
         op: int = frames.ACQUIRE,
     ) -> None:
         self.lock_manager.acquire(client, op, wait, lease, OWNER + owner, key, self.now)
+
+    def want(
+        self,
+        client: Client,
+        owner: int,
+        keys: bytes = b"k",
+        *,
+        limit: int = 0,
+        wait: int = 10,
+        lease: int = 20,
+        age_ms: int = 0,
+        delay_ms: int = 0,
+    ) -> None:
+        """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
+        now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
+        tail = frames.W_OPTIONS.pack(limit, now_us - age_ms * 1000, now_us) + keys
+        self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)
 
     def release(self, client: Client, token: int, key: bytes = b"k") -> None:
         self.lock_manager.release(client, token, key, self.now)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from operator import length_hint
 
 import pytest
 
@@ -506,10 +505,13 @@ def test_step_down_examines_keys_in_slices() -> None:
     harness.propose()
     harness.acquire(a, 99, b"never-proposed")
     harness.lock_manager.step_down(harness.now, limit=10)
-    left = harness.lock_manager._step_down._states
-    assert (length_hint(left), harness.more(), harness.take_replies(a)) == (16, True, [])
+    assert (len(harness.lock_manager._step_down.stranded), harness.more(), harness.take_replies(a)) == (
+        1,
+        True,
+        [],
+    )
     harness.lock_manager.run_due(harness.now)
-    assert (length_hint(left), harness.more(), harness.take_replies(a)) == (0, False, ["B99"])
+    assert (harness.more(), harness.take_replies(a)) == (False, ["B99"])
     assert harness.lock_manager.stranded == [a]
 
 

@@ -37,17 +37,17 @@ def test_wait_and_hold_times_are_recorded() -> None:
     harness = Harness()
     a, b = clients("ab")
     token = harness.hold(a, 1)
-    assert counted(harness.lock_manager.waits) == (1, 0)
+    assert counted(harness.stats.waits) == (1, 0)
     harness.acquire(b, 2)
     harness.now += 70 * MS
     harness.release(a, token)
     harness.drain()
-    assert counted(harness.lock_manager.waits) == (2, 70 * MS)
-    assert counted(harness.lock_manager.holds) == (1, 70 * MS)
+    assert counted(harness.stats.waits) == (2, 70 * MS)
+    assert counted(harness.stats.holds) == (1, 70 * MS)
     harness.now += 30 * MS
     harness.release(b, token + 1)
     harness.drain()
-    assert counted(harness.lock_manager.holds) == (2, 100 * MS)
+    assert counted(harness.stats.holds) == (2, 100 * MS)
 
 
 def test_only_an_effective_revocation_records_a_hold_time() -> None:
@@ -60,7 +60,7 @@ def test_only_an_effective_revocation_records_a_hold_time() -> None:
             Revoke(f"id-{number}", ChangeOwner(b"k", number), "ops", ""), lambda _outcome: None, harness.now
         )
         harness.drain()
-    assert counted(harness.lock_manager.holds) == (1, 5 * MS)
+    assert counted(harness.stats.holds) == (1, 5 * MS)
 
 
 def test_the_queue_of_a_key_is_read_page_by_page_in_its_order() -> None:

@@ -33,7 +33,7 @@ def test_requeued_waiter_is_first() -> None:
     waiters.add(state, first)
     waiters.add(state, second)
     waiters.remove(first)
-    waiters.add(state, first, front=True)
+    waiters.add(state, first, age_ns=None)
     assert state.first is first
     assert first.behind is second
     assert waiters.overdue(9 * S, 10) == [first, second]

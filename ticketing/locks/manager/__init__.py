@@ -5,10 +5,10 @@
 - `admission`: proposes, queues or refuses a new acquire.
 - `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
 - `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
-- `active_keys`, `wait_queue`, `resend`: hold the working state, made of the records in `keystate`.
+- `active_keys`, `wait_queue`, `groups`, `resend`: hold the working state, made of the records in `keystate`.
 - `proposals`, `barriers`, `replies`: collect the output of one event-loop iteration.
 
 A command is *in flight* from the moment it is buffered until it is applied. A key is *deferred* while its next
 command waits for proposal budget or for the clock gate. Long jobs run in bounded *slices*, one per iteration.
-The rules are in docs/internals/specification.md#requests.
+The rules are in docs/internals/specification.md#requests and docs/internals/scheduling.md.
 """

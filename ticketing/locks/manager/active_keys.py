@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from itertools import islice
 
 from ticketing.locks.manager.keystate import KeyState
 from ticketing.locks.manager.session import ManagerSession
@@ -19,6 +20,8 @@ class ActiveKeys:
         """Keys whose release, revocation or extension waits for budget, oldest first."""
         self.deferred_grants: dict[KeyState, None] = OrderedDict()
         """Free keys whose grant waits for budget or for the clock gate, oldest first."""
+        self.paused: OrderedDict[bytes, int] = OrderedDict()
+        """Names that are not granted for now because an older waiter may return, with the end of each pause."""
         self._watchers: dict[ManagerSession, dict[KeyState, None]] = {}
 
     def activate(self, key: bytes, *, free: bool = False) -> KeyState:
@@ -54,6 +57,17 @@ class ActiveKeys:
             if queue is not None:
                 queue[state] = None
             state.deferred_in = queue
+
+    def pause(self, key: bytes, until_ns: int) -> None:
+        """Grant nothing on this name until then. Times must not decrease, and a running pause is never prolonged."""
+        self.paused.setdefault(key, until_ns)
+
+    def end_pauses(self, now_ns: int, limit: int) -> dict[KeyState, None]:
+        """End up to `limit` pauses that are over, and return the keys to settle."""
+        over = [key for key, until_ns in islice(self.paused.items(), limit) if until_ns <= now_ns]
+        for key in over:
+            del self.paused[key]
+        return {self.states[key]: None for key in over if key in self.states}
 
     def watch(self, state: KeyState, session: ManagerSession | None) -> None:
         """Have `pop_watchers(session)` return this key. A key watches at most one session."""

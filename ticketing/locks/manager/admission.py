@@ -5,14 +5,15 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ticketing.locks.manager.active_keys import ActiveKeys
-from ticketing.locks.manager.keystate import FREEING, KeyState, Waiter
+from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable
 
 
@@ -37,6 +38,7 @@ class Admission:
         replies: Replies,
         resends: Resends | None,
         scheduler: KeyScheduler,
+        groups: GroupGrants,
         limits: ManagerLimits,
     ) -> None:
         self.probes: list[ManagerSession] = []
@@ -48,25 +50,38 @@ class Admission:
         self._replies = replies
         self._resends = resends
         self._scheduler = scheduler
+        self._groups = groups
         self._limits = limits
 
-    def admit(self, waiter: Waiter, key: bytes, now_ns: int) -> None:
-        """Handle an acquire whose fields are in range."""
+    def admit(self, waiter: Waiter, key: bytes, now_ns: int, age_ns: int = 0) -> None:
+        """Handle an acquire whose fields are in range. `age_ns` is the time that it has already waited elsewhere."""
         # A cancel in flight counts as applied, because `T` is a true reply in both cases.
         if waiter.owner in self._cancelled or waiter.owner in self._proposals.cancelling:
             self._replies.timeout(waiter, key, "cancelled_owner")
             return
-        keys, scheduler = self._keys, self._scheduler
+        if waiter.group is not None:
+            self._admit_group(waiter, waiter.group, now_ns, age_ns)
+            return
+        keys, scheduler, groups = self._keys, self._scheduler, self._groups
         held = self._held.get(key)
-        contended = held is not None or key in keys.states
+        contended = held is not None or key in keys.states or key in keys.paused
+        if (
+            held is None
+            and (contended or self._held.semaphores or groups.pending)
+            and groups.conflicts(key, 0)
+        ):
+            self._replies.conflict(waiter, key)
+            return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
-        state = keys.activate(key if held is None else held.key, free=held is None)
+        state = keys.activate(held.key if held is not None and held.key == key else key, free=held is None)
         # Revoking a free key activates it even beyond the limit, so an existing state does not imply admission.
-        new_key = not (held or state.first or state.try_waiter or state.grantee)
-        if new_key and self._held.count + keys.free_count > self._limits.keys:
+        new_key = not (
+            held or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
+        )
+        if new_key and groups.keys_left() < 0:
             self._replies.busy(waiter, key, "busy_keys")
         elif contended:
-            self._admit_contended(waiter, state, held, now_ns)
+            self._admit_contended(waiter, state, held, now_ns, age_ns)
             return
         elif not scheduler.gate_open and not waiter.wait:
             self._replies.busy(waiter, key, "busy_clock")
@@ -75,11 +90,13 @@ class Admission:
             behind_others = self._proposals.congested and keys.deferred_grants
             if scheduler.gate_open and not behind_others and scheduler.propose_grant(state, waiter):
                 return
-            self._queue(waiter, state)
+            self._queue(waiter, state, age_ns)
             keys.defer(state, keys.deferred_grants)
         keys.drop_if_idle(state)
 
-    def _admit_contended(self, waiter: Waiter, state: KeyState, held: LockRecord | None, now_ns: int) -> None:
+    def _admit_contended(
+        self, waiter: Waiter, state: KeyState, held: LockRecord | None, now_ns: int, age_ns: int
+    ) -> None:
         grantee = state.grantee
         if grantee is not None and grantee.owner == waiter.owner:
             if grantee.session.ended and grantee.lease == waiter.lease:
@@ -87,7 +104,12 @@ class Admission:
                 return
             self._probe(grantee.session, waiter)
             self._keys.watch(state, grantee.session)
-        if self._resends is not None and held is not None and held.owner == waiter.owner:
+        if (
+            self._resends is not None
+            and held is not None
+            and held.owner == waiter.owner
+            and not isinstance(held, GroupRecord)
+        ):
             holder = self._resends.session_of(held.token)
             if holder.ended and not state.in_flight:
                 self._resends.begin(waiter, held, state)
@@ -98,7 +120,7 @@ class Admission:
         if newest is not None and newest.state is state:
             self._probe(newest.session, waiter)
         if waiter.wait:
-            self._queue(waiter, state)
+            self._queue(waiter, state, age_ns)
         else:
             self._try_acquire(waiter, state, held)
         if not state.in_flight and not self._keys.drop_if_idle(state) and state.deferred_in is None:
@@ -115,15 +137,47 @@ class Admission:
         else:
             self._queue(waiter, state)
 
-    def _queue(self, waiter: Waiter, state: KeyState) -> None:
-        if state.waiting >= self._limits.waiters_per_key:
-            self._replies.busy(waiter, state.key, "busy_key")
-        elif self._waiters.count >= self._limits.waiters:
-            self._replies.busy(waiter, state.key, "busy_waiters")
-        elif self._waiters.count_of_session(waiter.session) >= self._limits.waiters_per_session:
-            self._replies.busy(waiter, state.key, "busy_session")
+    def _admit_group(self, waiter: Waiter, group: Group, now_ns: int, age_ns: int) -> None:
+        keys, groups, key = self._keys, self._groups, group.keys[0]
+        if not groups.enabled:
+            self._replies.unsupported(waiter, key)
+            return
+        if any(groups.conflicts(each, group.limit) for each in group.keys):
+            self._replies.conflict(waiter, key)
+            return
+        states = [keys.activate(each, free=each not in self._held) for each in group.keys]
+        reason = self._limit_reached(waiter, max(state.waiting for state in states), len(states))
+        if reason or groups.keys_left() < 0:
+            self._replies.busy(waiter, key, reason or "busy_keys")
+            for state in states:
+                keys.drop_if_idle(state)
+            return
+        self._waiters.add_group(states, waiter, group, age_ns)
+        if self._proposals.congested and keys.deferred_grants and states[0].deferred_in is None:
+            keys.defer(states[0], keys.deferred_grants)
         else:
-            self._waiters.add(state, waiter)
+            self._scheduler.settle(states[0], now_ns)
+        if not waiter.wait and waiter.state is not None:
+            if states[0].deferred_in is keys.deferred_grants:
+                self._waiters.remove(waiter)
+                self._replies.busy(waiter, key, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
+            else:
+                self._scheduler.time_out(waiter, "not_free")
+
+    def _queue(self, waiter: Waiter, state: KeyState, age_ns: int = 0) -> None:
+        if reason := self._limit_reached(waiter, state.waiting, 1):
+            self._replies.busy(waiter, state.key, reason)
+        else:
+            self._waiters.add(state, waiter, age_ns)
+
+    def _limit_reached(self, waiter: Waiter, queue_length: int, positions: int) -> str | None:
+        if queue_length >= self._limits.waiters_per_key:
+            return "busy_key"
+        if self._waiters.count + self._waiters.copies + positions > self._limits.waiters:
+            return "busy_waiters"
+        if self._waiters.count_of_session(waiter.session) >= self._limits.waiters_per_session:
+            return "busy_session"
+        return None
 
     def _probe(self, older: ManagerSession, waiter: Waiter) -> None:
         """Request a keep-alive for a session whose owner has reappeared on another one: it may be dead."""

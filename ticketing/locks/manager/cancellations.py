@@ -45,7 +45,8 @@ class Cancellations:
             for waiter in self._waiters.of_owner(request.ident, self._removals_left):
                 self._removals_left -= 1
                 state = self._scheduler.time_out(waiter, "cancelled_waiting")
-                self._dequeued.add((request.ident, state.key))
+                for key in waiter.group.keys if waiter.group else (state.key,):
+                    self._dequeued.add((request.ident, key))
                 touched[state] = None
             if request.ident in self._waiters.by_owner:
                 return []

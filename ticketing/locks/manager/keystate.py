@@ -18,6 +18,7 @@ NOTHING: Final = 0
 FREEING: Final = 1
 GRANTING: Final = 2
 EXTENDING: Final = 3
+RESERVED: Final = 4  # by the grant of a key set
 
 # Values of `Request.kind`.
 RELEASE: Final = 1
@@ -37,6 +38,18 @@ class Batch:
         """Elapsed time at which the node took the commands to propose them; negative until then."""
 
 
+class Group:
+    """What an acquire wants, if that is a key set (`limit` 0) or a permit of the semaphore `keys[0]`."""
+
+    __slots__ = ("keys", "limit", "waiters")
+
+    def __init__(self, keys: tuple[bytes, ...], limit: int) -> None:
+        self.keys = keys
+        self.limit = limit
+        self.waiters: list[Waiter] = []
+        """While queued: the request's waiter on the first key, then a copy of it on each other key."""
+
+
 class Waiter:
     """An acquire request, from arrival to reply.
 
@@ -49,9 +62,11 @@ class Waiter:
         "due_ahead",
         "due_behind",
         "due_ns",
+        "group",
         "lease",
         "op",
         "owner",
+        "rank",
         "read_ns",
         "session",
         "session_ahead",
@@ -60,6 +75,8 @@ class Waiter:
         "wait",
     )
 
+    rank: int
+    """The position in a total order of all waiters, set when it is queued. Every queue is sorted by it."""
     ahead: Waiter | None
     behind: Waiter | None
     due_ahead: Waiter | None
@@ -72,7 +89,7 @@ class Waiter:
     ) -> None:
         self.session = session
         self.op = op
-        """`frames.ACQUIRE` or `frames.Q`, which selects the reply frames."""
+        """`frames.ACQUIRE`, `Q` or `W`, which selects the reply frames."""
         self.wait = wait
         """Seconds. 0 is a try-acquire, which never joins the key's queue and has no deadline."""
         self.lease = lease
@@ -80,6 +97,7 @@ class Waiter:
         self.read_ns = read_ns
         """Elapsed time, sampled after the request's bytes were read."""
         self.due_ns = read_ns + wait * SECOND if wait else NEVER_NS
+        self.group: Group | None = None
         self.state: KeyState | None = None
         """The key it is waiting for; None while it is not waiting."""
 
@@ -133,6 +151,7 @@ class KeyState:
         "in_flight",
         "key",
         "last",
+        "related",
         "request",
         "try_waiter",
         "undelivered",
@@ -149,6 +168,8 @@ class KeyState:
         self.grantee: Waiter | None = None
         self.request: Request | None = None
         """The request that caused the command in flight, if any."""
+        self.related: tuple[bytes, ...] = ()
+        """The names to settle once the command in flight has ended a key set or permit."""
         self.backlog: deque[Request] | None = None
         """Requests that have not been proposed yet, in arrival order."""
         self.first: Waiter | None = None

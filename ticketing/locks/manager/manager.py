@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import chain
 
-from ticketing.locks.commands import Cancel, ChangeOwner, LockCommand, Revoke
+from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, Revoke
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission import Admission, ManagerLimits
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.expiry import LeaseExpiry
+from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
@@ -19,6 +21,7 @@ from ticketing.locks.manager.keystate import (
     RELEASE,
     RESEND,
     REVOKE,
+    Group,
     KeyState,
     Request,
     Waiter,
@@ -32,7 +35,8 @@ from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.step_down import LOST, StepDown
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.table import LockTable
-from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
+from ticketing.protocol import frames
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
 
 __all__ = ["LOST", "LockManager", "ManagerLimits"]
 
@@ -40,6 +44,7 @@ __all__ = ["LOST", "LockManager", "ManagerLimits"]
 TIMEOUTS_PER_SLICE = 500
 DROPS_PER_SLICE = 500
 KEYS_PER_SLICE = 256
+UNBLOCKED_PER_SLICE = 1_000
 BARRIER_REPLIES_PER_SLICE = 6_000  # one iteration cannot read more requests, so no backlog builds up
 
 
@@ -73,9 +78,12 @@ class LockManager:
         self._waiters = waiters = WaitQueues()
         self._replies = replies = Replies(stats, dirty)
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
-        self._scheduler = KeyScheduler(table, keys, waiters, proposals, barriers, replies, resends, stats)
+        self.groups = groups = GroupGrants(table.held, keys, proposals, limits.keys)
+        self._scheduler = KeyScheduler(
+            table, keys, waiters, proposals, barriers, replies, resends, groups, stats
+        )
         self._admission = Admission(
-            table, keys, waiters, proposals, replies, resends, self._scheduler, limits
+            table, keys, waiters, proposals, replies, resends, self._scheduler, groups, limits
         )
         self._cancellations = Cancellations(waiters, proposals, self._scheduler)
         self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
@@ -90,9 +98,12 @@ class LockManager:
         self._drops_left = DROPS_PER_SLICE  # shared, because many sessions can end in one iteration
         self._tries_to_refuse = 0
 
-    def open(self) -> None:
+    def open(self, now_ns: int | None = None) -> None:
         """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing."""
-        self._first_token = self._first_token or self._table.next_token
+        if not self._first_token:
+            self._first_token = self._table.next_token
+            if now_ns is not None:
+                self._scheduler.begin_term(self._first_token, now_ns)
 
     @property
     def gate_open(self) -> bool:
@@ -110,14 +121,22 @@ class LockManager:
     def acquire(
         self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, key: bytes, read_ns: int
     ) -> None:
-        """Handle `A` or `Q`. `read_ns` must be sampled after the request's bytes were read."""
+        """Handle a decoded `A`, `Q` or `W`. `read_ns` must be sampled after the request's bytes were read."""
         assert self._first_token
         waiter = Waiter(session, op, wait, lease, owner, read_ns)
+        age_ns, valid = 0, True
+        if op == frames.W:
+            keys, limit, first_us, now_us = frames.split_w(key)
+            key = keys[0]
+            if first_us < now_us and wait:
+                age_ns = session.age_ns(first_us, now_us, read_ns)
+            if limit or len(keys) > 1:
+                waiter.group, valid = Group(tuple(keys), limit), is_valid_group(keys, limit)
         # Owner 0 is out of range because it means "no new owner" in a command.
-        if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner:
+        if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner or not valid:
             self._replies.busy(waiter, key, "busy_range")
         else:
-            self._admission.admit(waiter, key, read_ns)
+            self._admission.admit(waiter, key, read_ns, age_ns)
 
     def release(self, session: ManagerSession, token: int, key: bytes, now_ns: int) -> None:
         """Handle `R`. The reply is `R` once the release is applied, or `N` if `token` does not hold the key."""
@@ -125,11 +144,13 @@ class LockManager:
         request = Request(RELEASE, session, token, key)
         if key not in self.keys.states:
             # Hot path: with one request on the key, `settle` would have no other choice.
-            held = self._table.held.get(key)
-            if held is None or held.token != token:
+            held = self._table.held.find(key, token)
+            if held is None:
                 self.barriers.add(request)
                 return
-            if self._scheduler.propose_end(self.keys.activate(key), held, request, now_ns):
+            if held.key == key and self._scheduler.propose_end(
+                self.keys.activate(key), held, request, now_ns
+            ):
                 return
         self._submit(request, now_ns)
 
@@ -155,7 +176,7 @@ class LockManager:
             and waiter.state is not None
             and waiter.state.key == key
             and (waiter.state.grantee is None or waiter.state.grantee.owner != owner)
-            and not self._owner_holds(owner, key)
+            and not self._table.held.find_owner(key, owner)
             and (self._resends is None or not self._resends.is_pending(owner, key))
         ):
             self.keys.drop_if_idle(self._waiters.remove(waiter))
@@ -174,14 +195,6 @@ class LockManager:
     def _submit(self, request: Request, now_ns: int) -> None:
         assert self._first_token
         self._scheduler.settle(self._scheduler.enqueue(request), now_ns)
-
-    def _owner_holds(self, owner: int, key: bytes) -> bool:
-        held = self._table.held.get(key)
-        return held is not None and held.owner == owner
-
-    def _token_holds(self, token: int, key: bytes) -> bool:
-        held = self._table.held.get(key)
-        return held is not None and held.token == token
 
     # --- applied entries and barriers
 
@@ -205,9 +218,16 @@ class LockManager:
                     self._cancellations.applied()
                     self._advance_cancels(touched)
                     continue
+                if isinstance(command, Grant):
+                    touched[self._scheduler.group_applied(command, outcome)] = None
+                    self._touch(command.keys, touched)
+                    continue
                 command = command.turn if isinstance(command, Revoke) else command
             state = self.keys.states[command.key]
             self._scheduler.applied(state, command, outcome)
+            if state.related:
+                self._touch(state.related, touched)
+                state.related = ()
             if command.key in self.expiry.in_flight:
                 self.expiry.applied(command.key)
             if not self.keys.drop_if_idle(state):
@@ -215,11 +235,14 @@ class LockManager:
         if touched:
             self._settle_touched(touched, now_ns)
 
+    def _touch(self, keys: tuple[bytes, ...], touched: dict[KeyState, None]) -> None:
+        touched.update((self.keys.states[key], None) for key in keys if key in self.keys.states)
+
     def _advance_cancels(self, touched: dict[KeyState, None]) -> None:
         while requests := self._cancellations.advance(touched):
             for request in requests:
                 # The owner may hold the key, now or once the command in flight is applied.
-                if request.key in self.keys.states or self._owner_holds(request.ident, request.key):
+                if request.key in self.keys.states or self._table.held.find_owner(request.key, request.ident):
                     touched[self._scheduler.enqueue(request)] = None
                 else:
                     self._replies.result(request, succeeded=request.dequeued)
@@ -242,7 +265,7 @@ class LockManager:
             request = self.barriers.pop()
             if request.kind == RESEND:
                 self._answer_resend(request, now_ns)
-            elif self._token_holds(request.ident, request.key):
+            elif self._table.held.find(request.key, request.ident):
                 self._submit(request, now_ns)
             else:
                 self._replies.result(request, succeeded=False)
@@ -255,7 +278,7 @@ class LockManager:
             return
         state = self.keys.states.get(key)
         cancelled = waiter.owner in self._table.cancelled or waiter.owner in self.proposals.cancelling
-        if self._token_holds(token, key) and not cancelled and (state is None or not state.in_flight):
+        if self._table.held.find(key, token) and not cancelled and (state is None or not state.in_flight):
             resends.answered(token, waiter.session)
             self._replies.granted(waiter, key, token, 0, "resent")
             return
@@ -281,7 +304,7 @@ class LockManager:
         grants = [
             (token, key)
             for token, key in (grants_in(session.out) if session.out else ())
-            if token >= self._first_token and self._token_holds(token, key)
+            if token >= self._first_token and self._table.held.find(key, token)
         ]
         if self._resends is not None:
             grants += self._resends.pop_abandoned()
@@ -302,7 +325,8 @@ class LockManager:
         """Mark grants for release, and return the keys to settle."""
         touched: dict[KeyState, None] = {}
         for token, key in grants:
-            state = self.keys.activate(key)
+            held = self._table.held.find(key, token)
+            state = self.keys.activate(key if held is None else held.key)
             touched[state] = None
             if self._resends is None or not self._resends.may_have_been_read(token):
                 state.undelivered = token
@@ -325,6 +349,8 @@ class LockManager:
         due_ns = self._waiters.next_due_ns
         if self._first_token and self._table.held.count:
             due_ns = min(due_ns, self.expiry.next_deadline_ns())
+        if self.keys.paused:
+            due_ns = min(due_ns, next(iter(self.keys.paused.values())))
         return due_ns if due_ns < NEVER_NS else None
 
     @property
@@ -336,6 +362,7 @@ class LockManager:
         ends_deferred = keys.deferred_ends or proposals.deferred_cancels or self.expiry.deferred
         return bool(
             self._ended_sessions
+            or self._waiters.unblocked
             or self.barriers.ready
             or self._cancellations.unfinished
             or self.expiry.more
@@ -362,7 +389,12 @@ class LockManager:
         self._advance_cancels(touched)
         self._settle_touched(touched, now_ns)
         for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):
-            self.keys.drop_if_idle(self._scheduler.time_out(waiter, "timeout"))
+            self.keys.drop_if_idle(self._scheduler.wait_over(waiter, now_ns))
+        self._settle_touched(self.keys.end_pauses(now_ns, KEYS_PER_SLICE), now_ns)
+        for _ in range(UNBLOCKED_PER_SLICE):
+            if not self._waiters.unblocked:
+                break
+            self._settle_touched({self._waiters.unblocked.popitem(last=False)[0]: None}, now_ns)
         left = self._resume_deferred(KEYS_PER_SLICE, now_ns, ends=True)
         self.proposals.resume_cancels()
         self.expiry.scan(now_ns)
@@ -395,7 +427,8 @@ class LockManager:
         self._now_ns = now_ns
         applied_cancels = [request for group in self._cancellations.unfinished for request in group]
         others = self.proposals.abandon() + applied_cancels + self.barriers.unanswered()
-        self._step_down = StepDown(self.keys, self._waiters, self._replies, others)
+        states = chain(self.keys.states.values(), self.groups.in_flight)
+        self._step_down = StepDown(states, self._waiters, self._replies, others)
         self._step_down.advance(limit)
 
     @property

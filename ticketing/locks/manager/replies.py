@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
+from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 
@@ -29,6 +30,22 @@ class Replies:
                 token, waiter.owner, min(max(waited_ms, 0), WAITED_MS_MAX), key
             )
         self._send(waiter.session, frame, reason)
+
+    def permit(self, waiter: Waiter, held: GroupRecord, waited_ms: int, reason: str) -> None:
+        """Reply `P`."""
+        frame = frames.encode_permit(
+            held.token, waiter.owner, held.slot, min(max(waited_ms, 0), WAITED_MS_MAX), held.keys[0]
+        )
+        self._send(waiter.session, frame, reason)
+
+    def conflict(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `K`, or `B` to a client that may not know `K`."""
+        encode = frames.encode_conflict if waiter.op == frames.W else frames.encode_busy
+        self._send(waiter.session, encode(waiter.owner, key), "conflict")
+
+    def unsupported(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `U`."""
+        self._send(waiter.session, frames.encode_unsupported(waiter.owner, key), "unsupported")
 
     def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `T`."""
@@ -70,4 +87,8 @@ def grants_in(out: Sequence[bytes]) -> list[tuple[int, bytes]]:
     decoder = ReplyDecoder()
     replies = decoder.feed(b"".join(out))
     assert decoder.problem is None, decoder.detail
-    return [(token, key) for op, token, _, _, key in replies if op in (frames.GRANTED, frames.GRANTED_WAITED)]
+    return [
+        (token, key)
+        for op, token, _, _, key in replies
+        if op in (frames.GRANTED, frames.GRANTED_WAITED, frames.PERMIT)
+    ]

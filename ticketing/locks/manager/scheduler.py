@@ -6,21 +6,29 @@ from collections import deque
 from itertools import takewhile
 from typing import Final
 
+from msgspec.structs import replace
+
 from ticketing.locks.codec import size_of
-from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
 from ticketing.locks.manager import keystate
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
-from ticketing.locks.manager.keystate import CANCEL, EXTEND, REVOKE, KeyState, Request, Waiter
+from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.keystate import CANCEL, EXTEND, REVOKE, Group, KeyState, Request, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.session import NO_SESSION
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.wait_queue import WaitQueues
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
+from ticketing.protocol import frames
+from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import MS
+
+PAUSE_NS = 250 * MS
+"""How long a key is not granted while older waiters may be on their way back."""
 
 SKIPS_PER_SLICE = 1_000
 """How many dead waiters (disconnected, timed out or cancelled) one slice passes over, across all queues."""
@@ -41,6 +49,7 @@ class KeyScheduler:
         barriers: BarrierQueue,
         replies: Replies,
         resends: Resends | None,
+        groups: GroupGrants,
         stats: LockStats,
     ) -> None:
         self.gate_open = False
@@ -53,8 +62,15 @@ class KeyScheduler:
         self._barriers = barriers
         self._replies = replies
         self._resends = resends
+        self._groups = groups
         self._stats = stats
+        self._inherited_below = 0
+        self._pause_until_ns = 0
         self._skips_left = SKIPS_PER_SLICE
+
+    def begin_term(self, first_token: int, now_ns: int) -> None:
+        """Give the waiters of the previous leader time to return before their keys are granted again."""
+        self._inherited_below, self._pause_until_ns = first_token, now_ns + PAUSE_NS
 
     def begin_slice(self) -> None:
         """Renew the allowance for skipping dead waiters."""
@@ -83,7 +99,7 @@ class KeyScheduler:
             else:
                 if held is None:
                     self._grant_next(state, now_ns)
-                elif resends is not None and state.first is not None:
+                elif resends is not None and state.first is not None and not isinstance(held, GroupRecord):
                     resends.collect(state, held, now_ns)
                 break
             if not progressed:
@@ -91,7 +107,7 @@ class KeyScheduler:
                 break
         waiter = state.try_waiter
         if waiter is not None:
-            # A try-acquire has now had its one attempt, unless only the budget stopped it.
+            # A try-acquire has now had its one attempt, unless only the budget or a pause stopped it.
             if state.in_flight or held is not None:
                 self.time_out(waiter, "not_free")
             elif not self.gate_open:
@@ -102,8 +118,10 @@ class KeyScheduler:
             keys.drop_if_idle(state)
 
     def enqueue(self, request: Request) -> KeyState:
-        """Append a request to its key's backlog, and return the state for the caller to settle."""
-        state = self._keys.activate(request.key)
+        """Append a request to the backlog of its record's key, and return the state for the caller to settle."""
+        find = self._held.find_owner if request.kind == CANCEL else self._held.find
+        held = find(request.key, request.ident) if self._held.groups else None
+        state = self._keys.activate(request.key if held is None else held.key)
         if state.backlog is None:
             state.backlog = deque()
         state.backlog.append(request)
@@ -126,7 +144,7 @@ class KeyScheduler:
             if ended:
                 self._waiters.remove(waiter)
             elif waiter.due_ns <= now_ns:
-                self.time_out(waiter, "timeout")
+                self.wait_over(waiter, now_ns)
             waiter = behind
         return None
 
@@ -135,6 +153,14 @@ class KeyScheduler:
         if state.try_waiter is not None and state.try_waiter.session.ended:
             self._waiters.remove(state.try_waiter)
         return state.try_waiter
+
+    def wait_over(self, waiter: Waiter, now_ns: int) -> KeyState:
+        """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
+        if waiter.op == frames.W and waiter.wait == WAIT_MAX and not waiter.session.ended:
+            for each in waiter.group.waiters if waiter.group else [waiter]:
+                if each.ahead is None and each.state is not None:
+                    self._keys.pause(each.state.key, now_ns + PAUSE_NS)
+        return self.time_out(waiter, "timeout")
 
     def time_out(self, waiter: Waiter, reason: str) -> KeyState:
         """Remove a waiter, reply `T`, and return its key's state."""
@@ -146,7 +172,11 @@ class KeyScheduler:
         if (
             held is not None
             and held.token == state.undelivered
-            and (self._resends is None or not self._resends.reclaim(state, held, now_ns))
+            and (
+                self._resends is None
+                or isinstance(held, GroupRecord)
+                or not self._resends.reclaim(state, held, now_ns)
+            )
         ):
             if not self.propose_end(state, held, None, now_ns):
                 return False
@@ -159,13 +189,16 @@ class KeyScheduler:
         if request.kind == EXTEND and request.session.ended:
             # The client is gone, so a longer lease would only block others.
             return self._proposals.check_budget()
-        if held is not None and _names_holder(request, held):
+        # A request that arrived before its key joined a set goes through a barrier, and is then routed again.
+        if held is not None and held.key == state.key and _names_holder(request, held):
             if request.kind == EXTEND:
                 return self._propose_extension(state, held, request)
             return self.propose_end(state, held, request, now_ns)
         if request.kind == REVOKE:
             # A revocation that does not match is still logged, so that every node remembers its id.
-            return self._propose(state, request.command, None, request)
+            return self._propose(
+                state, replace(request.command, turn=ChangeOwner(state.key, request.ident)), None, request
+            )
         if request.kind == CANCEL:
             self._replies.result(request, succeeded=request.dequeued)
         else:
@@ -176,10 +209,49 @@ class KeyScheduler:
         waiter = self.live_try_waiter(state)
         if waiter is None or waiter.owner in self._proposals.cancelling:
             waiter = self.head(state, now_ns) if self.gate_open else state.first
-        if waiter is None:
+        elif state.first is not None and state.first.rank < waiter.rank:
+            older = self.head(state, now_ns)
+            if older is not None and (older is UNDECIDED or older.rank < waiter.rank):
+                self.time_out(waiter, "not_free")
+                waiter = older
+        if waiter is None or state.key in self._keys.paused:
             return
-        if waiter is UNDECIDED or not self.gate_open or not self.propose_grant(state, waiter):
+        if waiter is UNDECIDED or not self.gate_open:
+            decided = False
+        elif waiter.group is None:
+            decided = self.propose_grant(state, waiter)
+        else:
+            decided = self._grant_group(waiter.group, now_ns)
+        if not decided:
             self._keys.defer(state, self._keys.deferred_grants)
+
+    def _grant_group(self, group: Group, now_ns: int) -> bool:
+        """Grant a key set or permit if nothing blocks it. Return False if the decision must be deferred.
+
+        Whatever blocks it settles its own key when it ends, which leads here again.
+        """
+        groups, first = self._groups, group.waiters[0]
+        if group.limit and groups.permits_taken(group.keys[0]) >= group.limit:
+            return True
+        for waiter in group.waiters:
+            state = waiter.state
+            assert state is not None
+            if state.in_flight or state.backlog or state.key in self._held:
+                return True
+            head = self.head(state, now_ns)
+            if head is not waiter or state.key in self._keys.paused:
+                return head is not UNDECIDED
+            rival = self.live_try_waiter(state)
+            if rival is not None and rival.owner not in self._proposals.cancelling:
+                return True
+        if not groups.enabled:
+            self._replies.unsupported(first, group.keys[0])
+        elif group.limit and groups.keys_left() <= 0:
+            self._replies.busy(first, group.keys[0], "busy_keys")
+        elif not groups.propose(first, group):
+            return False
+        self._waiters.remove(first)
+        return True
 
     # --- proposing; each method returns False if the command has to wait
 
@@ -197,10 +269,23 @@ class KeyScheduler:
         now_ns: int,
         renewal: int = ANY_RENEWAL,
     ) -> bool:
-        """Propose one command that ends `held` and grants the key to the head of the queue, if there is one."""
-        waiter = self.head(state, now_ns) if self.gate_open and state.first is not None else None
-        if waiter is UNDECIDED:
-            return False
+        """Propose one command that ends `held` and grants the key to the head of the queue, if it can."""
+        related: tuple[bytes, ...] = ()
+        queue: KeyState | None = state
+        if type(held) is GroupRecord:
+            # A revocation can fail, and a permit's waiter cannot be put back. A set is never handed over.
+            direct = held.limit and self._groups.enabled and (request is None or request.kind != REVOKE)
+            related, queue = held.keys, self._keys.states.get(held.keys[0]) if direct else None
+        if held.token < self._inherited_below and now_ns < self._pause_until_ns:
+            for key in related or (held.key,):
+                self._keys.pause(key, self._pause_until_ns)
+        waiter = None
+        if self.gate_open and queue is not None and queue.first is not None:
+            waiter = self.head(queue, now_ns)
+            if waiter is UNDECIDED:
+                return False
+            if queue.key in self._keys.paused or (waiter and waiter.group and not related):
+                waiter = None
         wall_ms = self._proposals.wall_ms
         if waiter is None:
             change = ChangeOwner(state.key, held.token, renewal=renewal)
@@ -209,9 +294,10 @@ class KeyScheduler:
             change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, name, renewal)
         command: LockCommand = change
         if request is not None and request.kind == REVOKE:
-            command = Revoke(request.command.command_id, change, request.command.who, request.command.why)
+            command = replace(request.command, turn=change)
         if not self._propose(state, command, waiter, request):
             return False
+        state.related = related
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
         self._stats.holds.add(
             (wall_ms - held.granted_wall_ms) * MS if held.renewal else now_ns - held.stamp_ns
@@ -266,7 +352,7 @@ class KeyScheduler:
         if waiter.state is not None:
             self._waiters.remove(waiter)
         state.grantee = waiter
-        if waiter.owner in self._waiters.by_owner:
+        if waiter.owner in self._waiters.by_owner and waiter.group is None:
             self._keys.watch(state, waiter.session)
 
     # --- results
@@ -292,7 +378,7 @@ class KeyScheduler:
             elif waiter.owner in self._cancelled:
                 self._replies.timeout(waiter, state.key, "cancelled_waiting")
             else:
-                self._waiters.add(state, waiter, front=True)
+                self._waiters.add(state, waiter, age_ns=None)
         if request is not None and request.kind == REVOKE:
             self._stats.counters["revoked"] += succeeded
             request.done(outcome)
@@ -301,16 +387,31 @@ class KeyScheduler:
             for other in request.merged:
                 self._replies.result(other, succeeded=succeeded)
 
+    def group_applied(self, command: Grant, token: int) -> KeyState:
+        """Reply to the grantee of a key set or permit, and return the state of the new record's key."""
+        grant = self._groups.applied(command)
+        held = self._held.find(grant.key, token)
+        assert token != NO_EFFECT, "everything that a grant needs is reserved while it is in flight"
+        assert grant.grantee is not None
+        grant.key = grant.key if held is None else held.key
+        self._deliver(grant, grant.grantee, token, "granted")
+        state = self._keys.activate(grant.key)
+        state.undelivered = grant.undelivered
+        return state
+
     def _deliver(self, state: KeyState, waiter: Waiter, token: int, reason: str) -> None:
         held = self._held.get(state.key)
         if held is None or held.token != token:
-            self._replies.timeout(waiter, state.key, "void")
+            self._replies.timeout(waiter, waiter.group.keys[0] if waiter.group else state.key, "void")
             return
         if self._resends is not None:
             self._resends.granted(token, waiter.session)
         waited_ns = state.batch.taken_ns - waiter.read_ns
         self._stats.waits.add(waited_ns)
-        self._replies.granted(waiter, state.key, token, waited_ns // MS, reason)
+        if type(held) is GroupRecord and held.limit:
+            self._replies.permit(waiter, held, waited_ns // MS, reason)
+        else:
+            self._replies.granted(waiter, state.key, token, waited_ns // MS, reason)
         if waiter.session.ended:
             state.undelivered = token
 

@@ -11,7 +11,7 @@ from ticketing.native import mypyc_attr
 class ManagerSession:
     """An authenticated client connection. The node's `ClientSession` extends this class."""
 
-    __slots__ = ("ended", "name", "out", "queued", "source")
+    __slots__ = ("_offset_ns", "_offset_read_ns", "ended", "name", "out", "queued", "source")
 
     def __init__(self, source: str) -> None:
         self.source = source
@@ -24,6 +24,20 @@ class ManagerSession:
         """The session is in the `dirty` list."""
         self.ended = False
         """The connection is closed, so nothing more can be delivered."""
+        self._offset_ns: int | None = None
+        self._offset_read_ns = 0
+
+    def age_ns(self, first_us: int, now_us: int, read_ns: int) -> int:
+        """Return how long before `read_ns` a call began, given the client's clock then and when it wrote the frame.
+
+        Time spent in socket buffers would make a request look younger. The least delayed recent frame therefore
+        gives the offset between the clocks. An older offset is raised by 0.2 % of its age, to allow for drift.
+        """
+        offset_ns = read_ns - now_us * 1000
+        if self._offset_ns is not None:
+            offset_ns = min(offset_ns, self._offset_ns + (read_ns - self._offset_read_ns) // 500)
+        self._offset_ns, self._offset_read_ns = offset_ns, read_ns
+        return read_ns - offset_ns - first_us * 1000
 
 
 NO_SESSION: Final = ManagerSession("")

@@ -23,6 +23,8 @@ COUNTERS = (
     "cancelled_waiting",
     "cancelled_owner",
     "not_held",
+    "conflict",  # the name is in use with another limit
+    "unsupported",  # a member is too old for key sets and semaphores
     "busy_range",
     "busy_clock",
     "busy_session",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import REVOKE, KeyState, Request
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.wait_queue import WaitQueues
@@ -18,12 +17,12 @@ class StepDown:
     """Replies `V` to acquires that were never proposed, and lists the sessions with any other open request."""
 
     def __init__(
-        self, keys: ActiveKeys, waiters: WaitQueues, replies: Replies, others: list[Request]
+        self, states: Iterator[KeyState], waiters: WaitQueues, replies: Replies, others: list[Request]
     ) -> None:
         self.stranded = dict.fromkeys(request.session for request in others)
         self.more = True
         # No state is created or dropped any more, so the iterator stays valid between slices.
-        self._states: Iterator[KeyState] = iter(keys.states.values())
+        self._states = states
         self._waiters = waiters
         self._replies = replies
 
@@ -40,7 +39,8 @@ class StepDown:
         state.deferred_in = None  # breaks a reference cycle
         if state.grantee is not None:
             if state.batch.taken_ns < 0:
-                self._replies.not_leading(state.grantee, state.key)
+                group = state.grantee.group
+                self._replies.not_leading(state.grantee, group.keys[0] if group else state.key)
             else:
                 self.stranded[state.grantee.session] = None
         requests = list(state.backlog or ())

@@ -20,6 +20,8 @@ class WaiterView(NamedTuple):
     since_ns: int
     due_ns: int
     lease: int
+    keys: tuple[bytes, ...]
+    """All keys of a requested key set, otherwise empty."""
 
 
 class QueuePage(NamedTuple):
@@ -42,13 +44,16 @@ def queue_page(
 ) -> QueuePage:
     """Return up to `limit` waiters from the front, or from behind the waiter `after` = (arrival time, owner).
 
-    If that waiter has left, the page starts at its arrival time, so waiters may repeat but none is missed.
+    If that waiter has left, the page starts at its arrival time, so waiters may repeat. One can be missed only
+    if the waiter that left had returned to an earlier position.
     That case walks the queue, which takes a few milliseconds for the longest one.
     """
     waiter = None if state is None else state.first
     if after is not None and state is not None:
         read_ns, owner = after
         last = waiters.by_owner.get(owner)
+        if isinstance(last, Waiter) and last.group is not None:
+            last = next((copy for copy in last.group.waiters if copy.state is state), None)
         if isinstance(last, Waiter) and last.state is state and last.wait and last.read_ns == read_ns:
             waiter = last.behind
         else:
@@ -57,7 +62,10 @@ def queue_page(
     queue: list[WaiterView] = []
     while waiter is not None and len(queue) < limit:
         name, source = waiter.session.name, waiter.session.source
-        queue.append(WaiterView(waiter.owner, name, source, waiter.read_ns, waiter.due_ns, waiter.lease))
+        keys = waiter.group.keys if waiter.group and not waiter.group.limit else ()
+        queue.append(
+            WaiterView(waiter.owner, name, source, waiter.read_ns, waiter.due_ns, waiter.lease, keys)
+        )
         waiter = waiter.behind
     return QueuePage(tuple(queue), waiter is not None)
 

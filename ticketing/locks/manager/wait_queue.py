@@ -9,15 +9,21 @@ deadline. That avoids a heap and the stale entries that removed waiters would le
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import OrderedDict
 from itertools import islice
+from operator import attrgetter
 
-from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
+from ticketing.locks.manager.keystate import NEVER_NS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import WAIT_MAX
 
+SORTED_MIN = 32
 OWNER_SEARCH_MAX = 64
 """Bounds the work of `find`. An owner identifies one request, so only a faulty client has more than two waiting."""
+
+
+_rank_of = attrgetter("rank")
 
 
 class SessionWaiters:
@@ -34,17 +40,25 @@ class SessionWaiters:
 class WaitQueues:
     """All waiting acquires. Other parts only read the public attributes.
 
-    Invariant: `count` equals the sum of the sessions' counts, and the sum of queue lengths plus try-acquires.
+    Invariant: `count` equals the sum of the sessions' counts. A key set counts once, but is in several queues.
     """
 
     def __init__(self) -> None:
         self.count = 0
+        self.copies = 0
+        """The queue positions of key sets beyond their first. They count towards the limit on all waiters."""
         self.by_owner: dict[int, Waiter | dict[Waiter, None]] = {}
         """Usually one waiter per owner. Several are kept in a dict, in arrival order."""
         self.by_length: list[dict[KeyState, None]] = [{} for _ in range(24)]
         """Keys by the bit length of their queue length, for listing the longest queues."""
         self.try_keys: OrderedDict[KeyState, None] = OrderedDict()
         """The keys that have a `try_waiter`."""
+        self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
+        """Keys that a waiter for a set or permit has left. They may be free, so the manager pops and settles them."""
+        # A searchable copy of each queue that has needed an insertion before its end.
+        self._sorted: dict[KeyState, list[Waiter]] = {}
+        self._serial = 0
+        self._newest_ns = -NEVER_NS
         self._sessions: dict[ManagerSession, SessionWaiters] = {}
         # One deadline list per wait. The list for wait 0 is never scanned.
         self._due_first: list[Waiter | None] = [None] * (WAIT_MAX + 1)
@@ -54,11 +68,16 @@ class WaitQueues:
 
     # --- adding and removing
 
-    def add(self, state: KeyState, waiter: Waiter, *, front: bool = False) -> None:
-        """Queue a waiter. `front` restores the position of one whose grant had no effect."""
+    def add(self, state: KeyState, waiter: Waiter, age_ns: int | None = 0) -> None:
+        """Queue a waiter as if it had arrived `age_ns` earlier. With None it returns to its previous position."""
+        if age_ns is not None:
+            if waiter.read_ns > self._newest_ns:
+                self._newest_ns = waiter.read_ns
+            self._serial += 1
+            waiter.rank = ((waiter.read_ns - age_ns if age_ns else self._newest_ns) << 48) + self._serial
         waiter.state = state
-        if waiter.wait:
-            self._link_key(state, waiter, front)
+        if waiter.wait or waiter.group:
+            self._link_key(state, waiter)
         else:
             assert state.try_waiter is None, state
             state.try_waiter = waiter
@@ -72,12 +91,37 @@ class WaitQueues:
             self.by_owner[waiter.owner] = {others: None, waiter: None}
         self.count += 1
 
+    def add_group(self, states: list[KeyState], waiter: Waiter, group: Group, age_ns: int) -> None:
+        """Queue a request on all of its keys with one rank, so that any two requests are ordered alike everywhere."""
+        waiter.group, group.waiters = group, [waiter]
+        self.add(states[0], waiter, age_ns)
+        for state in states[1:]:
+            copy = Waiter(waiter.session, waiter.op, waiter.wait, waiter.lease, waiter.owner, waiter.read_ns)
+            copy.state, copy.group, copy.rank = state, group, waiter.rank
+            group.waiters.append(copy)
+            self._link_key(state, copy)
+        self.copies += len(states) - 1
+
+    def _unlink_copies(self, group: Group) -> Waiter:
+        """Take a request out of the queues of all keys but its first, and return its waiter there."""
+        waiters, group.waiters = group.waiters, []
+        for waiter in waiters:
+            assert waiter.state is not None
+            self.unblocked[waiter.state] = None
+            if waiter is not waiters[0]:
+                self._unlink_key(waiter.state, waiter)
+                waiter.state = None
+        self.copies -= len(waiters) - 1
+        return waiters[0]
+
     def remove(self, waiter: Waiter) -> KeyState:
-        """Remove a waiter from all indexes, and return its key's state."""
+        """Remove a waiter from all indexes, and return the state of its first key."""
+        if waiter.group is not None:
+            waiter = self._unlink_copies(waiter.group)
         state = waiter.state
         assert state is not None, "the waiter is not queued"
         waiter.state = None
-        if waiter.wait:
+        if waiter.wait or waiter.group:
             self._unlink_key(state, waiter)
         else:
             state.try_waiter = None
@@ -91,9 +135,16 @@ class WaitQueues:
         self.count -= 1
         return state
 
-    def _link_key(self, state: KeyState, waiter: Waiter, front: bool) -> None:
-        ahead = waiter.ahead = None if front else state.last
-        behind = waiter.behind = state.first if front else None
+    def _link_key(self, state: KeyState, waiter: Waiter) -> None:
+        ahead, behind = state.last, None
+        if ahead is not None and (ahead.rank > waiter.rank or state in self._sorted):
+            # Walking the list instead would be quadratic when a long queue returns after a leader change.
+            queue = self._sorted.get(state) or self._sorted.setdefault(state, _queue_of(state))
+            index = bisect_left(queue, waiter.rank, key=_rank_of)
+            ahead = queue[index - 1] if index else None
+            behind = state.first if ahead is None else ahead.behind
+            queue.insert(index, waiter)
+        waiter.ahead, waiter.behind = ahead, behind
         if ahead is None:
             state.first = waiter
         else:
@@ -118,6 +169,12 @@ class WaitQueues:
         else:
             behind.ahead = ahead
         waiter.ahead = waiter.behind = None
+        if state in self._sorted:
+            queue = self._sorted[state]
+            del queue[bisect_left(queue, waiter.rank, key=_rank_of)]
+            # Dropping a short copy returns a busy key to the fast path, and it is cheap to rebuild.
+            if len(queue) < SORTED_MIN:
+                del self._sorted[state]
         count = state.waiting
         state.waiting = count - 1
         if not count & (count - 1):
@@ -245,10 +302,10 @@ class WaitQueues:
         return next(reversed(others)) if isinstance(others, dict) else others
 
     def find(self, state: KeyState, owner: int, now_ns: int, lease: int = 0) -> Waiter | None:
-        """Return the owner's first live waiter on a key. A nonzero `lease` must match exactly."""
+        """Return the owner's first live single-key waiter. A nonzero `lease` must match exactly."""
         for waiter in self.of_owner(owner, OWNER_SEARCH_MAX):
             live = not waiter.session.ended and waiter.due_ns > now_ns
-            if live and waiter.state is state and lease in (0, waiter.lease):
+            if live and waiter.group is None and waiter.state is state and lease in (0, waiter.lease):
                 return waiter
         return None
 
@@ -257,3 +314,11 @@ class WaitQueues:
         state = next(iter(self.try_keys))
         self.try_keys.move_to_end(state)
         return state
+
+
+def _queue_of(state: KeyState) -> list[Waiter]:
+    queue, waiter = [], state.first
+    while waiter is not None:
+        queue.append(waiter)
+        waiter = waiter.behind
+    return queue

@@ -9,7 +9,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from ticketing.locks.table.record import DETACHED, LockRecord, sentinel
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel
+from ticketing.locks.table.semaphore import Semaphore
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
@@ -30,10 +31,36 @@ class HeldKeys:
         # The shift keeps the sign, and -128..127 are all valid list indexes.
         self._parts: list[dict[bytes, LockRecord]] = [{} for _ in range(PARTS)]
         self.count = 0
+        """The number of records."""
+        self.groups = 0
+        """How many of them are key sets or permits."""
+        self.permits = 0
+        self.aliases = 0
+        """The number of keys in sets, not counting each set's first."""
+        self.semaphores: dict[bytes, Semaphore] = {}
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""
         return self._parts[hash(key) >> _SHIFT].get(key)
+
+    def find(self, key: bytes, token: int) -> LockRecord | None:
+        """Return the grant with this fencing token, given its key, any key of its set, or its semaphore's name."""
+        held = self._parts[hash(key) >> _SHIFT].get(key)
+        if held is not None:
+            return held if held.token == token else None
+        return self.semaphores[key].permits.get(token) if key in self.semaphores else None
+
+    def find_owner(self, key: bytes, owner: int) -> LockRecord | None:
+        """Like `find`, by owner."""
+        held = self.semaphores[key].by_owner.get(owner) if key in self.semaphores else self.get(key)
+        return held if held is not None and held.owner == owner else None
+
+    def can_grant(self, keys: tuple[bytes, ...], limit: int) -> bool:
+        """Return whether a whole key set is free, or with a `limit`, whether the semaphore has a free permit."""
+        semaphore = self.semaphores.get(keys[0])
+        if semaphore is not None:
+            return len(semaphore.permits) < limit == semaphore.limit
+        return not any(key in self or key in self.semaphores for key in keys)
 
     def __getitem__(self, key: bytes) -> LockRecord:
         return self._parts[hash(key) >> _SHIFT][key]
@@ -81,17 +108,49 @@ class HeldKeys:
         del self._parts[hash(held.key) >> _SHIFT][held.key]
         self._unlink(held)
 
+    def add_group(self, held: GroupRecord) -> None:
+        """Insert a key set or a permit."""
+        self.add(held)
+        self.groups += 1
+        self.aliases += len(held.keys) - 1
+        for key in held.keys[1:]:
+            self._parts[hash(key) >> _SHIFT][key] = held
+        if held.limit:
+            self.permits += 1
+            if held.keys[0] not in self.semaphores:
+                self.semaphores[held.keys[0]] = Semaphore(held.limit)
+            self.semaphores[held.keys[0]].add(held)
+
+    def replace_permit(self, former: GroupRecord, held: GroupRecord) -> None:
+        """Hand a permit's slot over to a new record."""
+        self.replace(former, held)
+        self.semaphores[held.keys[0]].remove(former, handed_over=True)
+        self.semaphores[held.keys[0]].add(held)
+
+    def remove_group(self, held: GroupRecord) -> None:
+        """Free a whole key set or a permit."""
+        self.remove(held)
+        self.groups -= 1
+        self.aliases -= len(held.keys) - 1
+        for key in held.keys[1:]:
+            del self._parts[hash(key) >> _SHIFT][key]
+        if held.limit:
+            self.permits -= 1
+            semaphore = self.semaphores[held.keys[0]]
+            semaphore.remove(held, handed_over=False)
+            if not semaphore.permits:
+                del self.semaphores[held.keys[0]]
+
     def take_any(self) -> LockRecord | None:
-        """Remove any record, or return None if none is left. Lookups are invalid after the first call."""
-        parts = self._parts
-        while parts:
-            if parts[-1]:
-                self.count -= 1
-                held = parts[-1].popitem()[1]
-                self._unlink(held)
-                return held
-            parts.pop()
-        return None
+        """Remove any record, or return None if none is left."""
+        held = self.tokens.older
+        if held is self.tokens or held is DETACHED:
+            return None
+        if isinstance(held, GroupRecord):
+            self.remove_group(held)
+        else:
+            self.remove(held)
+        return held
 
     def _link_newest(self, held: LockRecord) -> None:
         end = self.tokens

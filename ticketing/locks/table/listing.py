@@ -6,7 +6,7 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heapreplace
 
 from ticketing.locks.table.index import HeldKeys, TokenCursor
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import LockRecord, stored_keys
 from ticketing.units import SECOND
 
 PAGE_MAX = 1_000
@@ -44,7 +44,17 @@ class KeyPage(TokenCursor):
     found, even across hand-overs. A key that is acquired or freed meanwhile may be missed.
     """
 
-    __slots__ = ("_after_key", "_below_key", "_count", "_found", "_matches", "_prefix", "last_key", "result")
+    __slots__ = (
+        "_after_key",
+        "_below_key",
+        "_count",
+        "_found",
+        "_matches",
+        "_prefix",
+        "keys",
+        "last_key",
+        "result",
+    )
 
     def __init__(
         self, index: HeldKeys, table: object, after_key: bytes, prefix: bytes, count: int, matches: KeyFilter
@@ -60,11 +70,13 @@ class KeyPage(TokenCursor):
         self._below_key = _ABOVE_ALL_KEYS
         self.result: list[LockRecord] = []
         """The records as of the final step."""
+        self.keys: list[bytes] = []
+        """The key of each record in `result`. A key set appears once for each of its keys."""
         self.last_key: bytes | None = None
         """`after_key` for the next page, or None on the last page."""
 
     def step(self, limit: int = 4_096) -> bool:
-        """Examine up to `limit` keys (under a millisecond by default), and return whether the page is complete."""
+        """Examine up to `limit` keys (a millisecond or two by default), and return whether the page is complete."""
         assert self.open, "this page is complete or closed"
         held, end = self.at, self.index.tokens
         after_key, prefix, found, matches = self._after_key, self._prefix, self._found, self._matches
@@ -72,11 +84,15 @@ class KeyPage(TokenCursor):
         for _ in range(limit):
             if held is end:
                 break
-            key = held.key
-            if after_key < key < below_key and key.startswith(prefix) and (matches is None or matches(key)):
-                found[key] = None
-                if len(found) >= trim_at:
-                    below_key = self._trim()
+            for key in stored_keys(held):
+                if (
+                    after_key < key < below_key
+                    and key.startswith(prefix)
+                    and (matches is None or matches(key))
+                ):
+                    found[key] = None
+                    if len(found) >= trim_at:
+                        below_key = self._trim()
             held = held.newer
         self.at, self._below_key = held, below_key
         if held is not end:
@@ -85,7 +101,8 @@ class KeyPage(TokenCursor):
         if len(keys) > self._count:
             del keys[self._count :]
             self.last_key = keys[-1]
-        self.result = [self.index[key] for key in keys if key in self.index]
+        self.keys = [key for key in keys if key in self.index]
+        self.result = [self.index[key] for key in self.keys]
         self.close()
         return True
 

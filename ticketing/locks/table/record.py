@@ -50,6 +50,29 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
         return f"LockRecord({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"
 
 
+class GroupRecord(LockRecord, gc=False, eq=False):
+    """A held key set or permit. It is one record, so it is extended, expired and released as a whole.
+
+    `key` is a set's first key, or the `permit_key` of a permit.
+    """
+
+    keys: tuple[bytes, ...] = ()
+    """All keys of the set, or the semaphore's name alone."""
+    limit: int = 0
+    """The semaphore's limit, or 0 for a set."""
+    slot: int = 0
+
+
+def permit_key(name: bytes, slot: int) -> bytes:
+    """Return the key under which a permit is stored. No client key contains a space."""
+    return b"%b %d" % (name, slot)
+
+
+def stored_keys(held: LockRecord) -> tuple[bytes, ...]:
+    """Return every key under which the index finds a record."""
+    return held.keys if isinstance(held, GroupRecord) and not held.limit else (held.key,)
+
+
 def sentinel() -> LockRecord:
     """Return the sentinel of an empty list, for either order."""
     held = LockRecord(b"", 0, 0, 0, "", 0, 0, EARLIEST_NS)

@@ -8,11 +8,11 @@ from heapq import heappop, heappush
 import msgspec
 
 from ticketing.locks.table.cancelled_owners import CancelledOwners
-from ticketing.locks.table.record import DETACHED, LockRecord
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key
 from ticketing.locks.table.snapshot import HeldRecord
-from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.locks.table.table import ADMIN_IDS_MAX, LockTable
-from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
+from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
 
@@ -40,9 +40,9 @@ class SnapshotLoader:
     )
 
     def __init__(self, header: SnapshotHeader, receipt_ns: int, sender_clock_ns: int) -> None:
-        if header.format != SNAPSHOT_FORMAT:
+        if header.format not in (SNAPSHOT_FORMAT, GROUPS_SNAPSHOT_FORMAT):
             raise BadSnapshot(
-                f"lock snapshot of format {header.format}, this program reads {SNAPSHOT_FORMAT}"
+                f"lock snapshot of format {header.format}, this program reads up to {GROUPS_SNAPSHOT_FORMAT}"
             )
         if not 0 < header.next_token < TOKEN_LIMIT or len(header.admin_ids) > ADMIN_IDS_MAX:
             raise BadSnapshot(
@@ -83,23 +83,43 @@ class SnapshotLoader:
     def _take(self, record: HeldRecord) -> None:
         key, token, renewal, owner, name, lease, granted_wall_ms, stamp_ns = record
         table = self._table
-        if not self._last_token < token < table.next_token or key in table.held:
+        if (
+            not self._last_token < token < table.next_token
+            or key in table.held
+            or key in table.held.semaphores
+        ):
             raise BadSnapshot(f"duplicate or out-of-order record: {key!r} with fencing token {token}")
         if not (0 < lease <= LEASE_MAX and owner > 0 and renewal >= 0):
             raise BadSnapshot(f"invalid record {key!r}: lease {lease}, owner {owner}, renewal {renewal}")
         age_ns = max(0, self._sender_clock_ns - stamp_ns)
         own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000
-        held = LockRecord(
-            key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns
-        )
+        kind = GroupRecord if b"\n" in key else LockRecord
+        held = kind(key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns)
         self._last_token = token
-        table.held.add(held)
+        if isinstance(held, GroupRecord):
+            self._add_group(held)
+        else:
+            table.held.add(held)
         if renewal:
             # Valid links are needed in case the loader is abandoned before the merge.
             held.due_prev = held.due_next = DETACHED
             heappush(self._extended.setdefault(lease, []), (own_stamp_ns, token, held))
         else:
             table.queue_due(held)
+
+    def _add_group(self, held: GroupRecord) -> None:
+        """Unpack the key field that `record_of` wrote, and insert the record."""
+        index = self._table.held
+        try:
+            keys, limit, slot = held.key.split(b"\n")
+            held.keys, held.limit, held.slot = tuple(keys.split(b" ")), int(limit), int(slot)
+        except ValueError as error:
+            raise BadSnapshot(f"invalid key set or permit {held.key!r}") from error
+        held.key = permit_key(held.keys[0], held.slot) if held.limit else held.keys[0]
+        valid = is_valid_group(held.keys, held.limit) and 0 <= held.slot < max(1, held.limit)
+        if not valid or held.key in index or not index.can_grant(held.keys, held.limit):
+            raise BadSnapshot(f"invalid or overlapping key set or permit {held.key!r}")
+        index.add_group(held)
 
     def finish_slice(self, limit: int = 500) -> LockTable | None:
         """Merge about `limit` records. Return the table when it is complete, otherwise None."""

@@ -11,7 +11,7 @@ from heapq import heappop, heappush
 import msgspec
 
 from ticketing.locks.table.index import HeldKeys, TokenCursor
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 
 HeldRecord = tuple[bytes, int, int, int, str, int, int, int]
@@ -21,9 +21,12 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def record_of(held: LockRecord) -> HeldRecord:
-    """Return a record in its wire form."""
+    """Return a record in its wire form. A group's key field is three lines: its keys, limit and slot."""
+    key = held.key
+    if isinstance(held, GroupRecord):
+        key = b"%b\n%d\n%d" % (b" ".join(held.keys), held.limit, held.slot)
     return (
-        held.key,
+        key,
         held.token,
         held.renewal,
         held.owner,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import msgspec
 
 SNAPSHOT_FORMAT = 1
+GROUPS_SNAPSHOT_FORMAT = 2
+"""Written only while a key set or permit is held, so that older nodes can read every other snapshot."""
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -11,16 +11,16 @@ from collections.abc import Container, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
 from ticketing.locks.table import listing
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import DETACHED, LockRecord, sentinel
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
-from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
-from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
+from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 from ticketing.units import SECOND
 
 NO_EFFECT = -1
@@ -77,7 +77,7 @@ class LockTable:
         """Apply one entry. `stamp_ns` is its receive timestamp on this node, and does not affect the outcomes.
 
         Returns:
-            One outcome per command. ChangeOwner and Revoke give the new fencing token, or 0 if the key became free.
+            One outcome per command. Grant, ChangeOwner and Revoke give the new fencing token, or 0 for a release.
             Extend gives 1 and Cancel 0. A failed condition or a repeated revocation id gives NO_EFFECT.
 
         """
@@ -87,6 +87,8 @@ class LockTable:
                 outcomes.append(self._change_owner(command, stamp_ns))
             elif type(command) is Extend:
                 outcomes.append(self._extend(command, stamp_ns))
+            elif isinstance(command, Grant):
+                outcomes.append(self._grant(command, stamp_ns))
             elif isinstance(command, Cancel):
                 for owner in command.owners:
                     self.cancelled.add(owner)
@@ -119,13 +121,15 @@ class LockTable:
         key = change.key
         held = self.held.get(key)
         if held is None:
-            if change.expect:
+            if change.expect or key in self.held.semaphores:
                 return NO_EFFECT
         else:
             if change.expect != held.token or (
                 change.renewal != ANY_RENEWAL and change.renewal != held.renewal
             ):
                 return NO_EFFECT
+            if type(held) is GroupRecord:
+                return self._end_group(held, change, stamp_ns)
             key = held.key
         owner = change.owner
         if not owner:
@@ -154,6 +158,43 @@ class LockTable:
             self.queue_due(new)
             self._unlink_due(held)
         return token
+
+    def _grant(self, grant: Grant, stamp_ns: int) -> int:
+        assert is_valid_group(grant.keys, grant.limit), grant
+        if not self.held.can_grant(grant.keys, grant.limit):
+            return NO_EFFECT
+        semaphore = self.held.semaphores.get(grant.keys[0])
+        slot = semaphore.take_slot() if semaphore else 0
+        new = self._new_group(
+            permit_key(grant.keys[0], slot) if grant.limit else grant.keys[0], grant, stamp_ns
+        )
+        new.keys, new.limit, new.slot = grant.keys, grant.limit, slot
+        self.held.add_group(new)
+        return new.token
+
+    def _end_group(self, held: GroupRecord, change: ChangeOwner, stamp_ns: int) -> int:
+        # Commands must name the record's own key, which is where the leader serializes them. Only permits hand over.
+        if change.key != held.key or (change.owner and not held.limit):
+            return NO_EFFECT
+        self._unlink_due(held)
+        if not change.owner:
+            self.held.remove_group(held)
+            return 0
+        new = self._new_group(held.key, change, stamp_ns)
+        new.keys, new.limit, new.slot = held.keys, held.limit, held.slot
+        self.held.replace_permit(held, new)
+        return new.token
+
+    def _new_group(self, key: bytes, command: Grant | ChangeOwner, stamp_ns: int) -> GroupRecord:
+        assert 0 < command.lease <= LEASE_MAX, command
+        assert self.next_token < TOKEN_LIMIT, self.next_token
+        name = self.share_name(command.name)
+        new = GroupRecord(
+            key, self.next_token, 0, command.owner, name, command.lease, command.wall_ms, stamp_ns
+        )
+        self.next_token += 1
+        self.queue_due(new)
+        return new
 
     def _extend(self, extend: Extend, stamp_ns: int) -> int:
         held = self.held.get(extend.key)
@@ -247,7 +288,8 @@ class LockTable:
     def begin_snapshot(self) -> SnapshotReader:
         """Capture the current state for reading in slices."""
         cancelled, admin_ids = self.cancelled.to_bytes(), tuple(self.admin_ids)
-        header = SnapshotHeader(SNAPSHOT_FORMAT, self.next_token, self.held.count, cancelled, admin_ids)
+        version = GROUPS_SNAPSHOT_FORMAT if self.held.groups else SNAPSHOT_FORMAT
+        header = SnapshotHeader(version, self.next_token, self.held.count, cancelled, admin_ids)
         return SnapshotReader(self.held, self, header)
 
     def oldest(self, count: int) -> list[LockRecord]:

@@ -1,0 +1,79 @@
+"""Grants of key sets and permits that are in flight. See docs/internals/scheduling.md."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ticketing.locks.codec import size_of
+from ticketing.locks.commands import Grant
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.keystate import NOTHING, RESERVED, Group, KeyState, Waiter
+from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.table.index import HeldKeys
+
+
+class GroupGrants:
+    """Reserves keys and permits from the proposal of a `Grant` until it is applied. Callers may set only `enabled`."""
+
+    def __init__(self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, key_limit: int) -> None:
+        self.enabled = False
+        """Every member can apply `Grant`. Until then, requests for key sets and permits receive `U`."""
+        self.in_flight: deque[KeyState] = deque()
+        """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
+        self.permits_in_flight = 0
+        self.pending: dict[bytes, tuple[int, int]] = {}
+        """By semaphore name: its limit and its number of permits in flight."""
+        self._held = held
+        self._keys = keys
+        self._proposals = proposals
+        self._key_limit = key_limit
+
+    def keys_left(self) -> int:
+        """Return how many more keys fit the key limit. Each key of a set and each permit counts."""
+        used = self._held.count + self._held.aliases + self._keys.free_count + self.permits_in_flight
+        return self._key_limit - used
+
+    def conflicts(self, key: bytes, limit: int) -> bool:
+        """Return whether a name is held, being granted or awaited with another limit. A lock has limit 0."""
+        if key in self._held.semaphores:
+            return self._held.semaphores[key].limit != limit
+        if key in self.pending:
+            return self.pending[key][0] != limit
+        state = self._keys.states.get(key)
+        if state is not None and state.first is not None:
+            return (state.first.group.limit if state.first.group else 0) != limit
+        wanted = state is not None and bool(state.try_waiter or state.grantee or state.in_flight == RESERVED)
+        return limit != 0 and (wanted or key in self._held)
+
+    def permits_taken(self, name: bytes) -> int:
+        """Return the number of a semaphore's permits that are held or in flight."""
+        semaphore = self._held.semaphores.get(name)
+        return (len(semaphore.permits) if semaphore else 0) + self.pending.get(name, (0, 0))[1]
+
+    def propose(self, waiter: Waiter, group: Group) -> bool:
+        """Buffer the grant and reserve what it takes. Return False if there is no budget."""
+        proposals = self._proposals
+        command = Grant(
+            group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, waiter.session.name
+        )
+        if not proposals.add(command, size_of(command), reserve=False):
+            return False
+        grant = KeyState(group.keys[0], free=False)
+        grant.grantee, grant.batch = waiter, proposals.batch
+        self.in_flight.append(grant)
+        self._reserve(command, +1)
+        return True
+
+    def applied(self, command: Grant) -> KeyState:
+        """End the reservation of the oldest grant in flight, and return its entry in `in_flight`."""
+        self._reserve(command, -1)
+        return self.in_flight.popleft()
+
+    def _reserve(self, command: Grant, change: int) -> None:
+        for key in command.keys:
+            if command.limit:
+                self.permits_in_flight += change
+                if count := self.pending.pop(key, (0, 0))[1] + change:
+                    self.pending[key] = command.limit, count
+            else:
+                self._keys.states[key].in_flight = RESERVED if change > 0 else NOTHING
