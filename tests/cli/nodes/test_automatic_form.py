@@ -10,6 +10,7 @@ from tests.cli.fake_admin import facts
 from ticketing.admin.client import Reply
 from ticketing.cli.local import startup
 from ticketing.cli.local.nodes import LocalNodes
+from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
 from ticketing.server.state_dir import StateLock
 
 PROCESS = {"pid": os.getpid()}
@@ -72,4 +73,19 @@ def test_not_beside_a_majority(cluster, statuses, leader):
 
 def test_not_while_the_nodes_are_forming_one(cluster, statuses):
     statuses[1]["membership"] = {"has_permit": False, "forming": True}
+    assert not form_requests(cluster, statuses)
+
+
+def test_not_during_a_replacement_in_another_directory(cluster, statuses):
+    elsewhere = shutil.copytree(cluster.path / "node-3", cluster.path.parent / "elsewhere")
+    directory = ClusterDirectory(cluster.path)
+    directory.operations.replacements["node-3"] = PendingReplacement(str(elsewhere), "3")
+    directory.commit()
+    assert not form_requests(cluster, statuses)
+
+
+def test_not_if_a_node_has_an_ssh_target(cluster, statuses):
+    file = cluster.path / "admin.toml"
+    file.write_text(file.read_text().replace('name = "node-3"', 'name = "node-3"\nssh = "root@127.0.0.1"'))
+    assert list(LocalNodes.find(cluster.path).nodes) == ["node-1", "node-2"]
     assert not form_requests(cluster, statuses)

@@ -15,12 +15,14 @@ from ticketing.cli.errors import CommandFailed, usage_error
 from ticketing.cli.local.processes import START_S, NodeProcess, running_directory, start_nodes, stop_nodes
 from ticketing.cli.options import admin_access
 from ticketing.cli.polling import attempts
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.replacement import default_folder
+from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.addresses import parse_address
-from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
+from ticketing.inputs.client_file import ConnectionFlags, read_admin_file
+from ticketing.inputs.layout import ADMIN_FILE
+from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import running_pid
 
 
@@ -30,7 +32,7 @@ class LocalNodes:
     def __init__(self, directory: Path, nodes: Sequence[LoadedNode], *options: str) -> None:
         """`options` are passed to each `ticketing node start`."""
         self.directory = directory
-        self.nodes = {node.settings.node.place: node for node in nodes}
+        self.nodes = {node.name: node for node in nodes}
         self.configured = {spec.name for node in nodes for spec in node.settings.node.places}
         self._first = nodes[0]
         self._options = options
@@ -38,10 +40,14 @@ class LocalNodes:
     @classmethod
     def find(cls, directory: Path, *options: str) -> LocalNodes:
         """Load the nodes whose address is on this machine. `init --host` also writes other hosts' directories."""
-        nodes = [node for node in map(load_node, node_files(directory).values()) if _is_local(node)]
+        # The directory of a node with an SSH target is only the source for `config push`.
+        entries = read_admin_file(file).entries if os.access(file := directory / ADMIN_FILE, os.R_OK) else ()
+        pushed = {entry.name for entry in entries if entry.ssh}
+        loaded = map(load_node, node_files(directory).values())
+        nodes = [node for node in loaded if node.name not in pushed and _is_local(node)]
         if not nodes:
             raise usage_error(
-                f"no node in {directory} has an address on this machine",
+                f"no node in {directory} is configured to run on this machine",
                 hint="copy each node's directory to its host and run `ticketing node start` there",
             )
         return cls(directory, nodes, *options)
@@ -87,10 +93,10 @@ class LocalNodes:
         replacement breaks the proof, because its directory may have been copied to another host.
         """
         pids = {status.place: status.process.pid for status in statuses if status.process.pid}
-        return self.configured == set(self.nodes) == set(pids) and all(
-            pids[name] == self.pid(name) and not (default_folder(self.directory, name) / NODE_FILE).exists()
-            for name in self.nodes
-        )
+        if self.configured == set(self.nodes) and pids == {name: self.pid(name) for name in self.nodes}:
+            with contextlib.suppress(ConfigError, OSError):
+                return not unfinished_replacements(ClusterDirectory(self.directory))
+        return False
 
     def _process(self, name: str, *, detach: bool) -> NodeProcess:
         node = self.nodes[name]
@@ -117,7 +123,7 @@ class LocalNodes:
 
 def _is_local(node: LoadedNode) -> bool:
     """Return whether this machine can bind the address under which the cluster knows the node."""
-    own = next(spec for spec in node.settings.node.places if spec.name == node.settings.node.place)
+    own = next(spec for spec in node.settings.node.places if spec.name == node.name)
     with contextlib.suppress(OSError):
         for family, kind, _, _, address in socket.getaddrinfo(
             parse_address(own.peer or own.client).host, 0, type=socket.SOCK_STREAM

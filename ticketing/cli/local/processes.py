@@ -16,9 +16,10 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.polling import attempts
 from ticketing.cli.process_control import die_with_parent
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.config.ownership import give_to_owner
-from ticketing.config.replacement import default_folder
+from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.layout import NODE_FILE, STATE_FOLDER
 from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import running_pid
@@ -185,7 +186,9 @@ def node_pid(folder: Path) -> int | None:
 
 def running_directory(cluster: Path, name: str) -> Path | None:
     """Return the directory from which the named node or its replacement runs on this machine, if any."""
-    folders = (cluster / name, default_folder(cluster, name))
+    folders = [cluster / name]
+    with contextlib.suppress(ConfigError, OSError, KeyError):
+        folders.append(unfinished_replacements(ClusterDirectory(cluster))[name])
     return next((folder for folder in folders if node_pid(folder) is not None), None)
 
 

@@ -132,7 +132,7 @@ def _report_stopped_siblings(
     # A problem with another node's files must not keep this node from starting.
     with contextlib.suppress(ConfigError, CommandFailed):
         if cluster is not None:
-            local, name = LocalNodes.find(cluster, *options), load_node(file).settings.node.place
+            local, name = LocalNodes.find(cluster, *options), load_node(file).name
             if name in local.nodes and (others := [other for other in local.stopped() if other != name]):
                 say(
                     f"Not running: {', '.join(others)}. A new cluster waits for every node;"
