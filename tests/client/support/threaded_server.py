@@ -13,10 +13,11 @@ from tests.client.support.lock_table import FakeLockTable
 class ThreadedServer:
     """Runs a scripted server with a lock table on its own thread."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
         self._ready = threading.Event()
         self._loop = asyncio.new_event_loop()
         self.server = Server()
+        self.server.tls = tls
         self.locks = FakeLockTable(self.server)
         self._thread = threading.Thread(target=self._run)
         self._thread.start()

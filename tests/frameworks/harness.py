@@ -1,0 +1,78 @@
+"""Run applications as real processes against a real cluster."""
+
+import contextlib
+import http.client
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+PROJECT = Path(__file__).parents[2]
+
+
+def examples(page, heading=None, language="python"):
+    """Return the code blocks of a guide, or of one of its sections."""
+    text = (PROJECT / "docs" / "guides" / page).read_text()
+    if heading:
+        text = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not become true within 30 s"
+        time.sleep(0.02)
+
+
+def post(port, path):
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=40)) as connection:
+        connection.request("POST", path)
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+
+
+class Processes(contextlib.ExitStack):
+    """Starts programs in one folder, and kills them with their workers on exit."""
+
+    def __init__(self, folder, **variables):
+        super().__init__()
+        self.folder = folder
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
+        self._environment = {**inherited, "PYTHONPATH": str(PROJECT), **variables}
+
+    def write(self, **modules):
+        for name, source in modules.items():
+            (self.folder / f"{name}.py").write_text(source)
+
+    def start(self, *command, **options):
+        process = self.enter_context(
+            subprocess.Popen(
+                command, cwd=self.folder, env=self._environment, start_new_session=True, text=True, **options
+            )
+        )
+        self.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGKILL))
+        return process
+
+    def python(self, *arguments):
+        """Run Python to completion and return its output."""
+        process = self.start(sys.executable, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        output, errors = process.communicate(timeout=60)
+        assert process.returncode == 0, errors
+        assert "Traceback" not in errors, errors
+        return output
+
+    def serve(self, command):
+        """Run a server module on an inherited socket, which `{fd}` names, and return its port."""
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self.start(
+                sys.executable,
+                "-m",
+                *command.format(fd=listener.fileno()).split(),
+                pass_fds=[listener.fileno()],
+            )
+            return listener.getsockname()[1]

@@ -1,0 +1,35 @@
+"""The guide's Celery task in a prefork worker whose parent has used the broker."""
+
+import sys
+
+import pytest
+
+from tests.frameworks.harness import examples, wait_for
+
+pytestmark = pytest.mark.process
+
+WORKER = """
+import pathlib
+from celery import signals
+from tasks import app, locks, send_invoice
+
+folders = dict(data_folder_in="queue", data_folder_out="queue", polling_interval=0.1)
+app.conf.update(broker_url="filesystem://", broker_transport_options=folders)
+assert locks.wait_ready_sync(10)
+
+@signals.task_postrun.connect
+def record(args, state, **_):
+    pathlib.Path(f"{args[0]}-{state}").touch()
+"""
+
+
+def test_task_is_retried_until_its_key_is_free(apps, rival):
+    (apps.folder / "queue").mkdir()
+    apps.write(tasks=examples("frameworks.md", "Celery")[0], worker=WORKER)
+    apps.python("-c", "from worker import send_invoice as task; task.delay(1); task.delay(2)")
+    with rival.lock("invoice/1"):
+        apps.start(sys.executable, "-m", "celery", "-A", "worker", "worker", "--pool=prefork", "-c", "2")
+        wait_for((apps.folder / "2-SUCCESS").exists)
+        wait_for((apps.folder / "1-RETRY").exists)
+        assert not (apps.folder / "1-SUCCESS").exists()
+    wait_for((apps.folder / "1-SUCCESS").exists)

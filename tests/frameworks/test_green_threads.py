@@ -1,0 +1,68 @@
+"""The blocking API in programs that gevent or eventlet has monkey-patched."""
+
+import ssl
+
+import pytest
+
+from tests.client.support.threaded_server import ThreadedServer
+from tests.client.test_tls import certificate
+
+pytestmark = pytest.mark.process
+
+GEVENT = "import gevent as green, gevent.monkey; gevent.monkey.patch_all()\n"
+EVENTLET = "import eventlet as green; green.monkey_patch()\n"
+EARLY_IMPORT = "import ticketing.client\n"
+PROGRAM = """
+import asyncio, os, sys, time
+from ticketing import Counters, TicketBroker
+
+counters, inside = Counters(), []
+broker = TicketBroker.from_config(addrs=sys.argv[1:], on_event=counters)
+
+@broker.lock("green")
+def work():
+    inside.append(1)
+    green.sleep(0.001)
+    assert asyncio._get_running_loop() is None  # otherwise Django refuses queries
+    assert len(inside) == 1
+    return inside.pop()
+
+workers = [green.spawn(work) for _ in range(50)]
+print(sum(each.get() if hasattr(each, "get") else each.wait() for each in workers), counters.acquired)
+
+with broker.lock("green", lease=2):
+    with green.Timeout(0.05, False):
+        work()
+    deadline = time.monotonic() + 2.1
+    while time.monotonic() < deadline:
+        pass  # never yields, so only a real thread can extend the lease
+
+if os.fork() == 0:
+    os._exit(work() + 6)
+print(work(), os.waitstatus_to_exitcode(os.waitpid(-1, 0)[1]))
+"""
+
+
+@pytest.mark.parametrize(
+    "patch",
+    [GEVENT, EVENTLET, EARLY_IMPORT + GEVENT.replace("()", "(thread=False)"), EARLY_IMPORT + EVENTLET],
+    ids=["gevent", "eventlet", "gevent-late-without-threads", "eventlet-late"],
+)
+def test_greenlets_share_a_broker(cluster, apps, patch):
+    names = [node["client"].replace("127.0.0.1", "localhost") for node in cluster["nodes"]]
+    assert apps.python("-c", patch + PROGRAM, *names).split() == ["50", "50", "1", "7"]
+
+
+@pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+def test_tls(apps, patch):
+    pem = certificate(apps.folder)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+    server = ThreadedServer(context)
+    apps.callback(server.stop)
+    program = f"""
+from ticketing import TicketBroker
+with TicketBroker([{server.address!r}], tls={str(pem)!r}) as broker, broker.lock("key", wait=5) as ticket:
+    print(ticket.token)
+"""
+    assert apps.python("-c", patch + program) == "1\n"

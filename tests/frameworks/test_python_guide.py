@@ -1,0 +1,65 @@
+"""The examples in docs/guides/python.md, and programs written for the PyPI client, run against real nodes."""
+
+import asyncio
+import re
+
+import pytest
+
+import saro_ticketing
+from tests.frameworks.harness import examples
+from ticketing import TicketBroker
+
+pytestmark = pytest.mark.process
+
+
+def test_examples_print_what_their_comments_show(apps):
+    source = "\n".join(examples("python.md"))
+    expected = re.findall(r"print\(.*  # (.*)", source)
+    assert expected
+    assert apps.python("-c", source).splitlines() == expected
+
+
+@pytest.mark.parametrize("node", range(3))
+async def test_any_single_loopback_address_reaches_the_leader(cluster, node):
+    async with saro_ticketing.TicketBroker.connect(cluster["nodes"][node]["client"]) as broker:
+        assert await broker.wait_ready(5)
+        async with await broker.acquire("key", 5, 30, 2) as ticket:
+            assert ticket.token > 0
+
+
+def test_first_call_can_be_a_try_acquire(cluster):
+    with TicketBroker.from_config(cluster["config"]) as broker:
+        assert broker.acquire_sync("first", 0, 30, 0).release_sync()
+
+
+async def test_leader_election_recipe(cluster, rival):
+    recipe, events = {}, asyncio.Queue()
+    exec(*examples("python.md", "Elect a leader"), recipe)
+
+    async def lead(token):
+        events.put_nowait(("started", token, asyncio.current_task()))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            events.put_nowait(("stopped", token, asyncio.current_task()))
+
+    async def candidate():
+        async with TicketBroker.from_config(cluster["config"]) as broker:
+            await recipe["campaign"](broker, lead, lease=2)
+
+    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        candidates = {group.create_task(candidate()) for _ in range(2)}
+        _, token, first = await events.get()
+        (second,) = candidates - {first}
+        await asyncio.sleep(2.5)
+        assert events.empty()
+
+        assert await rival.release("leader", token)
+        started, stopped = sorted([await events.get(), await events.get()])
+        assert stopped == ("stopped", token, first)
+        assert started[1] > token
+        assert started[2] is second
+
+        second.cancel()
+        assert [(await events.get())[::2] for _ in range(2)] == [("stopped", second), ("started", first)]
+        first.cancel()

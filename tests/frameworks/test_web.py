@@ -1,0 +1,72 @@
+"""The guide's FastAPI and Django applications under uvicorn and gunicorn."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.frameworks.harness import examples, post, wait_for
+from ticketing import LockTimeout
+
+pytestmark = pytest.mark.process
+
+DJANGO_PROJECT = """
+import asyncio, pathlib
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse
+from django.urls import path
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+settings.configure(ROOT_URLCONF="booking", ALLOWED_HOSTS=["*"], DATABASES={"default": database})
+from booking import broker, urlpatterns
+
+async def hold_until_file_is_deleted(request, key):
+    async with broker.lock(key, lease=2):
+        pathlib.Path(key).touch()
+        while pathlib.Path(key).exists():
+            await asyncio.sleep(0.02)
+    return HttpResponse()
+
+urlpatterns.append(path("hold/<key>", hold_until_file_is_deleted))
+application = get_wsgi_application()
+"""
+
+
+def serve_django(apps, options, startup=""):
+    apps.write(booking=examples("frameworks.md", "Django")[0], project=DJANGO_PROJECT + startup)
+    return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
+
+
+def check_booking(port, rival):
+    with ThreadPoolExecutor(4) as pool:
+        responses = list(pool.map(lambda _: post(port, "/seats/12"), range(12)))
+    assert {status for status, _ in responses} == {200}
+    assert len({json.loads(body)["token"] for _, body in responses}) == 12
+    with rival.lock("seat/12", wait=0):
+        assert post(port, "/seats/12")[0] == 409
+
+
+def test_fastapi(apps, rival):
+    apps.write(api=examples("frameworks.md", "FastAPI")[0])
+    check_booking(apps.serve("uvicorn api:app --fd {fd}"), rival)
+
+
+@pytest.mark.parametrize("options", ["--preload -w 2 --threads 2", "-k gevent", "--preload -k gevent"])
+def test_django_with_a_broker_used_at_import(apps, rival, options):
+    check_booking(serve_django(apps, options, "assert broker.wait_ready_sync(10)"), rival)
+
+
+def test_finished_async_view_does_not_affect_another(apps, rival):
+    port = serve_django(apps, "--threads 2")
+    with ThreadPoolExecutor(2) as pool:
+        requests = {}
+        for key in ("early", "late"):
+            requests[key] = pool.submit(post, port, f"/hold/{key}")
+            wait_for((apps.folder / key).exists)
+        (apps.folder / "early").unlink()
+        assert requests["early"].result()[0] == 200
+        with pytest.raises(LockTimeout):
+            rival.acquire_sync("late", 3, 1, 0)
+        (apps.folder / "late").unlink()
+        assert requests["late"].result()[0] == 200
