@@ -12,6 +12,7 @@ from ticketing.client import (
     InvalidInputError,
     LeaseLost,
     Lock,
+    LockConflict,
     LockTimeout,
     Lost,
     NotConnected,
@@ -20,6 +21,7 @@ from ticketing.client import (
     TicketBroker,
     TicketError,
     TicketErrorKind,
+    Unsupported,
 )
 
 __all__ = [
@@ -34,6 +36,7 @@ __all__ = [
     "InvalidInputError",
     "LeaseLost",
     "Lock",
+    "LockConflict",
     "LockTimeout",
     "Lost",
     "NotConnected",
@@ -42,4 +45,5 @@ __all__ = [
     "TicketBroker",
     "TicketError",
     "TicketErrorKind",
+    "Unsupported",
 ]

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
         InvalidInputError,
         LeaseLost,
         Lock,
+        LockConflict,
         LockTimeout,
         Lost,
         NotConnected,
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
         TicketBroker,
         TicketError,
         TicketErrorKind,
+        Unsupported,
     )
 
 __version__ = "0.1.0"
@@ -39,6 +41,7 @@ __all__ = [
     "InvalidInputError",
     "LeaseLost",
     "Lock",
+    "LockConflict",
     "LockTimeout",
     "Lost",
     "NotConnected",
@@ -47,6 +50,7 @@ __all__ = [
     "TicketBroker",
     "TicketError",
     "TicketErrorKind",
+    "Unsupported",
     "__version__",
 ]
 

@@ -1,6 +1,7 @@
 """`broker.lock()`: retries, long waits, cancellation, lost leases and the decorator."""
 
 import asyncio
+import contextlib
 import inspect
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -225,6 +226,15 @@ async def test_decorator_computes_the_key_from_the_arguments(broker, locks, key)
         ("key", lambda broker: broker.lock(7)(lambda: None)),
         ("function", lambda broker: broker.lock("key")(lambda: (yield))),
         ("function", lambda broker: broker.lock("key")(lambda: asyncio.sleep(0))()),
+        ("function", lambda broker: broker.lock("key")(contextlib.contextmanager(lambda: (yield)))),
+        ("keys", lambda broker: broker.lock_all([])),
+        ("keys", lambda broker: broker.lock_all("seat")),
+        ("keys", lambda broker: broker.lock_all(map(str, range(17)))),
+        ("keys", lambda broker: broker.lock_all(list).__enter__()),
+        ("key", lambda broker: broker.lock_all(["a", "b c"]).__enter__()),
+        ("limit", lambda broker: broker.semaphore("key", 0)),
+        ("limit", lambda broker: broker.semaphore("key", 10_001)),
+        ("limit", lambda broker: broker.semaphore("key", True)),
         ("cancel_on_loss", lambda broker: broker.lock("key", cancel_on_loss=True).__enter__()),
     ],
 )
@@ -239,6 +249,44 @@ def test_refused_key_is_shown(broker, key):
     with pytest.raises(InvalidInputError) as caught:
         broker.lock(key).acquire_sync()
     assert repr(key) in str(caught.value)
+
+
+@pytest.mark.parametrize("exit_stack", [False, True])
+def test_block_that_moves_between_threads_releases_its_own_ticket(threaded, exit_stack):
+    def dependency():
+        if exit_stack:
+            with contextlib.ExitStack() as stack:
+                yield stack.enter_context(lock)
+        else:
+            with lock as ticket:
+                yield ticket
+
+    with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as pool:
+        lock, stale, live = broker.lock("key"), dependency(), dependency()
+        broker.release_sync("key", pool.submit(next, stale).result().token)
+        ticket = next(live)
+        with pytest.raises(LeaseLost):
+            next(stale)
+        assert threaded.locks.holder(b"key") == ticket.token
+        live.close()
+
+
+async def test_ambiguous_exit_releases_no_live_ticket(broker, locks):
+    lock = broker.lock("key")
+    await asyncio.create_task(lock.__aenter__())
+    locks.free(b"key")
+    async with lock as ticket:
+        with pytest.raises(ticketing.TicketError) as caught:
+            await asyncio.create_task(lock.__aexit__(None, None, None))
+        assert caught.value.kind == "invalid_input"
+        assert await ticket.extend()
+
+
+async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):
+    ticket = await broker.lock("key", lease=9).acquire()
+    await clock.advance(12, server)
+    assert not ticket.lost
+    assert await ticket.release()
 
 
 def test_blocking_block_can_end_in_another_thread_and_reports_loss(threaded):

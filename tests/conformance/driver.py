@@ -47,6 +47,7 @@ class Driver:
             "connect": self._connect,
             "wait_ready": self._wait_ready,
             "acquire": self._acquire,
+            "lock": self._lock,
             "drop": self._drop,
             "release": self._release,
             "extend": self._extend,
@@ -120,6 +121,22 @@ class Driver:
             ticket = await asyncio.to_thread(broker.acquire_sync, key, wait, lease, budget)
         else:
             ticket = await broker.acquire(key, wait, lease, budget)
+        return self._granted(call, ticket)
+
+    async def _lock(self, call: Call) -> dict[str, Any]:
+        broker, keys = self._broker(call), call["keys"]
+        wait, lease, budget = (seconds(call[name]) for name in ("wait_ms", "lease_ms", "budget_ms"))
+        options = {"wait": wait, "lease": lease, "min_work_budget": budget, "auto_extend": False}
+        if call.get("limit") is not None:
+            lock = broker.semaphore(keys[0], call["limit"], **options)
+        else:
+            lock = broker.lock(keys[0], **options) if len(keys) == 1 else broker.lock_all(keys, **options)
+        ticket = await (
+            asyncio.to_thread(lock.acquire_sync) if call["broker"] in self._blocking else lock.acquire()
+        )
+        return {**self._granted(call, ticket), "keys": list(ticket.keys), "slot": ticket.slot}
+
+    def _granted(self, call: Call, ticket: Ticket) -> dict[str, Any]:
         self._tickets[call["id"]] = ticket
         return {"token": str(ticket.token), "key": ticket.key, "domain": ticket.domain}
 

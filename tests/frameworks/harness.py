@@ -61,7 +61,7 @@ class Processes(contextlib.ExitStack):
     def python(self, *arguments):
         """Run Python to completion and return its output."""
         process = self.start(sys.executable, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-        output, errors = process.communicate(timeout=60)
+        output, errors = process.communicate(timeout=30)
         assert process.returncode == 0, errors
         assert "Traceback" not in errors, errors
         return output

@@ -10,6 +10,21 @@ from ticketing import LockTimeout
 
 pytestmark = pytest.mark.process
 
+PLAIN_WSGI = """
+from ticketing import LockTimeout, TicketBroker
+
+broker = TicketBroker.from_config()
+assert broker.wait_ready_sync(10)
+
+def application(environ, start_response):
+    try:
+        with broker.lock("seat/12", wait=2) as ticket:
+            start_response("200 OK", [])
+            return [b'{"token": %d}' % ticket.token]
+    except LockTimeout:
+        start_response("409 Conflict", [])
+        return []
+"""
 DJANGO_PROJECT = """
 import asyncio, pathlib
 from django.conf import settings
@@ -52,9 +67,15 @@ def test_fastapi(apps, rival):
     check_booking(apps.serve("uvicorn api:app --fd {fd}"), rival)
 
 
-@pytest.mark.parametrize("options", ["--preload -w 2 --threads 2", "-k gevent", "--preload -k gevent"])
+@pytest.mark.parametrize("options", ["--preload -w 2 --threads 2", "-k gevent"])
 def test_django_with_a_broker_used_at_import(apps, rival, options):
     check_booking(serve_django(apps, options, "assert broker.wait_ready_sync(10)"), rival)
+
+
+def test_worker_that_is_patched_after_the_fork(apps, rival):
+    # Plain WSGI, because Django's database connections fail if Django is imported before the patch.
+    apps.write(plain=PLAIN_WSGI)
+    check_booking(apps.serve("gunicorn plain --bind fd://{fd} --preload -k gevent"), rival)
 
 
 def test_finished_async_view_does_not_affect_another(apps, rival):

@@ -9,11 +9,13 @@ from ticketing.client.errors import (
     InsufficientLease,
     InvalidInputError,
     LeaseLost,
+    LockConflict,
     LockTimeout,
     NotConnected,
     ServerBusy,
     TicketError,
     TicketErrorKind,
+    Unsupported,
 )
 from ticketing.client.lock import Lock
 from ticketing.client.name_conflict import check_name_conflict
@@ -32,6 +34,7 @@ __all__ = [
     "InvalidInputError",
     "LeaseLost",
     "Lock",
+    "LockConflict",
     "LockTimeout",
     "Lost",
     "NotConnected",
@@ -40,6 +43,7 @@ __all__ = [
     "TicketBroker",
     "TicketError",
     "TicketErrorKind",
+    "Unsupported",
 ]
 
 check_name_conflict()

@@ -14,11 +14,13 @@ from ticketing.client.errors import (
     Indeterminate,
     IndeterminateCancelledError,
     InsufficientLease,
+    LockConflict,
     LockTimeout,
     NotConnected,
     ServerBusy,
     TicketError,
     TicketErrorKind,
+    Unsupported,
 )
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.connection import jitter
@@ -32,12 +34,19 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     WAIT_OVER,
     Acquire,
-    Retryable,
+    Claim,
 )
-from ticketing.client.net.session import CloseReason
+from ticketing.client.net.session import GRANTS, CloseReason
 from ticketing.client.telemetry import EventKind, failure_detail
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import AUTH_FAILED, BUSY, GRANTED, GRANTED_WAITED, NOT_LEADING, TIMEOUT
+from ticketing.protocol.frames import (
+    AUTH_FAILED,
+    BUSY,
+    CONFLICT,
+    NOT_LEADING,
+    TIMEOUT,
+    UNSUPPORTED,
+)
 from ticketing.protocol.handshake import PROTOCOL
 from ticketing.units import MS, SECOND
 
@@ -71,13 +80,15 @@ async def acquire(
     wait_ns: int,
     lease_s: int,
     budget_ns: int,
-    cancels: list[Retryable] | None = None,
+    claim: Claim | None = None,
 ) -> LeaseState:
-    """Return the granted lease, or raise TicketError. The cancel of a lost request is appended to `cancels`."""
+    """Return the granted lease, or raise TicketError. With a `claim`, `key` is its first key."""
     events = dispatcher.settings.events
     started_ns = dispatcher.recent_ns()
     wait_end_ns = started_ns + wait_ns if wait_ns else 0
-    request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s)
+    request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s, claim)
+    if claim is not None:
+        request.first_ns = claim.first_ns
     if events is not None:
         events.emit(EventKind.ASKED, key)
     try:
@@ -88,10 +99,13 @@ async def acquire(
         redirects = 0
         try:
             while await request.future == NOT_LEADING and (wait_ns or not redirects):
-                redirects += 1
+                # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
+                redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
+                first_ns = request.first_ns
                 if pause_ns := retry_pause_ns(redirects):
                     await asyncio.sleep(min(jitter(pause_ns), wait_end_ns - dispatcher.clock()) / SECOND)
-                request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s)
+                request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s, claim)
+                request.first_ns = first_ns
                 request.leader_only = True
                 dispatcher.submit(request)
         except BaseException as interruption:
@@ -99,14 +113,14 @@ async def acquire(
             raise
         end_ns = _check_grant(dispatcher, request, wait_ns, budget_ns)
     except BaseException as error:
-        if cancels is not None and request.cancel is not None:
-            cancels.append(request.cancel)
+        if claim is not None:
+            claim.first_ns = request.first_ns
         if events is not None:
             events.emit(EventKind.FAILED, key, failure_detail(error), dispatcher.clock() - started_ns)
         raise
     if events is not None:
         events.emit(EventKind.ACQUIRED, key, "", request.read_ns - started_ns)
-    return LeaseState(
+    lease = LeaseState(
         dispatcher.settings,
         dispatcher.domains,
         key,
@@ -116,11 +130,14 @@ async def acquire(
         end_ns,
         request.read_ns,
     )
+    if claim is not None:
+        lease.other_keys, lease.slot = claim.keys[1:], request.slot
+    return lease
 
 
 def _check_grant(dispatcher: Dispatcher, request: Acquire, wait_ns: int, budget_ns: int) -> int:
     """Return the conservative end of a usable grant. Otherwise release any grant and raise."""
-    if request.outcome != GRANTED_WAITED and request.outcome != GRANTED:
+    if request.outcome not in GRANTS:
         raise _failure(dispatcher, request, wait_ns)
     end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
     left = end_ns - dispatcher.clock()
@@ -147,7 +164,7 @@ def _clean_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) ->
         return
     if request.state == SENT:
         dispatcher.abandon(request)
-    elif request.outcome in (GRANTED, GRANTED_WAITED):
+    elif request.outcome in GRANTS:
         dispatcher.release_unwanted(request)
     elif request.outcome != UNANSWERED:
         return
@@ -159,6 +176,11 @@ def _clean_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) ->
         ) from error
 
 
+def describe_keys(keys: tuple[bytes, ...]) -> str:
+    """Format keys for an error message."""
+    return ", ".join(map(escaped, keys))
+
+
 def refusal_error(refusal: CloseReason | None) -> TicketError:
     """Build the error for a cluster that refuses this client at every address."""
     if refusal is None or refusal.kind == AUTH_FAILED:
@@ -168,15 +190,32 @@ def refusal_error(refusal: CloseReason | None) -> TicketError:
 
 
 def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketError:
-    outcome, key = request.outcome, escaped(request.key)
+    outcome, key = request.outcome, describe_keys(request.claim.keys if request.claim else (request.key,))
     within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
     if outcome == TIMEOUT:
         return LockTimeout(
             f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
         )
-    if outcome == BUSY:
-        text = f"the server refused the acquire of '{key}': it exceeds a server limit, or the nodes' clocks disagree"
-        return ServerBusy(text)
+    if outcome == CONFLICT and request.claim:
+        usage = (
+            f"a lock or with a limit other than {request.claim.limit}"
+            if request.claim.limit
+            else "a semaphore"
+        )
+        return LockConflict(
+            f"cannot acquire '{key}': the name is in use as {usage}; match that or use another name"
+        )
+    if outcome == UNSUPPORTED:
+        return Unsupported(
+            f"cannot acquire '{key}': a node is too old for key sets and semaphores; upgrade all nodes"
+        )
+    if outcome in (BUSY, CONFLICT):
+        causes = (
+            "it exceeds a server limit" if request.claim else "it names a semaphore or exceeds a server limit"
+        )
+        return ServerBusy(
+            f"the server refused the acquire of '{key}': {causes}, or the nodes' clocks disagree"
+        )
     if outcome in (WAIT_OVER, NO_SESSION):
         if request.session is None:
             cause = "no session to a serving leader"
@@ -191,7 +230,7 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
     if outcome == REFUSED:
         return refusal_error(dispatcher.pool.refusal)
     if outcome == CLOSED:
-        return BrokerClosed(f"the broker was closed; nothing was sent for '{key}'")
+        return BrokerClosed(f"cannot acquire '{key}': {dispatcher.closing_reason}")
     assert outcome == UNANSWERED, outcome
     text = (
         f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import math
 import operator
+from collections.abc import Iterable
 from datetime import timedelta
 
 from ticketing.client.errors import InvalidInputError
+from ticketing.inputs.addresses import parse_addresses
 from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
     LEASE_MAX,
     LEASE_MIN,
+    PERMITS_MAX,
+    SET_KEYS_MAX,
     TOKEN_LIMIT,
     WAIT_MAX,
     address_problem,
@@ -79,6 +83,29 @@ def key_bytes(key: object) -> bytes:
     if 0 < len(raw) <= KEY_BYTES_MAX and b" " not in raw and b"\n" not in raw and b"\r" not in raw:
         return raw
     raise invalid("key", key, KEY_RANGE, f"{key_problem(raw)}: {key[:160]!r}")
+
+
+def key_set(keys: object) -> tuple[str, ...]:
+    """Validate the size of a key set and remove duplicates. `key_bytes` checks each key when it is requested."""
+    allowed = f"a list of 1 to {SET_KEYS_MAX} keys"
+    distinct: list[str] = []
+    if isinstance(keys, Iterable) and not isinstance(keys, str | bytes):
+        for key in keys:
+            if key not in distinct:
+                distinct.append(key)
+            if len(distinct) > SET_KEYS_MAX:
+                break
+    if not 1 <= len(distinct) <= SET_KEYS_MAX:
+        raise invalid("keys", keys, allowed, f"expected {allowed}, not {keys!r:.160}")
+    return tuple(distinct)
+
+
+def permit_limit(limit: object) -> int:
+    """Validate a semaphore's limit."""
+    allowed = f"an integer from 1 to {PERMITS_MAX}"
+    if type(limit) is not int or not 1 <= limit <= PERMITS_MAX:
+        raise invalid("limit", limit, allowed, f"expected {allowed}, not {limit!r}")
+    return limit
 
 
 def nanoseconds(name: str, value: object) -> int:
@@ -159,12 +186,15 @@ def addresses(addrs: object) -> tuple[str, ...]:
         ) from None
     if not given:
         raise invalid("addrs", given, ADDRESSES_RANGE, "expected at least one address")
+    parsed: list[str] = []
     for address in given:
         if not isinstance(address, str):
             raise invalid(
                 "addrs", address, ADDRESSES_RANGE, f"each address must be a str, not {type(address).__name__}"
             )
-        problem = address_problem(address)
-        if problem is not None:
-            raise invalid("addrs", address, ADDRESSES_RANGE, f"{problem}: {address!r}")
-    return tuple(dict.fromkeys(given))
+        try:
+            # An address that is valid on the wire keeps its spelling, which leader hints are compared with.
+            parsed += [address] if address_problem(address) is None else parse_addresses(address)
+        except ValueError as error:
+            raise invalid("addrs", address, ADDRESSES_RANGE, str(error)) from None
+    return tuple(dict.fromkeys(parsed))

@@ -21,7 +21,7 @@ from ticketing.client.arguments import Seconds
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, InvalidInputError, TicketError
 from ticketing.client.lease import LeaseState
-from ticketing.client.lock import Lock, LockOptions
+from ticketing.client.lock import Keys, Lock, LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.session import CloseReason
 from ticketing.client.net.timer import NEVER
@@ -182,12 +182,82 @@ class TicketBroker:
             InvalidInputError: An argument is out of range.
 
         """
+        return self._lock((key,), 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, on_retry)
+
+    def lock_all(
+        self,
+        keys: Iterable[str] | Callable[..., Iterable[str]],
+        *,
+        wait: Seconds | None = 30,
+        lease: Seconds = 30,
+        min_work_budget: Seconds = 0,
+        auto_extend: bool | Seconds = True,
+        cancel_on_loss: bool = False,
+        on_retry: Callable[[TicketError], object] | None = None,
+    ) -> Lock:
+        """Like `lock`, for 1 to 16 keys that are granted together, with one fencing token and one lease.
+
+        No key is held while waiting, so overlapping sets cannot deadlock. A decorator takes format strings, or a
+        function that returns the keys. Entering raises `Unsupported` if a node is too old for key sets.
+        """
+        return self._lock(
+            keys if callable(keys) else arguments.key_set(keys),
+            0,
+            wait,
+            lease,
+            min_work_budget,
+            auto_extend,
+            cancel_on_loss,
+            on_retry,
+        )
+
+    def semaphore(
+        self,
+        name: str | Callable[..., str],
+        limit: int,
+        *,
+        wait: Seconds | None = 30,
+        lease: Seconds = 30,
+        min_work_budget: Seconds = 0,
+        auto_extend: bool | Seconds = True,
+        cancel_on_loss: bool = False,
+        on_retry: Callable[[TicketError], object] | None = None,
+    ) -> Lock:
+        """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
+
+        Entering raises `LockConflict` if the name is in use as a lock or with another limit, and `Unsupported` if a
+        node is too old for semaphores.
+        """
+        return self._lock(
+            (name,),
+            arguments.permit_limit(limit),
+            wait,
+            lease,
+            min_work_budget,
+            auto_extend,
+            cancel_on_loss,
+            on_retry,
+        )
+
+    def _lock(
+        self,
+        keys: Keys,
+        limit: int,
+        wait: Seconds | None,
+        lease: Seconds,
+        min_work_budget: Seconds,
+        auto_extend: bool | Seconds,
+        cancel_on_loss: bool,
+        on_retry: Callable[[TicketError], object] | None,
+    ) -> Lock:
         arguments.check_callback("on_retry", on_retry)
         wait_ns = NEVER if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
         lease_s = arguments.lease_seconds(lease)
         budget_ns = arguments.budget_ns(min_work_budget, lease_s)
-        options = LockOptions(wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, on_retry)
-        return Lock(self._get_runtime, key, options)
+        options = LockOptions(
+            limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, on_retry
+        )
+        return Lock(self._get_runtime, keys, options)
 
     async def acquire(
         self,

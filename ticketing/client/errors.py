@@ -32,6 +32,10 @@ class TicketErrorKind(StrEnum):
     """Not sent: there is no session to a serving leader."""
     CLOSED = "closed"
     """Not sent: the broker is closed, or the ticket belongs to the parent process."""
+    CONFLICT = "conflict"
+    """Not acquired: the name is in use with another limit, or as a lock instead of a semaphore or vice versa."""
+    UNSUPPORTED = "unsupported"
+    """Not acquired: some node is too old for key sets and semaphores."""
     LEASE_LOST = "lease_lost"
     """The lease was lost inside a `broker.lock()` block."""
 
@@ -103,6 +107,18 @@ class LeaseLost(_FixedKindError):  # noqa: N818
     """The lease was lost inside a `broker.lock()` block, so another client may have held the key."""
 
     kind = TicketErrorKind.LEASE_LOST
+
+
+class LockConflict(_FixedKindError):  # noqa: N818
+    """The name is in use with another limit, or as a lock instead of a semaphore or vice versa."""
+
+    kind = TicketErrorKind.CONFLICT
+
+
+class Unsupported(_FixedKindError):  # noqa: N818
+    """Some node is too old for key sets and semaphores."""
+
+    kind = TicketErrorKind.UNSUPPORTED
 
 
 class InvalidInputError(TicketError):

@@ -28,6 +28,10 @@ _EVENT_DETAILS = {RELEASED: "released", NOT_HELD: "not_held", EXTENDED: "extende
 class LeaseState:
     """One grant's expiry time, loss and release."""
 
+    other_keys: tuple[bytes, ...] = ()
+    """The rest of a key set. Releases and extensions name only `key`."""
+    slot: int | None = None
+
     def __init__(
         self,
         settings: Settings,

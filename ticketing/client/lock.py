@@ -6,6 +6,7 @@ Invariants:
    the previous one or confirmed its cancel.
 2. A block that ends without an exception held its lease throughout, as far as the client can know.
 3. Cancellation is a plain `CancelledError`, and `cancel_on_loss` absorbs only the cancellation that it caused.
+4. Every request of a call carries the time at which the call first queued, so repeating it keeps its position.
 """
 
 from __future__ import annotations
@@ -13,40 +14,40 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import os
 import re
 import string
-import threading
-from collections.abc import Callable
-from dataclasses import dataclass
-from types import TracebackType
+import sys
+from collections.abc import Callable, Iterable
+from types import FrameType, TracebackType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from ticketing.client import arguments
-from ticketing.client.acquire import acquire
+from ticketing.client.acquire import acquire, describe_keys
+from ticketing.client.blocks import Block, LossWatcher, OpenBlocks
 from ticketing.client.errors import (
     Indeterminate,
     IndeterminateCancelledError,
-    LeaseLost,
     LockTimeout,
     TicketError,
 )
-from ticketing.client.futures import running_loop
 from ticketing.client.net.dispatcher import Dispatcher
-from ticketing.client.net.requests import UNANSWERED, Retryable
+from ticketing.client.net.requests import UNANSWERED, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
 from ticketing.client.ticket import Ticket
-from ticketing.protocol.fields import WAIT_MAX, escaped
+from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import SECOND
 
 F = TypeVar("F", bound=Callable[..., Any])
+Key = str | Callable[..., str]
+Keys = tuple[Key, ...] | Callable[..., Iterable[str]]
 GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
 
 
 class LockOptions(NamedTuple):
     """The validated arguments of `TicketBroker.lock`."""
 
+    limit: int
     wait_ns: int
     lease_s: int
     budget_ns: int
@@ -58,53 +59,67 @@ class LockOptions(NamedTuple):
 class _Acquisition:
     """The requests of one call, which share one deadline."""
 
-    def __init__(self, keep_alive: object, runtime: Runtime, key: bytes, options: LockOptions) -> None:
+    def __init__(
+        self, keep_alive: object, runtime: Runtime, keys: tuple[bytes, ...], options: LockOptions
+    ) -> None:
         self._keep_alive = keep_alive
         self._runtime = runtime
-        self._key = key
+        self._claim = Claim(keys, options.limit)
         self._options = options
         self._deadline_ns = 0
-        self._cancels: list[Retryable] = []
 
     async def attempt(self, dispatcher: Dispatcher) -> Ticket | TicketError:
-        """Return a ticket, or an error after which the caller should attempt again. Raise any other error."""
-        options = self._options
-        if self._cancels:
-            await self._confirm(dispatcher, self._cancels.pop())
-        now = dispatcher.clock()
-        self._deadline_ns = self._deadline_ns or now + options.wait_ns
-        while (left_ns := self._deadline_ns - now) > 0 or not options.wait_ns:
+        """Return a ticket, or an error for `on_retry` after which the caller attempts again. Raise other errors."""
+        options, claim = self._options, self._claim
+        while True:
+            if claim.cancel is not None:
+                await self._confirm(dispatcher, claim.cancel)
+                claim.cancel = None
+            now = dispatcher.clock()
+            self._deadline_ns = self._deadline_ns or now + options.wait_ns
+            left_ns = self._deadline_ns - now
+            if left_ns <= 0 and options.wait_ns:
+                break
             wait_ns = min(left_ns, WAIT_MAX * SECOND)
             try:
                 lease = await acquire(
-                    dispatcher, self._key, wait_ns, options.lease_s, options.budget_ns, self._cancels
+                    dispatcher, claim.keys[0], wait_ns, options.lease_s, options.budget_ns, claim
                 )
             except LockTimeout:
                 if wait_ns == options.wait_ns:
                     raise
                 if wait_ns == left_ns:
                     break
-                now = dispatcher.clock()
             except Indeterminate as error:
-                if not self._cancels or dispatcher.closing or dispatcher.clock() >= self._deadline_ns:
+                if not self._may_retry(dispatcher):
                     raise
-                return error
+                if options.on_retry is not None:
+                    return error
             else:
                 return Ticket(self._keep_alive, self._runtime, lease, options.extend_ns)
         problems = "" if dispatcher.pool.is_ready else dispatcher.pool.describe_problems()
         raise LockTimeout(
-            f"'{escaped(self._key)}' was not granted within {options.wait_ns / SECOND:g} s{problems}"
+            f"'{describe_keys(self._claim.keys)}' was not granted within {options.wait_ns / SECOND:g} s{problems}"
+        )
+
+    def _may_retry(self, dispatcher: Dispatcher) -> bool:
+        return (
+            self._claim.cancel is not None
+            and not dispatcher.closing
+            and dispatcher.clock() < self._deadline_ns
         )
 
     async def _confirm(self, dispatcher: Dispatcher, cancel: Retryable) -> None:
         """Repeat the cancel of a lost request until the leader answers it, even through a long outage."""
+        if cancel in dispatcher.retries.open and cancel.deadline_ns <= self._deadline_ns:
+            await cancel.wait(dispatcher.loop)
         while cancel.outcome in (None, UNANSWERED):
             now = dispatcher.clock()
             cancel = cancel.copy(min(now + RETRY_NS, self._deadline_ns))
             hopeless = now >= self._deadline_ns or dispatcher.closing or dispatcher.pool.refusal
             if hopeless or not dispatcher.retries.add(cancel):
                 raise Indeterminate(
-                    f"no response to the acquire of '{escaped(self._key)}' or to its cancel; "
+                    f"no response to the acquire of '{describe_keys(self._claim.keys)}' or to its cancel; "
                     f"the key may be held until its lease expires{dispatcher.pool.describe_problems()}"
                 )
             await cancel.wait(dispatcher.loop)
@@ -115,63 +130,20 @@ def _discard(result: Ticket | TicketError) -> None:
         result.close()
 
 
-class _LossWatcher:
-    """Cancels the current task when a lease is lost."""
-
-    def __init__(self, ticket: Ticket) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._task = task
-        self._earlier_cancels = task.cancelling()
-        self._fired = False
-        self._watcher = asyncio.create_task(self._watch(ticket), name="ticketing loss watcher")
-
-    async def _watch(self, ticket: Ticket) -> None:
-        if await ticket.lost and ticket.lost_while_held:
-            self._fired = self._task.cancel()
-
-    def stop(self) -> bool:
-        """Stop watching. Return whether this watcher, and nobody else, cancelled the task."""
-        if not self._watcher.get_loop().is_closed():
-            self._watcher.cancel()
-        return self._fired and self._task.uncancel() <= self._earlier_cancels
-
-
-@dataclass(eq=False)
-class _Block:
-    caller: object
-    pid: int
-    ticket: Ticket
-    watcher: _LossWatcher | None
-
-    def report_loss(self, error: BaseException | None) -> None:
-        """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-        if not self.ticket.lost_while_held or self.pid != os.getpid():
-            return
-        text = (
-            f"the lease of {self.ticket.key!r} (token {self.ticket.token}) was lost inside the block, so another "
-            "client may have held the lock; check any writes that were not fenced"
-        )
-        if error is None:
-            raise LeaseLost(text)
-        error.add_note(text)
-
-
 class Lock:
-    """A key with its options, created by `TicketBroker.lock`. It can be reused and shared, but is not re-entrant."""
+    """A key, key set or semaphore with its options. It can be reused and shared, but is not re-entrant."""
 
-    def __init__(self, get_runtime: GetRuntime, key: str | Callable[..., str], options: LockOptions) -> None:
+    def __init__(self, get_runtime: GetRuntime, keys: Keys, options: LockOptions) -> None:
         self._get_runtime = get_runtime
-        self._key = key
+        self._keys = keys
         self._options = options
-        self._blocks: list[_Block] = []
-        """Usually at most one. A block that has lost its lease can overlap with the next."""
+        self._blocks = OpenBlocks()
 
     def __repr__(self) -> str:
-        return f"<Lock {self._key!r}>"
+        return f"<Lock {self._keys!r}>"
 
     async def acquire(self) -> Ticket:
-        """Wait for the lock without entering a block. The ticket behaves like one from `TicketBroker.acquire`."""
+        """Wait for the lock without a block. Auto-extension runs until the caller releases the ticket."""
         runtime, acquisition = self._begin(asyncio.get_running_loop())
         try:
             while isinstance(result := await runtime.call(acquisition.attempt, _discard), TicketError):
@@ -180,7 +152,7 @@ class Lock:
         except IndeterminateCancelledError as error:
             # anyio recognizes its own cancellation by the original arguments.
             raise asyncio.CancelledError(*(error.__cause__ or error).args) from None
-        return result
+        return result.__enter__()
 
     def acquire_sync(self) -> Ticket:
         """Blocking form of `acquire`."""
@@ -188,24 +160,26 @@ class Lock:
         while isinstance(result := runtime.call_sync(acquisition.attempt, _discard), TicketError):
             if self._options.on_retry is not None:
                 self._options.on_retry(result)
-        return result
+        return result.__enter__()
 
     def _begin(self, loop: asyncio.AbstractEventLoop | None) -> tuple[Runtime, _Acquisition]:
-        key = arguments.key_bytes(self._key)
+        keys = tuple(
+            map(arguments.key_bytes, arguments.key_set(self._keys) if callable(self._keys) else self._keys)
+        )
         runtime = self._get_runtime(loop)
         # `get_runtime` references the broker, which must outlive the ticket.
-        return runtime, _Acquisition(self._get_runtime, runtime, key, self._options)
+        return runtime, _Acquisition(self._get_runtime, runtime, keys, self._options)
 
     def __enter__(self) -> Ticket:
         self._refuse_cancel_on_loss()
         ticket = self.acquire_sync()
-        self._blocks.append(_Block(_caller(), os.getpid(), ticket, None))
-        return ticket.__enter__()
+        self._blocks.push(Block(_calling_frame(), ticket))
+        return ticket
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._pop_block()
+        block = self._blocks.pop(_calling_frame())
         try:
             block.ticket.__exit__(kind, error, trace)
         except TicketError:
@@ -214,15 +188,16 @@ class Lock:
         block.report_loss(error)
 
     async def __aenter__(self) -> Ticket:
+        frame = _calling_frame()
         ticket = await self.acquire()
-        watcher = _LossWatcher(ticket) if self._options.cancel_on_loss else None
-        self._blocks.append(_Block(_caller(), os.getpid(), ticket, watcher))
+        watcher = LossWatcher(ticket) if self._options.cancel_on_loss else None
+        self._blocks.push(Block(frame, ticket, watcher))
         return await ticket.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._pop_block()
+        block = self._blocks.pop(_calling_frame())
         if block.watcher is not None and block.watcher.stop() and isinstance(error, asyncio.CancelledError):
             # The cluster may be unreachable, so do not delay the error by waiting for the release.
             block.ticket.close()
@@ -234,13 +209,6 @@ class Lock:
             raise
         block.report_loss(error)
 
-    def _pop_block(self) -> _Block:
-        # Frameworks may leave a block in another thread or task than the one that entered it.
-        caller, blocks = _caller(), list(self._blocks)
-        block = next((each for each in reversed(blocks) if each.caller == caller), blocks[0])
-        self._blocks.remove(block)
-        return block
-
     def _refuse_cancel_on_loss(self) -> None:
         if self._options.cancel_on_loss:
             problem = "blocking code cannot be cancelled; use `async with`, or check `ticket.lost`"
@@ -248,19 +216,28 @@ class Lock:
 
     def __call__(self, function: F) -> F:
         """Decorate a function or coroutine function so that each call holds the lock."""
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        layers = (function, inspect.unwrap(function))
+        if any(inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each) for each in layers):
             problem = "a generator would run after the lock is released; use a `with` block inside it"
             raise arguments.invalid("function", function, "a function or coroutine function", problem)
-        key_for = self._key if callable(self._key) else _key_template(self._key, function)
+        keys = self._keys
+        parts = (
+            [] if callable(keys) else [key if callable(key) else _key_template(key, function) for key in keys]
+        )
+
+        def keys_for(*args: Any, **kwargs: Any) -> Keys:
+            return arguments.key_set(
+                keys(*args, **kwargs) if callable(keys) else [part(*args, **kwargs) for part in parts]
+            )
 
         @functools.wraps(function)
         async def locked_async(*args: Any, **kwargs: Any) -> Any:
-            async with Lock(self._get_runtime, key_for(*args, **kwargs), self._options):
+            async with Lock(self._get_runtime, keys_for(*args, **kwargs), self._options):
                 return await function(*args, **kwargs)
 
         @functools.wraps(function)
         def locked(*args: Any, **kwargs: Any) -> Any:
-            with Lock(self._get_runtime, key_for(*args, **kwargs), self._options):
+            with Lock(self._get_runtime, keys_for(*args, **kwargs), self._options):
                 result = function(*args, **kwargs)
             if inspect.iscoroutine(result):
                 result.close()
@@ -274,9 +251,10 @@ class Lock:
         return cast("F", locked)
 
 
-def _caller() -> object:
-    loop = running_loop()
-    return (loop and asyncio.current_task(loop)) or threading.get_ident()
+def _calling_frame() -> FrameType:
+    """Return the frame that called or awaits this function's caller. A greenlet's first function has none."""
+    frame = sys._getframe(1)
+    return frame.f_back or frame
 
 
 def _key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:

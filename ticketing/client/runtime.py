@@ -244,6 +244,7 @@ class Runtime:
 
     async def _drain(self) -> None:
         if self._blocking_program:
+            self.shared.closing_reason = "the main thread has exited; join worker threads before it returns"
             self.shared.refuse_acquires()  # a thread in `acquire_sync` must not keep the interpreter alive
         if self.fast_path is not None and not self.fast_path.loop.is_running():
             self.fast_path.take_over_requests(final=True)

@@ -52,6 +52,12 @@ def after_fork(callback: Callable[[], None]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def disconnect_descriptor(descriptor: int) -> None:
+    """Drop this process's reference to a socket, but keep its number reserved for the object that still uses it."""
+    with contextlib.suppress(OSError), contextlib.closing(_socket.socket()) as unconnected:
+        os.dup2(unconnected.fileno(), descriptor, inheritable=False)
+
+
 def start_thread(target: Callable[[], None], name: str) -> threading.Thread | None:
     """Start a daemon thread. In a monkey-patched process it has no `Thread` object."""
     if green_library():
@@ -82,20 +88,26 @@ class GlobalLock:
 class _Relay:
     """Runs callbacks from other threads in one greenlet of the main thread."""
 
+    _reader: _socket.socket | None = None
+
     def __init__(self) -> None:
         self._reset()
         after_fork(self._reset)
 
     def _reset(self) -> None:
+        if self._reader is not None:
+            # eventlet shares its epoll set with a forked child, which must not unregister the parent's socket.
+            disconnect_descriptor(self._reader.fileno())
+        self._reader = None
         self.thread_id = _thread_id()
         self.backlog: deque[Callable[[], object]] = deque()
         self.writer: _socket.socket | None = None
 
     def start(self, library: str) -> None:
         if self.writer is None:
-            reader, self.writer = _socket.socketpair()
+            self._reader, self.writer = _socket.socketpair()
             self.writer.setblocking(False)
-            sys.modules[library].spawn(self._run, library, reader, self.writer)
+            sys.modules[library].spawn(self._run, library, self._reader, self.writer)
 
     def call(self, callback: Callable[[], object]) -> None:
         assert self.writer is not None

@@ -104,8 +104,18 @@ class Ticket:
 
     @property
     def key(self) -> str:
-        """The locked key."""
+        """The locked key, the first key of a set, or the semaphore's name."""
         return self._lease.key.decode()
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """All keys of this ticket, in the order requested."""
+        return (self.key, *(key.decode() for key in self._lease.other_keys))
+
+    @property
+    def slot(self) -> int | None:
+        """A semaphore permit's number, from 0 to the limit minus 1. None for a lock."""
+        return self._lease.slot
 
     @property
     def lost(self) -> Lost:

@@ -74,9 +74,11 @@ class Request(NamedTuple):
     lease: int
     ident: int
     key: bytes
+    options: tuple | None = None
+    """For `W`: keys, limit, first_us and now_us."""
 
     def grant(self, token, waited_ms=0):
-        if self.opcode == frames.Q:
+        if self.opcode in (frames.Q, frames.W):
             self.session.send(frames.encode_granted_waited(token, self.ident, waited_ms, self.key))
         else:
             assert self.opcode == frames.ACQUIRE
@@ -129,6 +131,7 @@ class ServerSession(asyncio.Protocol):
             Banner(
                 nonce,
                 extended=server.extended,
+                scheduling=server.scheduling,
                 standalone=server.standalone,
                 domain=server.domain if server.extended else None,
                 node_address=server.address if server.extended else None,
@@ -160,7 +163,10 @@ class ServerSession(asyncio.Protocol):
             if opcode == frames.HELLO:
                 self.hello = key
                 continue
-            self.server.receive(Request(self, opcode, wait, lease, ident, key))
+            options = frames.split_w(key) if opcode == frames.W else None
+            self.server.receive(
+                Request(self, opcode, wait, lease, ident, frames.reply_key(opcode, key), options)
+            )
         assert self._decoder.problem is None, self._decoder.detail
 
     def connection_lost(self, exc):
@@ -188,6 +194,7 @@ class Server:
     def __init__(self):
         self.address = ""
         self.extended = True
+        self.scheduling = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

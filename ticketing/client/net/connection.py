@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import _socket
 import asyncio
-import contextlib
 import logging
 import os
 import random
@@ -15,6 +13,7 @@ from collections.abc import Callable
 from ticketing.client.net.resolver import Resolver, SocketAddress
 from ticketing.client.net.session import STEP_NS, CloseReason, Session
 from ticketing.client.settings import Settings
+from ticketing.client.threads import disconnect_descriptor
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.units import SECOND
@@ -102,6 +101,12 @@ class Connection:
             self._pending = self._loop.create_task(self._open_session(), name=f"ticketing {self.address}")
             self._pending.add_done_callback(self._dialled)
 
+    def skip_backoff(self) -> None:
+        """Dial now if the connection is pausing between attempts."""
+        if self._pending is not None and not isinstance(self._pending, asyncio.Task):
+            self._pending.cancel()
+            self.dial()
+
     def mark_established(self, node: str) -> None:
         """Record that the pool accepted the session."""
         self._established = self.attempted = True
@@ -121,10 +126,8 @@ class Connection:
     def drop_socket(self) -> None:
         """Give up this process's reference to the socket without using the loop or sending anything."""
         self._stopped = True
-        if self._socket is not None and (descriptor := self._socket.fileno()) >= 0:
-            # The transport still knows this descriptor, so its number must not be reused.
-            with contextlib.suppress(OSError), contextlib.closing(_socket.socket()) as unconnected:
-                os.dup2(unconnected.fileno(), descriptor, inheritable=False)
+        if self._socket is not None:
+            disconnect_descriptor(self._socket.fileno())
 
     def _dialled(self, task: asyncio.Task[Session]) -> None:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
@@ -151,7 +154,7 @@ class Connection:
         self.attempted = True
         pause = self._backoff.pause_s()
         level = logging.WARNING if self.failures <= 1 else logging.INFO
-        self._settings.logger.log(level, "%s: %s; next try in %.1f s", self.address, reason.detail, pause)
+        self._settings.logger.log(level, "%s: %s; retrying in %.1f s", self.address, reason.detail, pause)
         self._pending = self._loop.call_later(pause, self.dial)
         self._on_down(self)
 
@@ -210,7 +213,9 @@ def _dial_failure(error: BaseException) -> CloseReason:
     if isinstance(error, TimeoutError):
         return CloseReason("io", f"no connection within {_STEP_S:.0f} s")
     if isinstance(error, ssl.SSLCertVerificationError):
-        return CloseReason("tls", f"the server's certificate is refused: {error.verify_message}")
+        return CloseReason("tls", f"the server's certificate is not trusted: {error.verify_message}")
     if isinstance(error, ssl.SSLError):
         return CloseReason("io", f"the TLS handshake failed: {error}")
+    if isinstance(error, ConnectionError) and error.errno:
+        return CloseReason("io", f"cannot connect: {os.strerror(error.errno).lower()}")
     return CloseReason("io", f"cannot connect: {str(error) or type(error).__name__}")

@@ -24,7 +24,7 @@ from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, exp
 from ticketing.client.net.session import FLUSH_S, CloseReason, Session
 from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
-from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE
+from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
 from ticketing.units import SECOND
 
 DRAIN_S = 5.0
@@ -45,9 +45,11 @@ class Dispatcher:
         """Unsent acquires that have no session, in arrival order."""
         self.closing = False
         """Acquires are refused. Releases and extensions work until `retries` stops."""
+        self.closing_reason = "the broker is closed"
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
         self._changed = asyncio.Event()
         self._starting = True
+        self._leader_session: Session | None = None
 
     def _new_session(self, address: str, token: str) -> Session:
         return Session(self.loop, self.settings, address, token, self.pool, self, self.retries)
@@ -64,10 +66,15 @@ class Dispatcher:
         if self.closing:
             request.settle(CLOSED)
         elif session := pool.leader_session or pool.choose(leader_only=request.leader_only):
-            session.submit(request, now)
+            claim = request.claim
+            if claim and (claim.limit or len(claim.keys) > 1) and not session.banner.scheduling:
+                request.settle(UNSUPPORTED)
+            else:
+                session.submit(request, now)
         elif pool.refusal is not None:
             request.settle(REFUSED)
         elif request.wait_end_ns or pool.starting:
+            request.first_ns = request.first_ns or self.clock()
             self.waiting[request] = None
             self._timer.wake_by(request.wait_end_ns or NEVER)
             pool.start()
@@ -97,7 +104,8 @@ class Dispatcher:
         if not request.session.extended:
             self.retries.mark_unsettled(cancel.expired_by_ns)  # legacy servers have no cancel
             return cancel
-        request.cancel = cancel
+        if request.claim is not None:
+            request.claim.cancel = cancel
         if not self.retries.add(cancel, send=send):
             self.settings.logger.warning("cannot queue a cancel; the key may be held until its lease expires")
         return cancel
@@ -125,11 +133,25 @@ class Dispatcher:
     def _pool_changed(self) -> None:
         self._changed.set()
         was_starting, self._starting = self._starting, self.pool.starting
-        if self.closing or self.pool.sessions or self.pool.refusal or was_starting:
+        if self.closing or self.pool.has_usable_session or self.pool.refusal or was_starting:
             waiting, self.waiting = self.waiting, {}
-            for request in waiting:
+            for request in sorted(waiting, key=lambda request: request.first_ns):
                 self.submit(request)
         self.retries.resume()
+        previous, self._leader_session = self._leader_session, self.pool.leader_session
+        if self._leader_session is not None and self._leader_session is not previous:
+            self._move_claims(self._leader_session.node)
+
+    def _move_claims(self, leader: str) -> None:
+        """Cancel waiting `Lock` requests on other nodes at the new leader, so that their calls can repeat them.
+
+        A partitioned leader sends no `V`, and its response timeout is longer than the new leader waits for repeats.
+        """
+        for session in [each for each in self.pool.sessions if each.node != leader and each.extended]:
+            for request in session.acquires():
+                if request.claim and request.wait_end_ns and request.state == SENT:
+                    request.settle(UNANSWERED, ABANDONED)
+                    self._queue_cancel(request, send=True)
 
     def _expire(self, now: int) -> None:
         earliest = NEVER

@@ -91,6 +91,11 @@ class ConnectionPool:
         return self.leader_session is not None or any(not session.extended for session in self._candidates)
 
     @property
+    def has_usable_session(self) -> bool:
+        """Whether some session leads or might lead."""
+        return self.leader_session is not None or bool(self._candidates)
+
+    @property
     def refusal(self) -> CloseReason | None:
         """The reason, if every configured address fails in a way that retrying will not fix."""
         errors = [connection.error for connection in self.connections if connection.configured]
@@ -140,6 +145,9 @@ class ConnectionPool:
             return
         if address != self.leader:
             self._settings.logger.info("%s reports that the leader is %s", session.address, address)
+            for connection in self.connections:
+                if connection.node == address:
+                    connection.skip_backoff()
         self.leader = address
         connected = False
         for other in filter(self._is_usable, self.sessions):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 from ticketing.client.futures import complete
@@ -44,6 +45,19 @@ class Carrier(Protocol):
         """Ignore a late response to this request."""
 
 
+@dataclass
+class Claim:
+    """What the successive requests of one `Lock` call share."""
+
+    keys: tuple[bytes, ...]
+    limit: int
+    """A semaphore's limit, or 0."""
+    first_ns: int = 0
+    """The queue position of the previous request, or 0 if there was none."""
+    cancel: Retryable | None = None
+    """The cancel of a lost request, which must be confirmed before the next request is sent."""
+
+
 class Acquire:
     """One request for a key. It gets a random owner ID when it is sent, and that ID is never reused."""
 
@@ -57,16 +71,25 @@ class Acquire:
     read_ns: int
     token: int
     waited_ms: int
-    cancel: Retryable | None = None
-    """Set when the client gives up on a sent request, if the server supports cancels."""
+    slot: int | None = None
 
-    def __init__(self, future: asyncio.Future[int], key: bytes, wait_end_ns: int, lease: int) -> None:
+    def __init__(
+        self,
+        future: asyncio.Future[int],
+        key: bytes,
+        wait_end_ns: int,
+        lease: int,
+        claim: Claim | None = None,
+    ) -> None:
         self.future = future
         """Receives the outcome. `state` and `outcome` stay valid if the caller cancels it."""
         self.key = key
         self.wait_end_ns = wait_end_ns
         """0 for a try-acquire."""
         self.lease = lease
+        self.claim = claim
+        self.first_ns = 0
+        """When the call first queued, here or on a server. The leader orders waiters by it. 0 for a new request."""
         self.leader_only = not wait_end_ns
         """Send only to a node that a leader hint names."""
         self.state = QUEUED

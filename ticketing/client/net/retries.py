@@ -38,6 +38,7 @@ class RetryQueue:
         """Until then a grant may exist whose background cancel or release was never answered."""
         self._loop = loop
         self._domains = domains
+        self._resumed_in = domains.current
         self._pool = pool
         self._without_session: dict[Retryable, None] = {}
         self._timer = DeadlineTimer(loop, clock, self._expire)
@@ -91,6 +92,9 @@ class RetryQueue:
 
     def resume(self) -> None:
         """Try the held requests again after the sessions or the domain changed."""
+        if not self._pool.is_ready and self._resumed_in == self._domains.current:
+            return
+        self._resumed_in = self._domains.current
         held, self._without_session = self._without_session, {}
         for request in held:
             self.send(request)

@@ -30,6 +30,7 @@ from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, escaped
 from ticketing.protocol.frames import (
     BUSY,
+    CONFLICT,
     ERROR,
     EXTENDED,
     GRANTED,
@@ -38,8 +39,10 @@ from ticketing.protocol.frames import (
     MOVED,
     NOT_HELD,
     NOT_LEADING,
+    PERMIT,
     RELEASED,
     TIMEOUT,
+    UNSUPPORTED,
     Q,
     encode_hello,
 )
@@ -230,7 +233,7 @@ class Session(asyncio.BufferedProtocol):
         self._alone = len(replies) == 1
         for reply in replies:
             opcode = reply[0]
-            if opcode in _GRANTS:
+            if opcode in GRANTS:
                 self._on_grant(reply, now)
             elif opcode in _CONFIRMATIONS:
                 self._on_confirmation(opcode, reply[1], reply[4])
@@ -335,7 +338,11 @@ class Session(asyncio.BufferedProtocol):
                 owner = item.owner = next(owners)[0] | OWNER_TOP_BIT
                 due_ns = now + wait * SECOND + RESPONSE_NS
                 self._acquires[owner] = item
-                parts.append(_pack_acquire(opcode, wait, item.lease, owner) + item.key + b"\n")
+                if (item.claim or item.first_ns) and self.banner.scheduling:
+                    parts.append(_encode_ranked(item, wait, now))
+                else:
+                    parts.append(_pack_acquire(opcode, wait, item.lease, owner) + item.key + b"\n")
+                item.first_ns = item.first_ns or now
             else:
                 assert isinstance(item, Retryable)
                 if item.finished or not self._in_flight.register(item, now):
@@ -381,6 +388,9 @@ class Session(asyncio.BufferedProtocol):
 
     def _on_grant(self, reply: tuple[int, int, int, int, bytes], now: int) -> None:
         opcode, token, owner, waited_ms, key = reply
+        slot = None
+        if opcode == PERMIT:
+            slot, waited_ms = frames.split_permit(waited_ms)
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -390,10 +400,13 @@ class Session(asyncio.BufferedProtocol):
             request = Acquire(self._loop.create_future(), key, 0, LEASE_MAX)
             request.domain = self.domain
             request.state = ABANDONED
-        elif (opcode == GRANTED_WAITED) is not self.extended or (
+        elif (opcode != GRANTED) is not self.extended or (
             waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
         ):
             self.close(PROTOCOL, f"malformed response: a grant that waited {waited_ms} ms")
+            return
+        elif (request.claim or slot is not None) and not _slot_fits(request, slot):
+            self.close(PROTOCOL, f"malformed response: a grant with slot {slot}")
             return
         else:
             del self._acquires[owner]
@@ -401,6 +414,7 @@ class Session(asyncio.BufferedProtocol):
             self._granted_once = True
             self._listener.check_domain(self)
         request.token = token
+        request.slot = slot
         request.waited_ms = waited_ms
         request.read_ns = now
         if request.state == ABANDONED:
@@ -409,7 +423,7 @@ class Session(asyncio.BufferedProtocol):
             request.settle(opcode)
 
     def _on_refusal(self, opcode: int, owner: int, key: bytes) -> None:
-        assert opcode in (TIMEOUT, BUSY, NOT_LEADING), opcode
+        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, UNSUPPORTED), opcode
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -562,6 +576,18 @@ class Session(asyncio.BufferedProtocol):
             transport.abort()
 
 
-_GRANTS = frozenset((GRANTED, GRANTED_WAITED))
+def _encode_ranked(request: Acquire, wait_s: int, now: int) -> bytes:
+    """Encode an acquire with its queue position. `now` may be a cached reading from before `first_ns`."""
+    keys, limit = (request.claim.keys, request.claim.limit) if request.claim else ((request.key,), 0)
+    first_ns = min(request.first_ns or now, now)
+    return frames.encode_w(wait_s, request.lease, request.owner, keys, limit, first_ns // 1000, now // 1000)
+
+
+def _slot_fits(request: Acquire, slot: int | None) -> bool:
+    limit = request.claim.limit if request.claim else 0
+    return not limit if slot is None else slot < limit
+
+
+GRANTS = frozenset((GRANTED, GRANTED_WAITED, PERMIT))
 _CONFIRMATIONS = frozenset((RELEASED, NOT_HELD, EXTENDED))
 _NOTICES = frozenset((LEADER, MOVED, ERROR))

@@ -1,3 +1,0 @@
-from tests.client.support.threaded_server import ThreadedServer as Serving
-
-__all__ = ["Serving"]
