@@ -84,7 +84,7 @@ def test_float_error_does_not_add_a_second():
 
 @pytest.mark.parametrize(
     "addrs",
-    [[], "127.0.0.1:5225", ["127.0.0.1"], ["::1:5225"], ["host:0"], ["host:99999"], [5225], 5, ["a b:1"]],
+    [[], "127.0.0.1:5225", ["::1:5225"], ["host:0"], ["host:99999"], [5225], 5],
 )
 def test_constructor_validates_addresses(addrs):
     with pytest.raises(TicketError) as caught:
@@ -127,3 +127,8 @@ def test_errors_have_a_kind_and_can_be_pickled():
     assert type(refused) is InvalidInputError
     assert (refused.kind, str(refused)) == ("invalid_input", "wait: 256 is too much")
     assert (refused.field, refused.value, refused.range) == ("wait", 256, "0 to 255 s")
+
+
+@pytest.mark.parametrize("text", ["node", "tcp://node:5225", " node:5225,\n", "node node:5225"])
+def test_constructor_accepts_the_commands_address_spellings(text):
+    assert TicketBroker([text])._settings.addresses == ("node:5225",)

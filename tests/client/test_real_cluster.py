@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import random
+import signal
 from typing import Any
 from unittest import mock
 
@@ -133,3 +134,24 @@ async def test_only_auto_extended_leases_outlive_their_length(cluster):
     assert counters.holding == 0
     assert counters.extended["extended"] >= 4
     assert counters.ended == {"released": 2, "not_held": 1}
+
+
+@pytest.mark.parametrize(
+    "fault", [signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP], ids=lambda each: each.name
+)
+async def test_waiters_keep_their_order_when_the_leader_fails(cluster, fault):
+    leader, served = await cluster.leader(), []
+
+    async def wait(number, broker):
+        async with broker.lock("sale"):
+            served.append(number)
+
+    first, second = (TicketBroker(cluster.addresses, token=cluster.token) for _ in range(2))
+    async with first, second, asyncio.TaskGroup() as group, first.lock("sale"):
+        assert await second.wait_ready(10)
+        for number in range(12):
+            group.create_task(wait(number, (first, second)[number % 2]))
+            await asyncio.sleep(0.05)
+        leader.signal(fault)
+        await cluster.leader(cluster.others(leader))
+    assert served == list(range(12))

@@ -97,8 +97,8 @@ MUTANTS = (
     Mutant(
         "unanswered-acquire-not-cancelled",
         "client/net/dispatcher.py",
-        "self._queue_cancel(request, send=True)",
-        "pass",
+        "self._queue_cancel(request, send=True)\n                request.settle",
+        "request.settle",
     ),
     Mutant(
         "any-hint-followed-without-tls",
@@ -184,7 +184,21 @@ MUTANTS = (
         "if True:",
     ),
     Mutant("close-does-not-drain", "client/net/dispatcher.py", "\nDRAIN_S = 5.0", "\nDRAIN_S = 0.0"),
-    Mutant("last-releases-not-sent", "client/net/dispatcher.py", "session.flush()", "pass"),
+    Mutant(
+        "dropped-broker-not-closed",
+        "client/broker.py",
+        "runtime.close_soon()\n            if connected",
+        "if connected",
+    ),
+    Mutant("no-first-connection-wait", "client/net/pool.py", "STARTUP_S = 3.0", "STARTUP_S = 0.0"),
+    Mutant("no-redial", "client/net/pool.py", "self._redialer.search(self.leader)", "pass"),
+    Mutant("repeat-loses-its-position", "client/acquire.py", "request.first_ns = claim.first_ns", "pass"),
+    Mutant(
+        "repeat-before-cancel-is-confirmed",
+        "client/lock.py",
+        "await self._confirm(dispatcher, claim.cancel)",
+        "pass",
+    ),
     Mutant("owner-ids-not-random", "client/net/session.py", "next(owners)[0]", "(id(item) & 0xffffff)"),
 )
 
