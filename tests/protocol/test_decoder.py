@@ -14,7 +14,7 @@ from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, 
 Encode = Callable[[int, int, int, bytes], bytes]
 
 OWNER = OWNER_TOP_BIT | 0x0A0A
-UNFINISHED_MAX = 25 + KEY_LINE_MAX
+UNFINISHED_MAX = len(frames.encode_w(0, 0, 0, [b"k" * 128] * 16, 0, 0, 0)) - 1
 """The size of the longest incomplete frame."""
 
 keys = st.one_of(
