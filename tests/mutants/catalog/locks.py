@@ -63,7 +63,7 @@ MUTANTS = (
         "stale-token-releases",
         "ticketing/locks/manager/scheduler.py",
         "and _names_holder(request, held):",
-        "and (request.kind == keystate.RELEASE or _names_holder(request, held)):",
+        "and (request.kind not in (CANCEL, EXTEND, REVOKE) or _names_holder(request, held)):",
         "a release with an old fencing token ends the current grant",
         "one holder",
     ),

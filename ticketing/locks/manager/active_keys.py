@@ -29,7 +29,8 @@ class ActiveKeys:
         state = self.states.get(key)
         if state is None:
             state = self.states[key] = KeyState(key, free)
-            self.free_count += free
+            if free:
+                self.free_count += 1
         return state
 
     def set_free(self, state: KeyState, free: bool) -> None:

@@ -116,9 +116,10 @@ class Admission:
                 self._scheduler.settle(state, now_ns)
                 return
             self._probe(holder, waiter)
-        newest = self._waiters.newest_of_owner(waiter.owner)
-        if newest is not None and newest.state is state:
-            self._probe(newest.session, waiter)
+        if waiter.owner in self._waiters.by_owner:
+            newest = self._waiters.newest_of_owner(waiter.owner)
+            if newest is not None and newest.state is state:
+                self._probe(newest.session, waiter)
         if waiter.wait:
             self._queue(waiter, state, age_ns)
         else:
@@ -175,7 +176,8 @@ class Admission:
             return "busy_key"
         if self._waiters.count + self._waiters.copies + positions > self._limits.waiters:
             return "busy_waiters"
-        if self._waiters.count_of_session(waiter.session) >= self._limits.waiters_per_session:
+        limit = self._limits.waiters_per_session
+        if self._waiters.count >= limit and self._waiters.count_of_session(waiter.session) >= limit:
             return "busy_session"
         return None
 

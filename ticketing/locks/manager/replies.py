@@ -23,12 +23,12 @@ class Replies:
 
     def granted(self, waiter: Waiter, key: bytes, token: int, waited_ms: int, reason: str) -> None:
         """Reply `A` or `G`, to match the request."""
+        if not 0 <= waited_ms <= WAITED_MS_MAX:
+            waited_ms = 0  # reporting too little only shortens the client's view of its lease
         if waiter.op == frames.ACQUIRE:
             frame = frames.encode_granted(token, waiter.owner, key)
         else:
-            frame = frames.encode_granted_waited(
-                token, waiter.owner, min(max(waited_ms, 0), WAITED_MS_MAX), key
-            )
+            frame = frames.encode_granted_waited(token, waiter.owner, waited_ms, key)
         self._send(waiter.session, frame, reason)
 
     def permit(self, waiter: Waiter, held: GroupRecord, waited_ms: int, reason: str) -> None:

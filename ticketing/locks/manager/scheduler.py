@@ -10,11 +10,22 @@ from msgspec.structs import replace
 
 from ticketing.locks.codec import size_of
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
-from ticketing.locks.manager import keystate
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.groups import GroupGrants
-from ticketing.locks.manager.keystate import CANCEL, EXTEND, REVOKE, Group, KeyState, Request, Waiter
+from ticketing.locks.manager.keystate import (
+    CANCEL,
+    EXTEND,
+    EXTENDING,
+    FREEING,
+    GRANTING,
+    NOTHING,
+    REVOKE,
+    Group,
+    KeyState,
+    Request,
+    Waiter,
+)
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
@@ -85,7 +96,7 @@ class KeyScheduler:
         the try-acquire or else to the head of the queue. Call this after anything that can change the decision.
         An extra call is harmless.
         """
-        if state.in_flight != keystate.NOTHING:
+        if state.in_flight != NOTHING:
             return
         keys, resends = self._keys, self._resends
         held = self._held.get(state.key)
@@ -259,7 +270,7 @@ class KeyScheduler:
         """Propose to grant a free key. The clock gate must be open."""
         wall_ms = self._proposals.wall_ms
         command = ChangeOwner(state.key, 0, waiter.owner, waiter.lease, wall_ms, waiter.session.name)
-        return self._propose(state, command, waiter, None, reserve=False)
+        return self._propose(state, command, waiter, None, False)
 
     def propose_end(
         self,
@@ -288,7 +299,7 @@ class KeyScheduler:
                 waiter = None
         wall_ms = self._proposals.wall_ms
         if waiter is None:
-            change = ChangeOwner(state.key, held.token, renewal=renewal)
+            change = ChangeOwner(state.key, held.token, 0, 0, 0, "", renewal)
         else:
             name = waiter.session.name
             change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, name, renewal)
@@ -316,7 +327,7 @@ class KeyScheduler:
         command = Extend(state.key, held.token, max(held.lease, *(other.lease for other in merged)))
         if not self._propose(state, command, None, request):
             return False
-        state.in_flight = keystate.EXTENDING
+        state.in_flight = EXTENDING
         if len(merged) > 1:
             request.merged = tuple(merged[1:])
             for _ in before:
@@ -336,8 +347,9 @@ class KeyScheduler:
             return False
         state.batch = self._proposals.batch
         state.request = request
-        state.in_flight = keystate.FREEING if waiter is None else keystate.GRANTING
-        if waiter is not None:
+        state.in_flight = FREEING if waiter is None else GRANTING
+        state.grantee = waiter
+        if waiter is not None and waiter.owner in self._waiters.by_owner:
             self._set_grantee(state, waiter)
         if state.deferred_in is not None:
             self._keys.defer(state, None)
@@ -362,12 +374,12 @@ class KeyScheduler:
         assert state.in_flight, state.key
         assert state.batch.taken_ns >= 0, "applied before it was proposed"
         waiter, request = state.grantee, state.request
-        state.in_flight = keystate.NOTHING
+        state.in_flight = NOTHING
         state.grantee = state.request = None
         if state.watched is not None:
             self._keys.watch(state, None)
         succeeded = outcome != NO_EFFECT
-        if succeeded and isinstance(command, ChangeOwner):
+        if succeeded and type(command) is ChangeOwner:
             if command.renewal != ANY_RENEWAL:
                 self._stats.counters["expired"] += 1
             if self._resends is not None:

@@ -129,7 +129,7 @@ class WaitQueues:
         self._unlink_due(waiter)
         self._unlink_session(waiter)
         others = self.by_owner.pop(waiter.owner)
-        if isinstance(others, dict):
+        if others is not waiter and isinstance(others, dict):
             del others[waiter]
             self.by_owner[waiter.owner] = others if len(others) > 1 else next(iter(others))
         self.count -= 1
@@ -220,7 +220,8 @@ class WaitQueues:
         waiter.due_ahead, waiter.due_behind = ahead, behind
         if ahead is None:
             self._due_first[wait] = waiter
-            self._next_due_ns = min(self._next_due_ns, waiter.due_ns)
+            if waiter.due_ns < self._next_due_ns:
+                self._next_due_ns = waiter.due_ns
         else:
             ahead.due_behind = waiter
         if behind is None:
