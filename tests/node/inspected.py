@@ -26,3 +26,8 @@ class InspectedNode(Node):
 
     def transfer(self, name):
         return self.leadership.transfer(self.iteration.begin(), name)
+
+    def pose_as_older_version(self):
+        """Take an incarnation without feature bits. Call this before the node starts."""
+        self.incarnation |= 1
+        self.local.incarnation = self.bootstrap.protocol._process.incarnation = self.incarnation

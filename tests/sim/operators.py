@@ -68,6 +68,7 @@ class Operator:
         if not held:
             return
         key, grant = list(held.items())[self._rng.randrange(len(held))]
+        key = key.partition(b" ")[0]  # Operators name a permit by its semaphore.
         token = grant.token if self._rng.random() < 0.9 else grant.token - 1
         self._scenario.history.revoked.setdefault(token, self.world.now)
         self._try_to_revoke(key, token, self._next_command(), 1)
@@ -87,8 +88,8 @@ class Operator:
             if outcome is None:
                 again()
             elif state is not None:
-                held = state.table.held.get(key)
-                if held is not None and held.token == token:
+                held = state.table.held.find(key, token)
+                if held is not None:
                     raise Violation("revoked grant is gone", f"{leader.name}: {token} of {key!r}: {outcome}")
                 if self._rng.random() < 0.2:
                     again()

@@ -66,6 +66,15 @@ class Progress:
             self._scenario.until(lambda: bool(self._scenario.healthy_client.grants), RATES_FORGOTTEN_NS)
         if not self._scenario.healthy_client.grants:
             raise Violation("progress", "nothing was granted after the healing")
+        self._require_calls_finish()
+
+    def _require_calls_finish(self) -> None:
+        """New calls keep arriving, so this detects starvation as well as deadlock."""
+        calls = [attempt.call for client in self._scenario.lock_clients for attempt in client.pending]
+        self._scenario.until(lambda: all(call.outcome for call in calls), SETTLED_WITHIN_NS)
+        for call in calls:
+            if not call.outcome:
+                raise Violation("no set or permit starves", f"{call}")
 
     def leader_serves(self) -> bool:
         """Return whether a healed leader serves with a live majority."""

@@ -6,12 +6,15 @@ is lost, and then requires progress. Some runs end with whole-cluster restarts.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 
 import msgspec
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.clients.client import Client
+from tests.sim.clients.lock_client import LockClient
+from tests.sim.failover import FAILOVER_EVERY, change_leader_under_a_queue
 from tests.sim.faults import Faults
 from tests.sim.history import History
 from tests.sim.history.serving import Serving, ServingRecorder
@@ -120,7 +123,7 @@ class Scenario:
         self._serving_recorder = ServingRecorder(world, self.history.serving)
         self._majority_ns = swarm.nodes // 2 * swarm.snapshot_ns
         """The total snapshot time needed to bring a majority up to date."""
-        self._sessions = 0
+        self._next_session = itertools.count(1).__next__
         self.behaviour.resend = swarm.resend
         self.behaviour.follow(swarm.theme, world)
         self._init_disks()
@@ -129,6 +132,11 @@ class Scenario:
         self.clients: list[Client] = []
         for number in range(swarm.clients):
             self.clients.append(self._client(number))
+        self.lock_clients: list[LockClient] = []
+        for _ in range(swarm.lock_clients):
+            client = self.new_lock_client()
+            client.generating = True
+            client.generate()
         self._settings = self._raft_settings()
         snapshots.SLICE_RECORDS = swarm.slice_records
         self.network.kernel_bytes, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX = (
@@ -215,10 +223,6 @@ class Scenario:
             machine.disk.files[PERMIT] = msgspec.json.encode(permit)
 
     def _client(self, number: int, behaviour: Behaviour | None = None) -> Client:
-        def next_session() -> int:
-            self._sessions += 1
-            return self._sessions
-
         return Client(
             self.world,
             self.network,
@@ -227,13 +231,22 @@ class Scenario:
             behaviour or self.behaviour,
             self._client_addresses,
             f"client-{number}",
-            next_session,
+            self._next_session,
             self.clients,
         )
 
     def new_client(self, behaviour: Behaviour | None = None) -> None:
         """Add a client, by default with the same behaviour as the others."""
         self.clients.append(self._client(len(self.clients), behaviour))
+
+    def new_lock_client(self) -> LockClient:
+        """Add an idle `lock()` client."""
+        name, clock = f"locker-{len(self.lock_clients)}", self._clock(node=False)
+        client = LockClient(
+            self.world, self.network, clock, self.history, self._client_addresses, name, self._next_session
+        )
+        self.lock_clients.append(client)
+        return client
 
     def new_machine(self, name: str, spec: NodeSpec) -> Machine:
         """Add an idle machine with an empty disk."""
@@ -299,6 +312,8 @@ class Scenario:
             self.invariants,
             self._exited,
         )
+        if machine.lives > 1 and not self.healing and self.world.chance(self.swarm.older_versions):
+            machine.process.node.pose_as_older_version()
         machine.process.on_iteration = self._serving_recorder.after_iteration
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
         machine.process.shell.snapshot_fills = self.swarm.snapshot_fills
@@ -442,6 +457,21 @@ class Scenario:
         self.history.check(rates_hold=self.swarm.rates_hold)
         if world.seed % RESTART_EVERY == 1 and self._can_restart():
             restart_cluster(self)
+        elif world.seed % FAILOVER_EVERY == 2 and self._can_fail_over():
+            change_leader_under_a_queue(self)
+
+    def _can_fail_over(self) -> bool:
+        """The order guarantee needs capacity, and a next leader that is current and can grant."""
+        swarm = self.swarm
+        unfit = (
+            swarm.standalone
+            or swarm.tiny
+            or swarm.row
+            or swarm.older_versions
+            or swarm.snapshot_ns
+            or swarm.narrow
+        )
+        return self._can_restart() and swarm.even_rates and not unfit
 
     def _can_restart(self) -> bool:
         """Bootstrap needs healthy nodes with equal addresses. `form --first` and bad rates void the guarantee."""

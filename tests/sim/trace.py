@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from tests.raft.showing import show_message
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
@@ -57,6 +57,8 @@ def _show_command(command: LockCommand) -> str:
         case ChangeOwner():
             heir = f"{command.owner:x}" if command.owner else ""
             return f"{command.key.decode()}:{command.expect}>{heir}"
+        case Grant():
+            return f"{b'+'.join(command.keys).decode()}/{command.limit}>{command.owner:x}"
         case Extend():
             return f"{command.key.decode()}:{command.expect}+{command.lease}s"
         case Cancel():

@@ -181,8 +181,18 @@ class Iteration:
         for peer in output.given_up:
             if leadership.coordinator is not None:
                 leadership.coordinator.given_up.add(peer)
-            self._shell.log("warning", "member given up: its snapshot took too long", member=str(peer))
+            self._shell.log(
+                "warning",
+                "member given up: its snapshot took too long",
+                message="A member fell behind the retained log while it received a snapshot.",
+                member=str(peer),
+            )
             self._snapshots.drop(peer)
         for peer in output.rolled_back:
-            self._shell.log("error", "member shows a shorter log than it acknowledged", member=str(peer))
+            self._shell.log(
+                "error",
+                "member shows a shorter log than it acknowledged",
+                message="A member lost log entries, as after restoring a VM snapshot. Restart that node.",
+                member=str(peer),
+            )
         return again

@@ -33,6 +33,7 @@ from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.checksums import Checksums
+from ticketing.node.state.features import new_incarnation
 from ticketing.node.state.initial import InitialState, standalone_initial_state
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members
@@ -52,7 +53,7 @@ class Node:
     def __init__(self, settings: NodeSettings, shell: Shell) -> None:
         self.shell = shell
         self._rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - for timeouts only
-        self.local = local = LocalProcess(settings, int.from_bytes(shell.random_bytes(8)) >> 1 | 1)
+        self.local = local = LocalProcess(settings, new_incarnation(shell.random_bytes(8)))
         self._housekeeping_ns = shell.elapsed_ns()
         self._discarded: list[LockTable] = []
         """Lock tables that are being freed in slices."""

@@ -174,7 +174,12 @@ class PeerRouter:
         self.exited.append(incarnation)
         raft = None if self._local.member is None else self._local.member.raft
         if raft is not None and raft.leader is not None and raft.leader.incarnation == incarnation:
-            self._shell.log("info", "the leader's process is gone", member=str(raft.leader))
+            self._shell.log(
+                "info",
+                "the leader's process is gone",
+                message="The leader exited. Starting an election.",
+                member=str(raft.leader),
+            )
             raft.leader_gone(self._shell.elapsed_ns())
 
     def turned_away(self, name: str, failure: LinkFailure) -> None:
@@ -203,7 +208,12 @@ class PeerRouter:
                 self._other_message(peer, link, kind, payload, self._iteration.begin())
         except (msgspec.DecodeError, RecursionError, BadSnapshot) as error:
             self._shell.log(
-                "warning", "a peer's message cannot be read", place=peer.place, kind=kind, reason=str(error)
+                "warning",
+                "a peer's message cannot be read",
+                message="Closed a link after a malformed message.",
+                place=peer.place,
+                kind=kind,
+                reason=str(error),
             )
             self._peers.close(link, self._shell.elapsed_ns())
         except InvalidMessageError as error:

@@ -218,7 +218,8 @@ def check_exposure(settings: ServerSettings, log: Log) -> None:
                 f" configure {credential}, or listen on loopback",
             )
         if settings.tls is None:
-            log("warning", "no TLS beyond loopback", listener=what, address=address)
+            message = "This listener has no TLS beyond loopback. Configure `[tls]` in node.toml."
+            log("warning", "no TLS beyond loopback", message=message, listener=what, address=address)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -14,8 +14,8 @@ MUTANTS = (
     Mutant(
         "incarnation-forgotten",
         "ticketing/node/node.py",
-        "int.from_bytes(shell.random_bytes(8)) >> 1 | 1",
-        "int.from_bytes(settings.place.encode()[-8:])",
+        "new_incarnation(shell.random_bytes(8))",
+        "new_incarnation(settings.place.encode()[-7:] + bytes(1))",
         "a restarted process reuses its old identity",
         "assertion in Raft",
     ),

@@ -130,6 +130,7 @@ def test_unused_key_has_an_empty_detail() -> None:
         "waiters": [],
         "waiting": 0,
         "next": None,
+        "permits": [],
     }
 
 
@@ -245,3 +246,35 @@ def test_a_standalone_node_serves_only_once_its_domain_is_recorded() -> None:
     assert cluster.machines[0].up.status()["leader_serves"] is False
     cluster.settle()
     assert cluster.machines[0].up.status()["leader_serves"] is True
+
+
+def test_sets_and_permits_are_listed_shown_and_revoked():
+    cluster = formed()
+    client, node = cluster.connect(cluster.leader), cluster.leader.up
+    requests = [((b"a", b"b"), 0), ((b"b", b"c"), 0), *[((b"pool",), 2)] * 3]
+    for number, (keys, limit) in enumerate(requests):
+        client.send(frames.encode_w(99, 60, OWNER + number, keys, limit, 0, 0))
+        cluster.world.run(20 * MS)
+    rows = node.reports.first("age", b"", 10)["locks"]
+    assert [(row["key"], row["keys"], row["slot"], row["in_use"], row["waiting"]) for row in rows] == [
+        ("a", ["a", "b"], None, None, 0),
+        ("b", ["a", "b"], None, None, 1),
+        ("pool", [], 0, 2, 1),
+        ("pool", [], 1, 2, 1),
+    ]
+    assert keys_of(listed(cluster.leader, "b")) == ["b"]
+    assert keys_of(listed(cluster.leader, "pool")) == ["pool", "pool"]
+    assert node.reports.key(b"b", None, 10)["waiters"][0]["keys"] == ["b", "c"]
+    assert [permit["slot"] for permit in node.reports.key(b"pool", None, 10)["permits"]] == [0, 1]
+    assert [node.status()["locks"][name] for name in ("key_sets", "semaphores", "permits")] == [1, 1, 2]
+
+    results = []
+    for row in rows[1:3]:
+        key = row["key"]
+        node.operations.revoke(
+            key.encode(), int(row["token"]), command_id=key, who="", why="", done=results.append
+        )
+    cluster.leader.end_iteration()
+    cluster.world.run(100 * MS)
+    assert [result["revoked"] for result in results] == [True, True]
+    assert sorted(keys_of(node.reports.first("age", b"", 10))) == ["b", "c", "pool", "pool"]

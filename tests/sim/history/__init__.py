@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from tests.sim.history.calls import check_calls
 from tests.sim.history.leases import leases_expire, not_free_is_true
 from tests.sim.history.observations import LOST, SURE, Hold, Observations, Request, first_cancels
 from tests.sim.history.queue import first_come_first_served, no_waiter_is_skipped
@@ -167,6 +168,7 @@ TIMED_RULES: tuple[Callable[[Observations], None], ...] = (
     not_held_is_true,
     no_waiter_is_skipped,
     leases_expire,
+    check_calls,
 )
 RULES: tuple[Callable[[Observations], None], ...] = (
     tokens_rise,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from tests.sim.history.calls import Call
 from tests.sim.history.serving import Serving
 from tests.sim.world import S
 
@@ -104,6 +105,8 @@ class Observations:
     def __init__(self) -> None:
         self.requests: list[Request] = []
         self.holds: list[Hold] = []
+        self.calls: list[Call] = []
+        """`lock()` calls, which use other keys than `requests`."""
         self.ended_sessions: dict[int, int] = {}
         """When the client saw each session close."""
         self.nodes: dict[int, str] = {}

@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from tests.sim.clients.lock_client import KEYS
 from tests.sim.invariants.observations import Domain
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ChangeOwner, Extend, Revoke
+from ticketing.locks.table.record import GroupRecord
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind
@@ -49,6 +51,7 @@ class Applied:
 
     def applied(self, process: Process, domain: Domain, state: ReplicatedState, entry: Entry) -> None:
         """Check the state after one entry."""
+        check_groups(process, state)
         index = entry.index
         if index % self._sum_every == 0:
             self.check_sum(process, domain, state)
@@ -115,3 +118,19 @@ def check_configuration(process: Process, configuration: Configuration) -> None:
         raise Violation("3 or 5 voters", f"{process.name}: {configuration}")
     if configuration.joint and len(set(outgoing)) != len(voters):
         raise Violation("3 or 5 voters", f"{process.name}: {configuration}")
+
+
+def check_groups(process: Process, state: ReplicatedState) -> None:
+    """Check that sets are whole, that semaphores keep their limit, and that no older version sees either."""
+    held = state.table.held
+    if not held.groups:
+        return
+    if process.node.incarnation % 2:
+        raise Violation("older versions see no new entry", f"{process.name} at {state.applied_index}")
+    for key in KEYS:
+        record = held.get(key)
+        if isinstance(record, GroupRecord) and any(held.get(other) is not record for other in record.keys):
+            raise Violation("a set is held whole", f"{process.name}: {record}")
+    for name, semaphore in held.semaphores.items():
+        if len(semaphore.permits) > semaphore.limit or name in held:
+            raise Violation("a semaphore keeps its limit", f"{process.name}: {name!r}")

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from tests.raft.invariants import Witness, entry_at
 from tests.sim.history import Request
 from tests.sim.invariants.acknowledgements import Acknowledgements
-from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration
+from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration, check_groups
 from tests.sim.invariants.clocks import Clocks
 from tests.sim.invariants.log_size import check_compacted, check_kept, check_uncommitted
 from tests.sim.invariants.majorities import Majorities, check_pre_vote
@@ -19,7 +19,8 @@ from tests.sim.invariants.stops import StopChecks
 from tests.sim.process import Process
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, LockCommand, Revoke
+from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Grant, LockCommand, Revoke
+from ticketing.locks.table.record import LockRecord
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Output, Raft
@@ -352,7 +353,9 @@ class Invariants:
             command.turn if isinstance(command, Revoke) else command
             for command in decode_commands(entry.data)
         ]
-        grants = [command for command in commands if isinstance(command, ChangeOwner) and command.owner]
+        grants = [
+            command for command in commands if isinstance(command, ChangeOwner | Grant) and command.owner
+        ]
         if grants:
             self.grants += len(grants)
             self._proposed.update((command.owner, None) for command in grants)
@@ -367,7 +370,7 @@ class Invariants:
         for command in commands:
             if isinstance(command, ChangeOwner) and not command.owner and lead.lock_manager.gate_open:
                 held = state.table.held.get(command.key)
-                if held is not None and held.token == command.expect:  # else it frees nothing
+                if type(held) is LockRecord and held.token == command.expect:  # a single key that is freed
                     self._check_hand_over(process, lead, command, held.owner)
 
     def _check_hand_over(
@@ -380,10 +383,10 @@ class Invariants:
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
         state = lead.lock_manager.keys.states.get(change.key)
-        if state is None:
+        if state is None or change.key in lead.lock_manager.keys.paused:
             return
         waiter = state.first
-        while waiter is not None:
+        while waiter is not None and waiter.group is None:  # A set waits for all its keys to be free.
             if (
                 waiter.read_ns < process.decided_from_ns
                 and waiter.due_ns > process.clock.elapsed_ns()
@@ -441,6 +444,7 @@ class Invariants:
                 self.snapshots += 1
             observed.state = state
             observed.token = 0
+            check_groups(process, state)
             self._applied.check_stamps(process, state, domain)
             if state.applied_index in domain.sums:
                 self._applied.check_sum(process, domain, state)

@@ -68,8 +68,7 @@ class Operations:
         manager = require_leader(self._local, self._leadership).lock_manager
         table = require_member(self._local).state.table
         if command_id in table.admin_ids:
-            held = table.held.get(key)
-            if held is not None and held.token == token:
+            if table.held.find(key, token) is not None:
                 raise CannotError(
                     "id_used", "nothing was revoked because another command used this id; use a new id"
                 )
@@ -202,7 +201,7 @@ def audit_revocations(table: LockTable, shell: Shell, events: EventLog) -> None:
     revocations, table.revocations = table.revocations, []
     for command, owner, name, next_token in revocations:
         fields = {
-            "key": command.turn.key.decode("utf-8", "replace"),
+            "key": command.turn.key.partition(b" ")[0].decode("utf-8", "replace"),
             "token": str(command.turn.expect),
             "owner": str(owner),
             "name": name,

@@ -23,6 +23,11 @@ from ticketing.units import MS, SECOND
 POLL_NS = 200 * MS
 TOTALS_NS = 1 * SECOND
 
+_GATE_MESSAGES = {
+    "open": "This node's clock agrees with a majority.",
+    "closed": "This node cannot confirm that its clock agrees with a majority. If this lasts, run `ticketing clock`.",
+    "unknown": "Clock checks pause until this node joins a cluster.",
+}
 _COUNTERS = {
     "lock": ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free"),
     "overload": (
@@ -99,7 +104,9 @@ class EventSource:
     def _poll_clock(self) -> None:
         step_ns = self._clock.observe(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
         if step_ns:
-            self._shell.log("warning", "the wall clock was set", ms=step_ns // MS)
+            self._shell.log(
+                "warning", "the wall clock was set", message="The wall clock was stepped.", ms=step_ns // MS
+            )
             self._events.add("gate", what="step", step_ms=step_ns // MS)
         gate, first, source = self._status.gate(), "gate" not in self._seen, self._clock.source_detail
         if not self._changed("gate", gate):
@@ -110,7 +117,12 @@ class EventSource:
         outside = [f"{peer.place}: {peer.verdict}, {peer.difference_ms} ms" for peer in peers]
         if not first:
             self._shell.log(
-                "warning" if closed else "info", "clock gate", gate=gate, source=source, outside=outside
+                "warning" if closed else "info",
+                "clock gate",
+                message=_GATE_MESSAGES[gate],
+                gate=gate,
+                source=source,
+                outside=outside,
             )
         self._events.add("gate", what="gate", gate=gate, source=source or None, outside=outside)
 

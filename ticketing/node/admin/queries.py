@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import msgspec
 
 from ticketing.admin import models
 from ticketing.locks.table.listing import KeyPage
-from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.preconditions import require_leader, require_member
@@ -90,7 +91,7 @@ class Reports:
         return KeyListing(
             self._local,
             lambda table: table.page(after, prefix, limit, matches),
-            lambda page: self._lock_page([(held.key, held) for held in page.result], page.last_key),
+            lambda page: self._lock_page(list(zip(page.keys, page.result, strict=True)), page.last_key),
         )
 
     def first(self, order: str, prefix: bytes, limit: int, matches: KeyFilter = None) -> dict[str, Any]:
@@ -100,16 +101,20 @@ class Reports:
         table = require_member(self._local).state.table
         if order == "queue":
             manager = require_leader(self._local, self._leadership).lock_manager
-            keys = [queue.key for queue in manager.longest_queues(count)]
+            rows = [(queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count)]
         else:
-            keys = [held.key for held in (table.oldest(count) if order == "age" else table.least_left(count))]
-        keys = [key for key in keys if key.startswith(prefix) and (matches is None or matches(key))]
-        return self._lock_page([(key, table.held.get(key)) for key in keys[:limit]], None)
+            records = table.oldest(count) if order == "age" else table.least_left(count)
+            rows = [(key, held) for held in records for key in _keys_of(held)]
+        rows = [row for row in rows if row[0].startswith(prefix) and (matches is None or matches(row[0]))]
+        return self._lock_page(rows[:limit], None)
 
     def key(self, key: bytes, after: tuple[int, int] | None, limit: int) -> dict[str, Any]:
-        """Return a key's holder and a page of its queue."""
+        """Return a key's holder, or up to `limit` of a semaphore's permits, and a page of its queue."""
         manager, now_ns = require_leader(self._local, self._leadership).lock_manager, self._shell.elapsed_ns()
-        held, lock = require_member(self._local).state.table.held.get(key), None
+        table = require_member(self._local).state.table
+        held, lock, semaphore = _any_grant(table, key), None, table.held.semaphores.get(key)
+        records = () if semaphore is None else islice(semaphore.permits.values(), limit)
+        permits = tuple(self._lock(key, record, {}) for record in records)
         if held is not None:
             remotes = self._clients.remotes_of(held.name, REMOTES_MAX) if held.name else []
             lock = msgspec.structs.replace(self._lock(key, held, {}), remotes=tuple(remotes))
@@ -122,11 +127,12 @@ class Reports:
                 waited_ms=max(0, now_ns - waiter.since_ns) // MS,
                 wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
                 lease_s=waiter.lease,
+                keys=_set_keys(waiter.keys),
             )
             for waiter in page.queue
         )
         cursor = f"{page.queue[-1].since_ns}.{page.queue[-1].owner}" if page.more else None
-        return as_json(models.LockDetail(lock, waiters, manager.waiting_for(key), cursor))
+        return as_json(models.LockDetail(lock, waiters, manager.waiting_for(key), cursor, permits))
 
     def _lock_page(
         self, rows: list[tuple[bytes, LockRecord | None]], last_key: bytes | None
@@ -139,6 +145,11 @@ class Reports:
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
+        permit = held if isinstance(held, GroupRecord) and held.limit else None
+        in_use = None
+        if permit is not None:
+            key = permit.keys[0]
+            in_use = len(require_member(self._local).state.table.held.semaphores[key].permits)
         waiting = None if leader is None else leader.lock_manager.waiting_for(key)
         head = leader.lock_manager.queue_page(key, None, 1).queue if leader is not None and waiting else ()
         longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS if head else None
@@ -156,6 +167,10 @@ class Reports:
             waiting=waiting,
             longest_wait_ms=longest_wait_ms,
             remote=remotes.get(held.name),
+            keys=_set_keys(_keys_of(held)),
+            slot=None if permit is None else permit.slot,
+            limit=None if permit is None else permit.limit,
+            in_use=in_use,
         )
 
     def members(self) -> dict[str, Any]:
@@ -206,6 +221,19 @@ class Reports:
     def clock(self) -> dict[str, Any]:
         """Return this node's view of all clocks."""
         return self._status.all_clocks()
+
+
+def _any_grant(table: LockTable, key: bytes) -> LockRecord | None:
+    semaphore = table.held.semaphores.get(key)
+    return table.held.get(key) if semaphore is None else next(iter(semaphore.permits.values()))
+
+
+def _keys_of(held: LockRecord) -> tuple[bytes, ...]:
+    return held.keys if isinstance(held, GroupRecord) else (held.key,)
+
+
+def _set_keys(keys: tuple[bytes, ...]) -> tuple[str, ...]:
+    return tuple(key.decode() for key in keys) if len(keys) > 1 else ()
 
 
 def describe_announced(name: str, announced: Announced) -> dict[str, Any]:

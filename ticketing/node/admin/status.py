@@ -91,14 +91,21 @@ class StatusReporter:
         return as_json(status)
 
     def _locks(self, table: LockTable) -> object:
+        held = table.held
+        groups = {
+            "key_sets": held.groups - held.permits,
+            "semaphores": len(held.semaphores),
+            "permits": held.permits,
+        }
         if self._leadership.leader is None:
-            return {"held": len(table.held), "next_token": str(table.next_token)}
+            return {"held": len(held), "next_token": str(table.next_token)} | groups
         manager, waits = self._leadership.leader.lock_manager, self._leadership.stats.waits
         bounds_ms, maxima_ms = (bound_s * 1_000 for bound_s in BOUNDS_S), (ns / MS for ns in waits.maxima_ns)
         histogram = models.WaitHistogram(tuple(bounds_ms), tuple(waits.counts), tuple(maxima_ms))
-        return models.LockStats(
-            len(table.held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram
+        stats = models.LockStats(
+            len(held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram
         )
+        return as_json(stats) | groups
 
     def membership(
         self, bootstrap: Bootstrap, rejoin: Rejoin | None, journal: LeaseJournal, exited: Container[int]

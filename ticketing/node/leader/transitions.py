@@ -110,11 +110,20 @@ class Leadership:
         self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.dirty)
         clients.desk_of_lead = self.leader.lock_manager
         clients.hold()
+        groups = self.leader.lock_manager.groups
         if not settings.standalone:
             clients.announce(None)
             self.coordinator = Coordinator(
-                member, settings, self._shell, self._peers, self._snapshots, self._stops, now_ns
+                member,
+                settings,
+                self._shell,
+                self._peers,
+                self._snapshots,
+                self._stops,
+                lambda: groups.in_flight,
+                now_ns,
             )
+        groups.enabled = self.coordinator is None or self.coordinator.groups_allowed(now_ns)
         self._shell.log("info", "leading", message="Elected leader.", term=member.raft.term)
 
     def step_down_if_deposed(self, member: MemberState, now_ns: int) -> None:
@@ -159,7 +168,12 @@ class Leadership:
 
     def coordinate(self, now_ns: int) -> None:
         """Advance membership changes if this node leads."""
-        if self.coordinator is not None and (transfer := self.coordinator.step(now_ns)) is not None:
+        if self.leader is None or self.coordinator is None:
+            return
+        transfer = self.coordinator.step(now_ns)
+        # The step may have added an older member, so decide this before any further request is handled.
+        self.leader.lock_manager.groups.enabled = self.coordinator.groups_allowed(now_ns)
+        if transfer is not None:
             self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
 
     def transfer_if_clock_is_wrong(self, raft: Raft, now_ns: int) -> None:

@@ -5,6 +5,7 @@ A coordinator lives for one leader term. It builds a fresh `ClusterView` for eac
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from ticketing.node.membership.liveness import ClusterView, MemberView
@@ -23,6 +24,7 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
+from ticketing.node.state import features
 from ticketing.node.state.local import MemberState
 from ticketing.raft.membership import ChangeRefused
 from ticketing.raft.progress import Flow
@@ -53,6 +55,7 @@ class Coordinator:
         peers: Peers,
         snapshots: SnapshotManager,
         stops: PendingStops,
+        groups_in_flight: Callable[[], object],
         now_ns: int,
     ) -> None:
         self._raft, self._state = member.raft, member.state  # A leader never installs a snapshot.
@@ -60,6 +63,7 @@ class Coordinator:
         self._peers = peers
         self._snapshots = snapshots
         self._stops = stops
+        self._groups_in_flight = groups_in_flight
         self._since_ns = now_ns
         self.given_up: set[Member] = set()
         """Members for which Raft no longer retains the log."""
@@ -89,6 +93,7 @@ class Coordinator:
             commit_index=raft.commit_index,
             members=self._state.members,
             peers=peers,
+            groups_in_use=self._groups_in_use(),
             leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
         )
@@ -98,6 +103,20 @@ class Coordinator:
         if attempt is not None and (attempt.until_ns - now_ns < REJOIN_NS or view.successors(now_ns)):
             return view._replace(leaving=(*view.leaving, raft.me))
         return view
+
+    def _groups_in_use(self) -> bool:
+        unapplied_terms = self._state.applied_term != self._raft.term
+        return bool(unapplied_terms or self._state.table.held.groups or self._groups_in_flight())
+
+    def groups_allowed(self, now_ns: int) -> bool:
+        """Return whether key sets and permits may be granted.
+
+        Every member must support them. So must a process that is about to join, or it could wait for ever.
+        """
+        members = (*self._raft.configuration.members(), *self._raft.committed_configuration.members())
+        joining = self.replacement.admissible(self.view(), now_ns)
+        incarnations = (*(member.incarnation for member in members), *joining)
+        return all(features.supports(incarnation, features.GROUPS) for incarnation in incarnations)
 
     def _member_view(self, member: Member) -> MemberView:
         progress = self._raft.progress(member)

@@ -22,6 +22,7 @@ from ticketing.node.membership.messages import (
     JoinResponse,
     Verdict,
 )
+from ticketing.node.state import features
 from ticketing.node.state.members import MemberRecord, MembersChange
 from ticketing.raft.membership import swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
@@ -382,7 +383,19 @@ class Replacement:
         names = ", ".join(view.name_of(member) for member in missing)
         return f"{names} is not responding; start or replace it first"
 
+    def admissible(self, view: ClusterView, now_ns: int) -> list[int]:
+        """Return the incarnations of the waiting processes whose node's voter could be replaced now."""
+        requests = (pending.request for pending in self._pending.values())
+        return [
+            request.incarnation for request in requests if not self._voter_obstacle(request, view, now_ns)
+        ]
+
     def _start_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
+        if view.groups_in_use and not features.supports(request.incarnation, features.GROUPS):
+            return "this version has no key sets or semaphores; release or revoke those held, or upgrade the node"
+        return self._voter_obstacle(request, view, now_ns)
+
+    def _voter_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
         old = view.members.voter_of(request.place, view.configuration)
         if old is None:
             return f"{request.place} has no voter to replace"

@@ -59,7 +59,13 @@ class SnapshotManager:
             try:
                 self._step_receiver(link, member)
             except BadSnapshot as error:
-                self._shell.log("warning", "bad snapshot", remote=link.address, reason=str(error))
+                self._shell.log(
+                    "warning",
+                    "bad snapshot",
+                    message="Discarded an invalid snapshot.",
+                    remote=link.address,
+                    reason=str(error),
+                )
                 self._peers.close(link, now_ns)
 
     def link_down(self, link: Link) -> None:
@@ -81,7 +87,11 @@ class SnapshotManager:
             if not _preempts(raft, peer, self.sender.member, now_ns):
                 return
             self._shell.log(
-                "warning", "snapshot given up for another", of=str(self.sender.member), to=record.place
+                "warning",
+                "snapshot given up for another",
+                message="Postponed a snapshot, because another member needs one first.",
+                of=str(self.sender.member),
+                to=record.place,
             )
             self.stop_sending()
         base, rate = raft.snapshot_base(), self._local.settings.snapshot_bytes_per_s
@@ -140,7 +150,12 @@ class SnapshotManager:
     def _step_sender(self, sender: stream.SnapshotSender, raft: Raft, now_ns: int) -> None:
         sender.step(now_ns)
         if sender.stalled(now_ns):
-            self._shell.log("warning", "snapshot stalled", member=str(sender.member))
+            self._shell.log(
+                "warning",
+                "snapshot stalled",
+                message="A snapshot made no progress and will be retried.",
+                member=str(sender.member),
+            )
             self.stop_sending()
         elif not _needs_snapshot(raft, sender.member):
             self._close(sender)  # The peer's `Installed` message was lost.

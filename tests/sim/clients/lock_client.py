@@ -1,0 +1,190 @@
+"""A simulated `broker.lock()`: it connects to every node and keeps its queue position across leader changes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from tests.sim.clients.session import TOP_BIT, Session
+from tests.sim.history.calls import Call
+from tests.sim.world import MS, S, Violation
+from ticketing.protocol import frames
+from ticketing.protocol.handshake import READY
+
+KEYS = [b"seat-%d" % number for number in range(4)]
+SILENT_NS = 5 * S
+CALLS_MAX = 4
+
+
+@dataclass(eq=False)
+class Attempt:
+    call: Call
+    first_us: int
+    owner: int = 0
+    """Nonzero while a node may know the request."""
+    session: Session | None = None
+    """The session that owes a response."""
+    cancelling: bool = False
+    sent_ns: int = 0
+
+
+class LockClient:
+    def __init__(self, world, network, clock, history, addresses, name, next_session):
+        self.world, self.network, self.clock, self.history = world, network, clock, history
+        self.name = name
+        self.pending: list[Attempt] = []
+        self.generating = False
+        self._addresses, self._next_session = addresses, next_session
+        self._sessions: dict[str, Session] = {}
+        self._leader = None
+        self._releases: list[Call] = []
+        self._maintain()
+
+    def start(self, call: Call) -> Call:
+        call.began_ns = self.world.now
+        self.history.calls.append(call)
+        self.pending.append(Attempt(call, self.clock.elapsed_ns() // 1000))
+        self._send_pending()
+        return call
+
+    def release(self, call: Call) -> None:
+        """Release through any key of the grant. If the request is lost, the lease ends it."""
+        call.until_ns = min(call.until_ns, self.world.now)
+        self._releases.append(call)
+        self._send_pending()
+
+    def generate(self) -> None:
+        """Start random calls while `generating`: overlapping sets, single keys, permits and some conflicts."""
+        world, rng = self.world, self.world.rng
+        if not self.generating:
+            return
+        world.after(world.between(5 * MS, 400 * MS), self.generate)
+        if len(self.pending) >= CALLS_MAX:
+            return
+        if world.chance(0.4):
+            call = Call((b"pool",), rng.choice((2, 2, 2, 2, 2, 2, 3, 0)))
+        else:
+            call = Call(tuple(rng.sample(KEYS, rng.choice((1, 1, 2, 3)))))
+        call.wait = rng.choice((0, 1, 255, 255))
+        call.hold_ns = None if world.chance(0.05) else world.between(0, 400 * MS)
+        self.start(call)
+        if world.chance(0.1):
+            attempt = self.pending[-1]
+            world.after(world.between(0, 100 * MS), lambda: self._abandon(attempt))
+
+    def _abandon(self, attempt: Attempt) -> None:
+        if attempt in self.pending and attempt.session is not None:
+            self.pending.remove(attempt)
+            attempt.call.outcome = "cancelled"
+            self.network.send(attempt.session.end, frames.encode_cancel(attempt.owner, attempt.call.keys[0]))
+
+    def _send_pending(self) -> None:
+        session = self._sessions.get(self._leader)
+        if session is None or not session.leads:
+            return
+        now_ns, out = self.clock.elapsed_ns(), []
+        while self._releases:
+            call = self._releases.pop()
+            out.append(frames.encode_release(call.token, self.world.rng.choice(call.keys)))
+        for attempt in self.pending:
+            if attempt.session is not None:
+                continue
+            call, attempt.session, attempt.cancelling = attempt.call, session, bool(attempt.owner)
+            if attempt.cancelling:
+                out.append(frames.encode_cancel(attempt.owner, call.keys[0]))
+                continue
+            attempt.owner, attempt.sent_ns = self.world.rng.getrandbits(63) | TOP_BIT, now_ns
+            call.session, call.attempts = session.number, call.attempts + 1
+            times = attempt.first_us, now_ns // 1000
+            out.append(frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times))
+            self.world.say(self.name, "request", f"W {attempt.owner:x} {call}")
+        if out:
+            self.network.send(session.end, b"".join(out))
+
+    def _reply(self, session, opcode, token, owner, waited, key) -> None:
+        if opcode == "L":
+            session.leader = key.decode()
+            self._follow(session.leader)
+        elif opcode in "ME":
+            self._close(session)
+        ident = token if opcode in "RN" else owner
+        attempt = next((one for one in self.pending if one.session is session and one.owner == ident), None)
+        if attempt is None:
+            return
+        call = attempt.call
+        self.world.say(self.name, "reply", f"{opcode} {ident:x} {token}")
+        if opcode == "V" or attempt.cancelling:
+            attempt.owner, attempt.session = 0, None
+            if opcode == "V":
+                session.leader = None
+            return
+        self.pending.remove(attempt)
+        call.outcome = opcode
+        if opcode in "GP":
+            call.slot, waited_ms = frames.split_permit(waited)
+            call.token, call.from_ns = token, self.world.now
+            call.until_ns = self.clock.true_ns(
+                attempt.sent_ns + (call.lease * S + waited_ms * MS) * 998 // 1000
+            )
+            if call.hold_ns is not None:
+                self.world.after(call.hold_ns, lambda: self.release(call))
+
+    # --- connections
+
+    def _follow(self, leader) -> None:
+        """Give up on attempts at any other node. They are cancelled at the new leader and repeated."""
+        self._leader = leader
+        for attempt in self.pending:
+            if attempt.session is not None and attempt.session.address != leader:
+                self._close(attempt.session)
+
+    def _maintain(self) -> None:
+        self.world.after(500 * MS, self._maintain)
+        for address, machine in self._addresses.items():
+            session = self._sessions.get(address)
+            if session is None:
+                session = self._sessions[address] = Session(self._next_session(), address)
+                session.heard_ns = self.world.now
+                session.end = self.network.dial(self, self.name, address, machine, "client")
+                session.end.io = session
+            elif self.world.now - session.heard_ns > SILENT_NS:
+                self._close(session)
+        # A delayed `L` can name a former leader, so fall back to any node that claims to lead.
+        current = self._sessions.get(self._leader)
+        if current is None or not current.leads or self.world.now - current.heard_ns > S:
+            leading = [session.address for session in self._sessions.values() if session.leads]
+            self._leader = self.world.rng.choice(leading) if leading else None
+            self._send_pending()
+
+    def _close(self, session) -> None:
+        if self._sessions.get(session.address) is session:
+            del self._sessions[session.address]
+            self.network.hang_up(session.end)
+            for attempt in self.pending:
+                if attempt.session is session:
+                    attempt.session = None
+
+    def connected(self, end) -> None:
+        pass
+
+    def lost(self, end, **_why) -> None:
+        self._close(end.io)
+        self._send_pending()
+
+    refused = lost
+
+    def arrived(self, end, data) -> None:
+        session = end.io
+        session.heard_ns, handshake = self.world.now, session.handshake
+        if handshake is not None:
+            if response := handshake.feed(data):
+                self.network.send(end, response)
+            if handshake.outcome != READY:
+                return  # After a refusal, the node closes the connection.
+            session.handshake, session.leader, session.own = None, handshake.leader, session.address
+            self._leader = self._leader or session.leader
+            data = handshake.rest
+        for opcode, *fields in session.decoder.feed(data):
+            self._reply(session, chr(opcode), *fields)
+        if session.decoder.problem is not None:
+            raise Violation("malformed reply", f"{self.name}: {session.decoder.detail}")
+        self._send_pending()

@@ -1,0 +1,57 @@
+"""The last phase of some runs: change the leader under a queue, and check that the order survives."""
+
+from __future__ import annotations
+
+from tests.sim.history.calls import Call
+from tests.sim.world import MS, S, Violation
+
+FAILOVER_EVERY = 6
+KEY = b"queue"
+
+
+def change_leader_under_a_queue(scenario) -> None:
+    world, rng = scenario.world, scenario.world.rng
+    clients = [scenario.new_lock_client() for _ in range(3)]
+    # The fault phase may have left dead links and stale clock samples.
+    world.run(world.now + 4 * S)
+    limit = rng.choice((0, 0, 1))
+
+    def call(**options) -> Call:
+        keys = (KEY,) if limit else rng.choice(((KEY,), (KEY,), (b"other", KEY)))
+        return Call(keys, limit, lease=30, **options)
+
+    holder = clients[0].start(call(hold_ns=None))
+    scenario.until(lambda: holder.token, 5 * S)
+    waiters = []
+    for _ in range(8):
+        waiters.append(rng.choice(clients).start(call()))
+        world.run(world.now + 20 * MS)
+    old = scenario.leader()
+    how = rng.choice(("transfer", "stop", "kill", "partition"))
+    world.say(old.name, "leader change", how)
+    if how == "transfer":
+        old.call(lambda: old.node.transfer(None))
+    elif how == "stop":
+        old.stop()
+    elif how == "kill":
+        old.kill(power=False)
+    else:
+        for other in scenario.machines:
+            scenario.network.cut(old.machine, other)
+            scenario.network.cut(other, old.machine)
+    deadline_ns = world.now + 10 * S
+    while world.now < deadline_ns and not _serves_instead(scenario.leader(), old):
+        world.run(world.now + MS)
+    # The release and a newcomer race with the returning waiters.
+    clients[0].release(holder)
+    waiters.append(clients[0].start(call()))
+    world.after(S, lambda: clients[0].release(holder))  # The first release may have gone to the old leader.
+    scenario.until(lambda: all(waiter.outcome for waiter in waiters), 15 * S)
+    tokens = [one.token for one in (holder, *waiters)]
+    if 0 in tokens or tokens != sorted(tokens):
+        order = [(one.outcome, one.token and one.token - holder.token) for one in (holder, *waiters)]
+        raise Violation("the queue survives a leader change", f"{how}: {order}")
+
+
+def _serves_instead(leader, old) -> bool:
+    return leader not in (None, old) and leader.node.leadership.serving is not None

@@ -1,0 +1,22 @@
+"""Which log entries a process can apply.
+
+A process encodes its feature level in its incarnation, as the number of trailing zero bits. Raft's configuration
+therefore gives every leader the level of every member, even an unreachable one. Versions without feature levels draw
+odd incarnations, which is level 0.
+"""
+
+from __future__ import annotations
+
+GROUPS = 1
+"""Key sets and semaphores."""
+CURRENT = GROUPS
+
+
+def new_incarnation(random_bytes: bytes) -> int:
+    """Turn 8 random bytes into a 63-bit incarnation of the current level."""
+    return (int.from_bytes(random_bytes) >> (CURRENT + 1) | 1) << CURRENT
+
+
+def supports(incarnation: int, level: int) -> bool:
+    """Return whether a process has at least this feature level."""
+    return incarnation % (1 << level) == 0
