@@ -36,7 +36,12 @@ SCAN_NS = SECOND // 2
 """The resulting interval between two visits."""
 HELD_SLICE = 1_000
 """Deferred requests dispatched per iteration."""
-_GRANTS = (frames.GRANTED, frames.GRANTED_WAITED)
+_GRANT_HEADERS = {
+    frames.GRANTED: frames.GRANTED_HEADER,
+    frames.GRANTED_WAITED: frames.GRANTED_WAITED_HEADER,
+    frames.PERMIT: frames.PERMIT_HEADER,
+}
+_ACQUIRE_OPS = (frames.Q, frames.W, frames.ACQUIRE)
 _FREEING_OPS = (frames.RELEASE, frames.CANCEL)
 """Requests that free a key. They take effect even if their session has closed since."""
 ANNOUNCE_SLICE = 500
@@ -136,6 +141,7 @@ class Clients:
             Banner(
                 nonce,
                 extended=True,
+                scheduling=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,
@@ -355,10 +361,10 @@ class Clients:
     def _reject(self, session: ClientSession, request: Request) -> None:
         """Reject or redirect a request that this node cannot serve."""
         op, _wait, _lease, ident, key = request
-        if op == frames.ACQUIRE or op == frames.Q:
+        if op in _ACQUIRE_OPS:
             self.counters["not_leading"] += 1
             encode = frames.encode_busy if op == frames.ACQUIRE else frames.encode_not_leading
-            self._append(session, encode(ident, key))
+            self._append(session, encode(ident, frames.reply_key(op, key)))
             if self.leader_address is not None:
                 self._append(session, frames.encode_leader(self.leader_address))
         else:
@@ -477,7 +483,7 @@ class Clients:
         """
         sessions = []
         for session in self.dirty:
-            others = [frame for frame in session.out if frame[0] not in _GRANTS]
+            others = [frame for frame in session.out if frame[0] not in _GRANT_HEADERS]
             if len(others) < len(session.out):
                 session.out[:] = others
                 sessions.append(session)
@@ -490,16 +496,12 @@ class Clients:
             return
         out = session.out
         for position, frame in enumerate(out):
-            if frame[0] == frames.GRANTED:
-                header = frames.GRANTED_HEADER
-            elif frame[0] == frames.GRANTED_WAITED:
-                header = frames.GRANTED_WAITED_HEADER
-            else:
+            header = _GRANT_HEADERS.get(frame[0])
+            if header is None:
                 continue
             token, owner = header.unpack_from(frame)[1:3]
             key = frame[header.size : -1]
-            held = holds.get(key)
-            if held is None or held.token != token:
+            if holds.find(key, token) is None:
                 self.counters["overtaken"] += 1
                 out[position] = frames.encode_timeout(owner, key)
 
@@ -560,7 +562,7 @@ class _Source:
 def dispatch(manager: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
     """Pass decoded requests to the lock manager in order."""
     for op, wait, lease, ident, key in requests:
-        if op == frames.ACQUIRE or op == frames.Q:
+        if op in _ACQUIRE_OPS:
             manager.acquire(session, op, wait, lease, ident, key, now_ns)
         elif op == frames.RELEASE:
             manager.release(session, ident, key, now_ns)
