@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from tests.admin.statuses import outsider, voter
-from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM, FORM_PRECONDITION, diagnose
+from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM, NO_OLD_NODE, diagnose
 from ticketing.admin.models import NodeStatus, parse
 
 START, STATUS, CLOCK = "ticketing node start", "ticketing status", "ticketing clock"
@@ -22,7 +22,7 @@ def diagnosis_of(bodies, **options):
     diagnosis = diagnose([parse(NodeStatus, body) for body in bodies], **options)
     before, mentioned, after = str(diagnosis).partition(FORM)
     if mentioned:
-        assert (FIRST_PRECONDITION if after.startswith(" --first") else FORM_PRECONDITION) in before
+        assert (FIRST_PRECONDITION if after.startswith(" --first") else NO_OLD_NODE) in before
     assert diagnosis.command in diagnosis.advice
     return diagnosis
 

@@ -20,7 +20,8 @@ SILENT_MS = 2_000
 """Peers exchange a clock probe every second, so a longer silence means that a peer is unreachable."""
 
 FORM = "ticketing form"
-FORM_PRECONDITION = "make sure that no old node process survives anywhere (paused or cut off)"
+NO_OLD_NODE = "no old node is still running"
+FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
 FIRST_PRECONDITION = "no client is still working under an old lease"
 _FORM_ADVICE = f"{FORM_PRECONDITION}, then run `{FORM}`"
 _STATUS = "ticketing status"
@@ -183,8 +184,8 @@ def _bootstrapping(statuses: Sequence[NodeStatus], missing: set[str], local: boo
 def _no_response(local: bool) -> Diagnosis:
     return Diagnosis(
         ClusterState.NO_RESPONSE,
-        "no node responds",
-        f"If the nodes are stopped, run {_recovery(local)}."
+        "the nodes are stopped or unreachable",
+        f"If they are stopped, run {_recovery(local)}."
         " If they are running, check the network with `ticketing doctor`.",
         _start(local)[0],
     )
@@ -212,7 +213,7 @@ def _recovery(local: bool) -> str:
     """Return the steps that recover a cluster after its nodes have exited."""
     _, start = _start(local)
     if local:
-        return f"{start}, which will {FORM_PRECONDITION} and then do `{FORM}` for you"
+        return f"{start}. It checks that {NO_OLD_NODE} and then runs `{FORM}`"
     return f"{start}. If the nodes then report a lost majority, {_FORM_ADVICE}"
 
 
