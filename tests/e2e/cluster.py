@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import io
 import json
 import os
 import secrets
@@ -17,6 +18,7 @@ import ssl
 import subprocess
 import sys
 import tomllib
+import zipfile
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -57,6 +59,14 @@ def environment(**more: str) -> dict[str, str]:
     """Return the environment for a command, without the user's own TICKETING_* variables."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
     return kept | {"PYTHONPATH": str(PROJECT)} | more
+
+
+def checkout(revision: str, directory: Path) -> Path:
+    """Extract the package at a git revision into `directory`, for use as a node's `program`."""
+    command = ["git", "-c", "safe.directory=*", "archive", "--format=zip", revision, "ticketing"]
+    with zipfile.ZipFile(io.BytesIO(subprocess.check_output(command, cwd=PROJECT, timeout=30))) as archive:
+        archive.extractall(directory)
+    return directory
 
 
 class NodeProcess:

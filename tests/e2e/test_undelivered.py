@@ -7,6 +7,7 @@ import struct
 import pytest
 
 from tests.e2e.waiting import until_told
+from tests.e2e.wire import bytes_until_closed
 
 KEYS = [b"seat-%d" % number for number in range(30)]
 
@@ -37,6 +38,30 @@ async def test_standalone_node_reads_requests_from_a_reset_connection(make_clust
     node.resume()
     await assert_only_the_delivered_grant_is_held(await open_session(node))
     assert (await node.status())["counters"]["lock_undeliverable"] > 0
+
+
+async def test_undelivered_key_set_and_permit_are_released(make_cluster, open_session):
+    cluster = make_cluster(1)
+    cluster.start()
+    node = await cluster.leader()
+    client, rival = await open_session(node), await open_session(node)
+    assert (await client.acquire_group([b"pool"], 5, 200, limit=2)).what == "P"
+    await node.pause()
+    client.acquire_group([b"a", b"b"], 5, 200)
+    client.acquire_group([b"pool"], 5, 200, limit=2)
+    await reset(client)
+    node.resume()
+
+    async def both_released():
+        return (await node.status())["counters"]["lock_undeliverable"] == 2
+
+    await until_told(both_released, "both grants are released")
+    assert (await rival.acquire_group([b"b", b"a"], 5, 200)).what == "G"
+    assert [(await rival.acquire_group([b"pool"], 0, 200, limit=2)).what for _ in range(2)] == ["P", "T"]
+    request = f"GET /metrics HTTP/1.0\r\nAuthorization: Bearer {node.admin_token}\r\n\r\n"
+    metrics = (await bytes_until_closed(node.admin, request.encode())).decode().splitlines()
+    for sample in ("key_sets_held 1.0", "permits_held 2.0", "semaphores_in_use 1.0"):
+        assert f"ticketing_{sample}" in metrics
 
 
 async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluster, open_session):

@@ -15,7 +15,7 @@ from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.fields import new_owner, split_address
 from ticketing.protocol.handshake import Banner, ClientHandshake
 
-_ABOUT_ACQUIRES = b"AGTBV"
+_ABOUT_ACQUIRES = b"AGTBVPKU"
 _ECHOES = b"RNX"
 
 
@@ -159,6 +159,14 @@ class WireSession(asyncio.Protocol):
         owner = fresh_owner() if owner is None else owner
         encode = frames.encode_acquire if published else frames.encode_q
         return self._request(True, owner, key, encode(wait, lease, owner, key))
+
+    def acquire_group(
+        self, keys: list[bytes], wait: int, lease: int, limit: int = 0
+    ) -> asyncio.Future[Answer]:
+        """Send a new `W` request for a key set or, with `limit`, for a permit."""
+        owner, now_us = fresh_owner(), time.monotonic_ns() // 1000
+        frame = frames.encode_w(wait, lease, owner, keys, limit, now_us, now_us)
+        return self._request(True, owner, keys[0], frame)
 
     def release(self, token: int, key: bytes) -> asyncio.Future[Answer]:
         return self._request(False, token, key, frames.encode_release(token, key))

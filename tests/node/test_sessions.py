@@ -180,6 +180,36 @@ def test_follower_rejects_acquires_and_names_the_leader() -> None:
     assert not client.closed
 
 
+def test_follower_announces_w_and_rejects_it_with_the_first_key() -> None:
+    cluster = formed()
+    client = cluster.connect(cluster.followers[0])
+    assert client.handshake.banner.scheduling
+    reply = cluster.request(client, frames.encode_w(9, 9, OWNER + 1, [b"b", b"a"], 0, 10, 10), b"V")
+    assert (reply[2], reply[4], client.closed) == (OWNER + 1, b"b", False)
+
+
+@pytest.mark.parametrize(("keys", "limit"), [([b"a"], 0), ([b"a", b"b"], 0), ([b"a"], 2)])
+def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, limit) -> None:
+    cluster = formed()
+    cluster.world.run(SECOND)
+    client, node = cluster.connect(cluster.leader), cluster.leader.up
+    opcode, token, *_ = cluster.request(client, frames.encode_w(9, 9, OWNER + 1, keys, limit, 0, 0), b"GP")
+
+    def queue_grant(token):
+        permit = frames.encode_permit(token, OWNER + 1, 0, 0, b"a")
+        node.clients._append(
+            client.session, permit if limit else frames.encode_granted_waited(token, OWNER + 1, 0, b"a")
+        )
+
+    queue_grant(token)
+    queue_grant(token - 1)
+    node.clients.overtaken_by = node.state.table.held
+    node.clients._replace_stale_grants(client.session)
+    assert [frame[0] for frame in client.session.out] == [opcode, frames.TIMEOUT]
+    assert node.clients.take_grants() == [client.session]
+    assert [frame[0] for frame in client.session.out] == [frames.TIMEOUT]
+
+
 def test_follower_redirects_release_extend_and_cancel() -> None:
     cluster = formed()
     for request in (

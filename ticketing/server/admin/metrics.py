@@ -68,6 +68,9 @@ METRICS = {
     "wait_seconds": MetricSpec("Time from a request until its grant is proposed", "histogram"),
     "hold_seconds": MetricSpec("Time from a grant until its end is proposed", "histogram"),
     "locks_held": MetricSpec("Held keys"),
+    "key_sets_held": MetricSpec("Held key sets"),
+    "permits_held": MetricSpec("Held semaphore permits"),
+    "semaphores_in_use": MetricSpec("Semaphores with at least one held permit"),
     "waiting": MetricSpec("Queued requests (leader only)"),
     "keys_waited_for": MetricSpec("Keys with a queue (leader only)"),
     "longest_queue": MetricSpec("Length of the longest queue (leader only)"),
@@ -140,7 +143,7 @@ def _family(name: str, spec: MetricSpec, value: Any) -> Metric:
 
 
 def _node_values(status: Values, stats: Values) -> Values:
-    counters = status["counters"].items()
+    counters, locks = status["counters"].items(), status["locks"] or {}
     return {
         "node": {key: status[key] or "" for key in ("place", "version", "domain")},
         "serving": status["serving"],
@@ -155,7 +158,10 @@ def _node_values(status: Values, stats: Values) -> Values:
         "client_events": {name: n for name, n in counters if not name.startswith("lock_")},
         "wait_seconds": stats["waits"],
         "hold_seconds": stats["holds"],
-        "locks_held": status["locks"] and status["locks"]["held"],
+        "locks_held": locks.get("held"),
+        "key_sets_held": locks.get("key_sets"),
+        "permits_held": locks.get("permits"),
+        "semaphores_in_use": locks.get("semaphores"),
         **{name: stats[name] for name in ("waiting", "keys_waited_for", "longest_queue")},
         "longest_wait_seconds": stats["longest_wait_s"],
         "sessions": {state: status["sessions"][state] for state in ("open", "unauthenticated")},

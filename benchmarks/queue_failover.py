@@ -1,0 +1,145 @@
+"""Measure how fast a long queue returns after a leader change, and what that ability costs in steady state.
+
+    python -m benchmarks.queue_failover [--waiters N]    # Recovery, with `broker.lock()` callers on one key.
+    python -m benchmarks.queue_failover --against REV    # Throughput of this tree's nodes relative to REV's.
+
+Three nodes and the client share the machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import signal
+import statistics
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import uvloop
+
+from benchmarks.rawclient import connect_to_leader
+from benchmarks.tables import table
+from benchmarks.throughput import Load
+from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, told_status
+from tests.e2e.waiting import until_told
+from ticketing import TicketBroker
+
+BROKERS = 10
+WAVES = 50
+WAVE_GAP_S = 0.02
+"""Order is promised only between waiters that arrive at least this far apart."""
+WORKLOADS = {"1 worker": (1, 1), "64 workers, own keys": (64, 64), "64 workers, 4 keys": (64, 4)}
+
+
+@contextlib.contextmanager
+def running(program: Path = PROJECT) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(Path(directory, "cluster"), program=program)
+        try:
+            cluster.start()
+            yield cluster
+        finally:
+            cluster.end()
+
+
+async def wait_for_queue(nodes: list[NodeProcess], length: int) -> int:
+    """Wait until one of `nodes` serves a queue of this length, and return its term."""
+
+    async def term() -> int | None:
+        for node in nodes:
+            status = await node.status()
+            if status and status["serving"] and status["locks"]["waiting"] >= length:
+                return int(status["raft"]["term"])
+        return None
+
+    return await until_told(term, f"{length} requests wait", 30)
+
+
+async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list[str]:
+    leader = await cluster.whole()
+    served: list[int] = []
+
+    async def wait(broker: TicketBroker, wave: int) -> None:
+        async with broker.lock("sale", wait=200, lease=30):
+            served.append(wave)
+
+    async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+        brokers = [
+            await stack.enter_async_context(TicketBroker(cluster.addresses, token=cluster.token))
+            for _ in range(BROKERS)
+        ]
+        holder = await brokers[0].acquire("sale", 10, 250, 0)
+        for wave in range(WAVES):
+            queued = waiters * (wave + 1) // WAVES
+            for number in range(waiters * wave // WAVES, queued):
+                tasks.create_task(wait(brokers[number % BROKERS], wave))
+            old_term = await wait_for_queue([leader], queued)
+            await asyncio.sleep(WAVE_GAP_S)
+        started = time.monotonic()
+        leader.signal(stop)
+        await wait_for_queue(cluster.others(leader), waiters)
+        recovered_s = time.monotonic() - started
+        await holder.release()
+    new_term = int((await told_status(await cluster.leader()))["raft"]["term"])
+    overtaken = sum(
+        wave < latest for wave, latest in zip(served, itertools.accumulate(served, max), strict=True)
+    )
+    return [stop.name, f"{recovered_s:.2f}", str(new_term - old_term - 1), f"{len(served):,}", str(overtaken)]
+
+
+async def pairs_per_second(cluster: Cluster, workers: int, keys: int, seconds: float) -> float:
+    session = await connect_to_leader(cluster.addresses, cluster.token)
+    load = Load(session, [b"bench-%d" % (number % keys) for number in range(workers)])
+    started = time.monotonic()
+    for worker in load.workers:
+        worker.ask()
+    await asyncio.sleep(seconds)
+    load.stopping = True
+    await asyncio.wait_for(load.idle, 10)
+    session.close()
+    return load.pairs / (time.monotonic() - started)
+
+
+async def steady_state(before: Cluster, after: Cluster, rounds: int) -> list[list[str]]:
+    """Alternate short runs on both clusters, so that the machine's drift affects them equally."""
+    await asyncio.gather(before.whole(), after.whole())
+    rows = []
+    for name, (workers, keys) in WORKLOADS.items():
+        rates: dict[Cluster, list[float]] = {before: [], after: []}
+        for number in range(rounds):
+            for cluster in (before, after) if number % 2 else (after, before):
+                rates[cluster].append(await pairs_per_second(cluster, workers, keys, 0.25))
+        low, median, high = statistics.quantiles(new / old for old, new in zip(*rates.values(), strict=True))
+        medians = (f"{statistics.median(values):,.0f}" for values in rates.values())
+        rows.append([name, *medians, f"{median:.3f}", f"{low:.2f} to {high:.2f}"])
+    return rows
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--waiters", type=int, default=20_000)
+    parser.add_argument("--against", metavar="REV", help="compare throughput with this git revision")
+    parser.add_argument("--rounds", type=int, default=30, help="pairs of runs per workload")
+    options = parser.parse_args()
+    if options.against:
+        with (
+            tempfile.TemporaryDirectory() as source,
+            running(checkout(options.against, Path(source))) as before,
+            running() as after,
+        ):
+            rows = uvloop.run(steady_state(before, after, options.rounds))
+        print(table(["workload", "pairs/s before", "pairs/s now", "median ratio", "quartiles"], rows))
+        return
+    rows = []
+    for stop in (signal.SIGTERM, signal.SIGKILL):
+        with running() as cluster:
+            rows.append(uvloop.run(recovery(cluster, options.waiters, stop)))
+    print(table(["leader gets", "queue back after, s", "extra terms", "served", "overtaken"], rows))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,132 @@
+"""Key sets and semaphores beside nodes and clients of the release that does not know them."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from tests.e2e.cluster import PROJECT, checkout, environment, told_status
+from tests.e2e.waiting import until_told
+from tests.operations.needs import missing
+from ticketing import TicketBroker
+
+RELEASE = "9c2d369"
+OLD_CLIENT = """
+import sys, ticketing
+assert ticketing.__file__.startswith(sys.argv[1])
+with ticketing.TicketBroker(sys.argv[3:], token=sys.argv[2]) as broker:
+    assert broker.wait_ready_sync(20)
+    for key in ("b", "pool"):
+        try:
+            broker.acquire_sync(key, 0, 5, 0)
+        except ticketing.TicketError as error:
+            print(error.kind)
+    with broker.acquire_sync("b", 30, 5, 0) as ticket:
+        print(ticket.token)
+"""
+
+
+@pytest.fixture
+def released(tmp_path):
+    try:
+        return checkout(RELEASE, tmp_path / "released")
+    except (OSError, subprocess.CalledProcessError):
+        missing("this test needs git and the project's history")
+
+
+async def restart(node, program):
+    node.terminate()
+    assert await node.ended(30) == 0
+    node.program = program
+    node.start()
+
+
+async def wait_for_support(session, supported):
+    async def matches():
+        reply = await session.acquire_group([b"probe-1", b"probe-2"], 5, 5)
+        if reply.what == "G":
+            await session.release(reply.token, b"probe-1")
+        return reply.what == ("G" if supported else "U")
+
+    await until_told(matches, f"key sets are {'granted' if supported else 'refused'}", 30)
+
+
+async def make_leader(cluster, node):
+    leader = await cluster.whole()
+    if leader is not node:
+        await leader.ask_admin("POST", "/v1/transfer", {"to": node.place})
+    await cluster.leader([node])
+
+
+async def test_upgrade_enables_groups_and_rollback_waits_for_their_release(
+    make_cluster, open_session, released
+):
+    cluster = make_cluster(program=released)
+    cluster.start()
+    last = await cluster.whole()
+    first, second = cluster.others(last)
+    at_old = await open_session(last)
+    assert not at_old.banner.scheduling
+    kept = await at_old.acquire(b"kept", 5, 250)
+    for node in (first, second):
+        await restart(node, PROJECT)
+        await cluster.whole()
+
+    # One old voter is enough to refuse the new entry kind. A plain W still works.
+    await make_leader(cluster, first)
+    session = await open_session(first)
+    assert (await session.acquire_group([b"a", b"b"], 5, 250)).what == "U"
+    assert (await session.acquire_group([b"pool"], 5, 250, limit=2)).what == "U"
+    assert (await session.acquire_group([b"plain"], 5, 250)).what == "G"
+    await restart(last, PROJECT)
+    await cluster.whole()
+    await wait_for_support(session, True)
+    groups = [
+        await session.acquire_group([b"a", b"b"], 5, 250),
+        await session.acquire_group([b"pool"], 5, 250, limit=2),
+    ]
+    assert [grant.what for grant in groups] == ["G", "P"]
+
+    # A rolled-back node stays outside until the last set or permit is released.
+    await restart(last, released)
+    await wait_for_support(session, False)
+    for grant in groups:
+        await asyncio.sleep(1)  # Long enough for a wrong admission.
+        assert (await told_status(last))["role"] == "waiting"
+        assert (await session.release(grant.token, grant.key)).what == "R"
+    await make_leader(cluster, last)
+    for node in (first, second):
+        await restart(node, released)
+        await cluster.whole()
+    async with (
+        TicketBroker(cluster.addresses, token=cluster.token) as broker,
+        broker.lock("b", wait=10) as ticket,
+    ):
+        assert ticket.token > groups[1].token
+    session = await open_session(await cluster.leader())
+    assert (await session.release(kept.token, b"kept")).what == "R"
+
+
+async def test_old_clients_are_excluded_by_sets_and_semaphores(cluster, open_session, released):
+    leader = await cluster.whole()
+    session = await open_session(leader)
+    await wait_for_support(session, True)
+    key_set = await session.acquire_group([b"a", b"b"], 5, 250)
+    await session.acquire_group([b"pool"], 5, 250, limit=2)
+    assert [(await session.acquire(key, 0, 5, published=True)).what for key in (b"b", b"pool")] == ["T", "B"]
+
+    async def has_a_waiter():
+        return (await told_status(leader))["locks"]["waiting"]
+
+    command = [sys.executable, "-c", OLD_CLIENT, released, cluster.token, *cluster.addresses]
+    env = environment(PYTHONPATH=str(released))
+    async with asyncio.TaskGroup() as tasks:
+        client = tasks.create_task(
+            asyncio.to_thread(subprocess.check_output, command, cwd=released, env=env, text=True, timeout=60)
+        )
+        await until_told(has_a_waiter, "the old client waits", 30)
+        await session.release(key_set.token, b"a")
+    *errors, token = client.result().split()
+    assert errors == ["timeout", "busy"]
+    assert int(token) > key_set.token
