@@ -199,6 +199,7 @@ class Harness:
         self.run()
         self.propose()
         while self.log or self.lock_manager.barriers.wanted:
+            assert self._barriers < 100_000, "requests circulate without an answer"
             while self.log:
                 self.commit()
                 self.propose()
