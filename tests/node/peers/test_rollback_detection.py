@@ -9,7 +9,7 @@ A, B, C = Member(1, 11), Member(2, 22), Member(3, 33)
 
 
 @pytest.mark.parametrize(
-    ("term", "vote", "shows", "rolled_back"),
+    ("term", "vote", "report", "rolled_back"),
     [
         (5, None, Shows(5), False),
         (5, None, Shows(5, B), False),
@@ -24,10 +24,10 @@ A, B, C = Member(1, 11), Member(2, 22), Member(3, 33)
         (5, B, Shows(4, B), True),
     ],
 )
-def test_rollback_rules(term: int, vote: Member | None, shows: Shows, rolled_back: bool) -> None:
+def test_rollback_rules(term: int, vote: Member | None, report: Shows, rolled_back: bool) -> None:
     record = ShownRecord()
     record.seen(A, term, vote)
-    assert record.rolled_back(A, shows, record.mark()) is rolled_back
+    assert record.rolled_back(A, report, record.mark()) is rolled_back
 
 
 def test_shorter_log_in_a_handshake_is_not_a_rollback() -> None:

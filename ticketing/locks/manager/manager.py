@@ -98,12 +98,11 @@ class LockManager:
         self._drops_left = DROPS_PER_SLICE  # shared, because many sessions can end in one iteration
         self._tries_to_refuse = 0
 
-    def open(self, now_ns: int | None = None) -> None:
+    def open(self, now_ns: int) -> None:
         """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing."""
         if not self._first_token:
             self._first_token = self._table.next_token
-            if now_ns is not None:
-                self._scheduler.begin_term(self._first_token, now_ns)
+            self._scheduler.begin_term(self._first_token, now_ns)
 
     @property
     def gate_open(self) -> bool:
