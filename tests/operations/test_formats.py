@@ -17,6 +17,7 @@ from tests.operations import format_samples
 from tests.operations.format_samples import DOMAIN, MESSAGES, End, encoded, sample_state, snapshot_frames
 from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
 from ticketing.locks.commands import FORMAT as ENTRY_FORMAT
+from ticketing.locks.commands import Grant
 from ticketing.locks.table.restore import BadSnapshot
 from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.node.bootstrap import messages as bootstrap_messages
@@ -33,7 +34,7 @@ from ticketing.node.snapshots.stream import Begin, SnapshotReceiver
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo
 from ticketing.raft import messages as raft_messages
-from ticketing.raft.types import Base, Configuration, EntryKind, Member
+from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member
 from ticketing.server.state_dir import read_state
 from ticketing.units import MS, SECOND
 
@@ -251,6 +252,24 @@ def test_snapshot_matches_in_each_supported_format(link_format: int) -> None:
     assert [frame.hex() for frame in snapshot_frames(sample_state())] == golden(link_format)["snapshot"], (
         "the encoding must not change either"
     )
+
+
+def test_sets_and_permits_match_their_golden_file() -> None:
+    expected = json.loads((FORMATS / "groups.json").read_text())
+    entry = bytes.fromhex(expected["entry"])
+    grants = decode_commands(entry)
+    assert grants == [Grant((b"x", b"y"), 0, 77, 30, 1000, "app"), Grant((b"pool",), 3, 88, 30, 1000, "app")]
+    assert encode_commands(grants) == entry
+    state = sample_state()
+    state.apply(Entry(state.applied_index + 1, 8, EntryKind.COMMANDS, entry, 50_000))
+    assert [frame.hex() for frame in snapshot_frames(state)] == expected["snapshot"]
+
+    receiver = SnapshotReceiver(DOMAIN)
+    for frame in expected["snapshot"][:-1]:
+        receiver.receive(snapshots.decode(bytes.fromhex(frame)[HEADER.size :]), 0)
+    restored = receiver.step()
+    assert restored is not None
+    assert (restored.checksum(), restored.table.held.groups) == (expected["checksum"], 2)
 
 
 def test_the_state_files_of_format_1_are_read() -> None:

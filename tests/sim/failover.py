@@ -50,7 +50,7 @@ def change_leader_under_a_queue(scenario) -> None:
     tokens = [one.token for one in (holder, *waiters)]
     if 0 in tokens or tokens != sorted(tokens):
         order = [(one.outcome, one.token and one.token - holder.token) for one in (holder, *waiters)]
-        raise Violation("the queue survives a leader change", f"{how}: {order}")
+        raise Violation("queue order across leaders", f"{how}: {order}")
 
 
 def _serves_instead(leader, old) -> bool:

@@ -74,8 +74,10 @@ def _check_quarantine(scenario) -> None:
     for process in scenario.running():
         state = process.node.state
         end_ns = process.clock.true_ns(state.quarantine_stamp_ns + state.domain.quarantine_s * S)
-        for hold in history.holds:
-            if hold.token < state.domain.first_token and history.end_ns(hold) > end_ns:
+        ends = [(hold, history.end_ns(hold)) for hold in history.holds]
+        ends += [(call, call.until_ns) for call in history.calls if call.token not in history.revoked]
+        for hold, until_ns in ends:
+            if hold.token < state.domain.first_token and until_ns > end_ns:
                 raise Violation(
                     "quarantine outlasts old leases", f"{process.name} at {end_ns / S:.3f}: {hold}"
                 )

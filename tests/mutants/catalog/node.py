@@ -115,4 +115,20 @@ MUTANTS = (
         "a restarted standalone node serves at once",
         "quarantine outlasts old leases",
     ),
+    Mutant(
+        "groups-despite-old-member",
+        "ticketing/node/membership/coordinator.py",
+        "return all(features.supports(",
+        "return any(features.supports(",
+        "sets and permits are granted while a member runs an older version",
+        "older versions see no new entry",
+    ),
+    Mutant(
+        "old-version-joins-groups",
+        "ticketing/node/membership/replacement.py",
+        "if view.groups_in_use and not",
+        "if False and not",
+        "an older version joins while a set or permit is held",
+        "older versions see no new entry",
+    ),
 )

@@ -58,7 +58,7 @@ def _check_pair(history, first: Call, second: Call) -> None:
     end_ns = min(first.until_ns, history.revoked.get(first.token, first.until_ns))
     may_overlap = first.limit == second.limit and first.slot != second.slot
     if not may_overlap and max(first.from_ns, second.from_ns) < end_ns:
-        raise Violation("one holder per key or slot", f"{first} and {second}")
+        raise Violation("one holder", f"{first} and {second}")
     same_queue = first.session == second.session and first.attempts == second.attempts == 1
     if same_queue and second.began_ns < first.began_ns:
-        raise Violation("sets and permits are served in order", f"{first} overtook {second}")
+        raise Violation("first come, first served", f"{first} overtook {second}")

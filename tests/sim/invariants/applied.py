@@ -130,7 +130,7 @@ def check_groups(process: Process, state: ReplicatedState) -> None:
     for key in KEYS:
         record = held.get(key)
         if isinstance(record, GroupRecord) and any(held.get(other) is not record for other in record.keys):
-            raise Violation("a set is held whole", f"{process.name}: {record}")
+            raise Violation("a set is all or nothing", f"{process.name}: {record}")
     for name, semaphore in held.semaphores.items():
         if len(semaphore.permits) > semaphore.limit or name in held:
             raise Violation("a semaphore keeps its limit", f"{process.name}: {name!r}")
