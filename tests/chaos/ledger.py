@@ -44,23 +44,26 @@ def prepare(dsn: str) -> None:
         connection.execute(_SCHEMA)
 
 
-async def sell(connection: psycopg.AsyncConnection[Any], key: str, token: int, program: str) -> None:
-    """Make one fenced write. Raises `StaleTokenError` if a later holder has written."""
+async def sell(
+    connection: psycopg.AsyncConnection[Any], keys: Iterable[str], token: int, program: str
+) -> None:
+    """Write to all keys in one fenced transaction. Raises `StaleTokenError` if a later holder has written."""
     async with connection.transaction():
-        await advance_mark_async(connection, key, token)
-        found = await connection.execute("SELECT sold FROM stock WHERE key = %s", (key,))
-        row = await found.fetchone()
-        sold = 1 if row is None else row[0] + 1
-        if row is None:
-            await connection.execute("INSERT INTO stock VALUES (%s, %s, %s)", (key, sold, token))
-        else:
+        for key in sorted(keys):
+            await advance_mark_async(connection, key, token)
+            found = await connection.execute("SELECT sold FROM stock WHERE key = %s", (key,))
+            row = await found.fetchone()
+            sold = 1 if row is None else row[0] + 1
+            if row is None:
+                await connection.execute("INSERT INTO stock VALUES (%s, %s, %s)", (key, sold, token))
+            else:
+                await connection.execute(
+                    "UPDATE stock SET sold = %s, token = %s WHERE key = %s", (sold, token, key)
+                )
             await connection.execute(
-                "UPDATE stock SET sold = %s, token = %s WHERE key = %s", (sold, token, key)
+                "INSERT INTO writes (key, token, program, sold) VALUES (%s, %s, %s, %s)",
+                (key, token, program, sold),
             )
-        await connection.execute(
-            "INSERT INTO writes (key, token, program, sold) VALUES (%s, %s, %s, %s)",
-            (key, token, program, sold),
-        )
 
 
 class Contents(NamedTuple):
@@ -85,8 +88,8 @@ def keep(contents: Contents, file: Path) -> None:
     file.write_bytes(msgspec.json.encode(contents))
 
 
-def violations(contents: Contents, owners: Mapping[int, tuple[str, str]]) -> list[str]:
-    """Return all fencing violations. `owners` maps each fencing token to the key and client that received it."""
+def violations(contents: Contents, owners: Mapping[tuple[int, str], str]) -> list[str]:
+    """Return all fencing violations. `owners` maps each fencing token and key to the client that received it."""
     return [*_check_order(contents.writes), *_check_owners(contents.writes, owners), *_check_totals(contents)]
 
 
@@ -102,10 +105,10 @@ def _check_order(writes: Iterable[Write]) -> Iterable[str]:
         last[write.key] = write
 
 
-def _check_owners(writes: Iterable[Write], owners: Mapping[int, tuple[str, str]]) -> Iterable[str]:
+def _check_owners(writes: Iterable[Write], owners: Mapping[tuple[int, str], str]) -> Iterable[str]:
     for write in writes:
-        if owners.get(write.token) != (write.key, write.program):
-            yield f"written by one who was not granted it: {write}, but {owners.get(write.token)}"
+        if (owner := owners.get((write.token, write.key))) != write.program:
+            yield f"{write} used a grant that went to {owner}"
 
 
 def _check_totals(contents: Contents) -> Iterable[str]:

@@ -18,7 +18,8 @@ from typing import Any
 
 import msgspec
 
-from tests.sim.history import LOST, History, Hold, Request
+from tests.sim.history import LOST, History, Hold, Request, one_holder, tokens_rise
+from tests.sim.history.releases import not_held_is_true
 from tests.sim.world import MS, S
 
 ONE_TRY_NS = 1_400 * MS
@@ -29,6 +30,9 @@ STALE_NS = 6 * S
 It steps down about a second after last hearing a majority, but those messages may have been delayed by a pause or a
 retransmission.
 """
+
+MIXED = ("seat-", "pool-")
+"""Prefixes of the keys that key sets share with plain locks, and of the semaphores."""
 
 NOT_ACQUIRED = {"timeout": "T", "busy": "B", "not_connected": "V", "closed": "V", "cancelled": "V"}
 """Refusals after which nothing is held."""
@@ -45,6 +49,10 @@ class Line(msgspec.Struct, omit_defaults=True):
     n: int = 0
     epoch: int = 0
     key: str = ""
+    method: str = "acquire"
+    """The broker method: `acquire`, `lock`, `lock_all` or `semaphore`."""
+    resources: tuple[str, ...] = ()
+    """What a grant makes exclusive: its key, all keys of its set, or its semaphore slot."""
     wait: int = 0
     lease: int = 0
     token: int = 0
@@ -87,9 +95,11 @@ def read_lines(file: Path, offset: int = 0) -> list[Line]:
 class Call:
     """One acquire and its resulting hold."""
 
-    __slots__ = ("hold", "request")
+    __slots__ = ("history", "hold", "method", "request")
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, method: str, history: History) -> None:
+        self.method = method
+        self.history = history
         self.request = request
         self.hold: Hold | None = None
 
@@ -100,14 +110,17 @@ class ClientRecords:
     def __init__(self) -> None:
         self.history = History()
         self.history.stale_ns = STALE_NS
+        self.mixed = History()
+        """Calls on the keys that sets and semaphores use. The single-key queue rules do not apply to them."""
+        self._mixed_holds: list[tuple[str, Hold]] = []
         self.errors: list[str] = []
         """Violations that the clients noticed themselves."""
         self.grants_ns: list[int] = []
         """When grants were read, in order once `finish` was called."""
         self.outcomes: dict[str, int] = {}
         """Operation counts by outcome."""
-        self.owners: dict[int, tuple[str, str]] = {}
-        """By token: key, and the process that was granted it."""
+        self.owners: dict[tuple[int, str], str] = {}
+        """The process that received each fencing token and resource."""
         self._sessions = 0
         self._owner = 1 << 63
 
@@ -144,11 +157,24 @@ class ClientRecords:
         for call in calls.values():
             if call.request.answer is None:
                 call.request.answer = LOST  # the process was killed
-                self._count("acquire: process killed")
+                self._count(f"{call.method}: process killed")
 
     def finish(self) -> None:
         """Finish after the last `add`."""
         self.grants_ns.sort()
+
+    def check(self) -> None:
+        """Raise `Violation` for the first broken rule."""
+        self.history.check()
+        tokens_rise(self.mixed)
+        not_held_is_true(self.mixed)
+        # Each key of a set and each semaphore slot must behave like a lock of its own.
+        by_resource = History()
+        for resource, hold in self._mixed_holds:
+            request = Request("Q", resource.encode(), hold.request.ident, 0, hold.request.sent_ns)
+            by_resource.holds.append(part := Hold(request, hold.token, hold.from_ns, hold.until_ns))
+            part.released_ns = hold.released_ns
+        one_holder(by_resource)
 
     def _count(self, outcome: str) -> None:
         self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1
@@ -165,11 +191,11 @@ class ClientRecords:
         request = Request(
             "Q", line.key.encode(), self._owner, session, line.at, wait=line.wait, lease=line.lease
         )
-        self.history.add(request)
-        return Call(request)
+        history = self.mixed if line.key.startswith(MIXED) else self.history
+        history.add(request)
+        return Call(request, line.method, history)
 
     def _answered(self, request: Request, line: Line, sessions: dict[int, int]) -> None:
-        request.answered_ns = line.at
         if self._session(sessions, line.epoch) == request.session:
             self.history.was_read(request, line.at)
         else:
@@ -183,16 +209,20 @@ class ClientRecords:
 
     def _granted(self, process: str, call: Call, line: Line, sessions: dict[int, int]) -> None:
         request = call.request
-        self._answered(request, line, sessions)
+        request.answered_ns = line.at
         request.answer, request.token = "A", line.token
         call.hold = Hold(request, line.token, line.at, line.until)
-        self.history.holds.append(call.hold)
+        call.history.holds.append(call.hold)
+        if call.history is self.mixed:
+            self._mixed_holds += [(resource, call.hold) for resource in line.resources]
+        else:
+            self._answered(request, line, sessions)
         self.grants_ns.append(line.at)
-        self.owners[line.token] = (line.key, process)
-        self._count("acquire: granted")
+        self.owners.update({(line.token, resource): process for resource in line.resources})
+        self._count(f"{call.method}: granted")
 
     def _refused(self, process: str, call: Call, line: Line) -> None:
-        self._count(f"acquire: {line.kind}")
+        self._count(f"{call.method}: {line.kind}")
         request = call.request
         request.answered_ns = line.at
         if line.kind in NOT_ACQUIRED:
@@ -225,7 +255,7 @@ class ClientRecords:
             # `N` counts only for a release that was sent once. An extension can also fail near the lease's end.
             request.answer = "N" if once and op == "R" else LOST
             self._count(f"{name}: not held")
-        self.history.add(request)
+        call.history.add(request)
 
 
 def read_records(files: Sequence[Path]) -> ClientRecords:

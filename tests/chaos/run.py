@@ -22,7 +22,7 @@ from tests.chaos.processes import start
 from tests.chaos.record import ClientRecords, read_lines, read_records
 from tests.chaos.report import LongGap, Report, read_node_logs
 from tests.chaos.stalls import Stalls
-from tests.chaos.workload import CONNECTIONS, HOT_KEYS
+from tests.chaos.workload import CONNECTIONS, HOT_KEYS, POOLS, SEATS
 from tests.e2e.cluster import PROJECT, environment
 from tests.e2e.waiting import until
 from tests.fencing.postgres import Postgres, binaries
@@ -155,7 +155,7 @@ async def _supervised(cluster: ChaosCluster, nemesis: Nemesis) -> AsyncIterator[
 
 
 async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) -> None:
-    """Check that every hot key is granted again after the faults, then stop the clients."""
+    """Check that every hot key, seat and slot is granted again after the faults, then stop the clients."""
     if nemesis.violations:
         for client in clients:
             client.tell_to_finish()
@@ -166,11 +166,12 @@ async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) ->
             client.start()
     read_from = {client.files[-1]: client.files[-1].stat().st_size for client in clients}
     deadline = time.monotonic() + GRANTS_AGAIN_S
-    wanting = {f"hot-{number}" for number in range(HOT_KEYS)}
+    wanting = {f"hot-{number}" for number in range(HOT_KEYS)} | set(SEATS)
+    wanting |= {f"{name}/{slot}" for name, limit in POOLS.items() for slot in range(limit)}
     while wanting and time.monotonic() < deadline:
         await asyncio.sleep(1)
         for file, offset in read_from.items():
-            wanting -= {line.key for line in read_lines(file, offset) if line.what == "granted"}
+            wanting -= {resource for line in read_lines(file, offset) for resource in line.resources}
     if wanting:
         report.violations.append(
             f"not granted within {GRANTS_AGAIN_S:g} s after the last fault: {sorted(wanting)}"
@@ -255,7 +256,7 @@ def _check_history(seen: ClientRecords, report: Report) -> None:
     report.operations = seen.outcomes
     report.violations += seen.errors
     try:
-        seen.history.check()
+        seen.check()
     except Violation as violation:
         report.violations.append(str(violation))
     if not seen.history.holds:

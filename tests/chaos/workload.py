@@ -1,7 +1,7 @@
 """The client program: `python -m tests.chaos.workload NAME CLIENT_TOML DATABASE HISTORY SEED`.
 
-Workers acquire, extend, release, cancel, abandon and overstay locks through the library, and make fenced writes. On
-SIGTERM they finish their current action and exit.
+Workers acquire, extend, release, cancel, abandon and overstay locks, key sets and semaphore permits, and make fenced
+writes. On SIGTERM they finish their current action and exit.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg
 
@@ -28,12 +28,25 @@ from ticketing.inputs.client_file import read_client_file
 WORKERS = 16
 HOT_KEYS = 8
 COLD_KEYS = 300
+SEATS = tuple(f"seat-{number}" for number in range(16))
+"""Keys that are taken both singly and in overlapping sets."""
+POOLS = {"pool-1": 1, "pool-3": 3}
+"""Semaphore names and limits."""
+MIXED_WORKERS = 6
+"""Additional workers that use only the seats and pools."""
 HOT_SHARE = 0.45
 CONNECTIONS = 3
 PAUSE_S = 0.06
 """The mean pause between a worker's actions."""
 WRITE_SHARE = 0.35
 S = 1e9
+
+
+class Target(NamedTuple):
+    """A broker method and the keys or semaphore name to call it with."""
+
+    method: str
+    keys: tuple[str, ...]
 
 
 class EpochWatcher(logging.Handler):
@@ -66,7 +79,7 @@ class Program:
         self._number = 0
         self._over = asyncio.Event()
         self._connections: asyncio.Queue[psycopg.AsyncConnection[Any]] = asyncio.Queue()
-        self._actions: dict[Callable[[Random], Awaitable[None]], int] = {
+        self._actions: dict[Callable[[Random, Target], Awaitable[None]], int] = {
             self._acquire_and_release: 66,
             self._try: 12,
             self._cancel: 7,
@@ -98,17 +111,21 @@ class Program:
         ]
         for connection in opened:
             self._connections.put_nowait(connection)
-        workers = [asyncio.create_task(self._work(Random(self._rng.random()))) for _ in range(WORKERS)]
+        workers = [
+            asyncio.create_task(self._work(Random(self._rng.random()), mixed=number >= WORKERS))
+            for number in range(WORKERS + MIXED_WORKERS)
+        ]
         await asyncio.gather(*workers)
         await self._broker.aclose()
         for connection in opened:
             await connection.close()
 
-    async def _work(self, rng: Random) -> None:
+    async def _work(self, rng: Random, *, mixed: bool) -> None:
         while not self._over.is_set():
             action = rng.choices(list(self._actions), list(self._actions.values()))[0]
+            key = _hot(rng) if action in (self._cancel, self._overstay) else _key(rng)
             try:
-                await action(rng)
+                await action(rng, _mixed(rng) if mixed else Target("acquire", (key,)))
             except Exception as error:
                 self.record.write("fault", kind=f"{action.__name__}: {error!r}")
                 raise
@@ -116,23 +133,23 @@ class Program:
 
     # --- actions
 
-    async def _acquire_and_release(self, rng: Random) -> None:
-        ticket = await self._acquire(_key(rng), rng.randint(2, 12), rng.choice((2, 3, 5, 10)))
+    async def _acquire_and_release(self, rng: Random, target: Target) -> None:
+        ticket = await self._acquire(target, rng.randint(2, 12), rng.choice((2, 3, 5, 10)))
         if ticket is not None:
             if rng.random() < WRITE_SHARE:
                 await self._write(*ticket)
             await asyncio.sleep(rng.choice((0, rng.uniform(0, 0.05))))
             await self._release(*ticket)
 
-    async def _try(self, rng: Random) -> None:
-        ticket = await self._acquire(_key(rng), 0, rng.choice((1, 3, 10)))
+    async def _try(self, rng: Random, target: Target) -> None:
+        ticket = await self._acquire(target, 0, rng.choice((1, 3, 10)))
         if ticket is not None:
             await asyncio.sleep(rng.uniform(0, 0.02))
             await self._release(*ticket)
 
-    async def _cancel(self, rng: Random) -> None:
+    async def _cancel(self, rng: Random, target: Target) -> None:
         """Cancel an acquire at a random moment."""
-        task = asyncio.ensure_future(self._acquire(_hot(rng), rng.randint(1, 10), 3))
+        task = asyncio.ensure_future(self._acquire(target, rng.randint(1, 10), 3))
         await asyncio.sleep(rng.choice((0, rng.uniform(0, 0.01), rng.uniform(0, 0.5))))
         task.cancel()
         try:
@@ -142,9 +159,9 @@ class Program:
         if ticket is not None:
             await self._release(*ticket)
 
-    async def _extend(self, rng: Random) -> None:
+    async def _extend(self, rng: Random, target: Target) -> None:
         lease = rng.randint(2, 4)
-        ticket = await self._acquire(_key(rng), rng.randint(2, 8), lease)
+        ticket = await self._acquire(target, rng.randint(2, 8), lease)
         if ticket is None:
             return
         for _ in range(rng.randint(1, 3)):
@@ -153,24 +170,24 @@ class Program:
         await self._write(*ticket)
         await self._release(*ticket)
 
-    async def _long(self, rng: Random) -> None:
+    async def _long(self, rng: Random, target: Target) -> None:
         """Hold a lock for most of its lease."""
         lease = rng.randint(1, 5)
-        ticket = await self._acquire(_key(rng), rng.randint(2, 8), lease)
+        ticket = await self._acquire(target, rng.randint(2, 8), lease)
         if ticket is not None:
             await asyncio.sleep(max(0.0, ticket[1].conservative_remaining() - rng.uniform(0, 0.3)))
             await self._write(*ticket)
             await self._release(*ticket)
 
-    async def _abandon(self, rng: Random) -> None:
+    async def _abandon(self, rng: Random, target: Target) -> None:
         """Let a lock expire without releasing it."""
-        ticket = await self._acquire(_key(rng), rng.randint(2, 8), rng.randint(1, 3))
+        ticket = await self._acquire(target, rng.randint(2, 8), rng.randint(1, 3))
         if ticket is not None:
             await ticket[1].lost
 
-    async def _overstay(self, rng: Random) -> None:
+    async def _overstay(self, rng: Random, target: Target) -> None:
         """Write after the lease has ended, like a paused client. Only fencing can stop this."""
-        ticket = await self._acquire(_hot(rng), rng.randint(2, 8), 1)
+        ticket = await self._acquire(target, rng.randint(2, 8), 1)
         if ticket is not None:
             await asyncio.sleep(ticket[1].conservative_remaining() + rng.uniform(0, 1.0))
             await self._write(*ticket)
@@ -178,13 +195,14 @@ class Program:
 
     # --- recorded calls
 
-    async def _acquire(self, key: str, wait: int, lease: int) -> tuple[int, Ticket] | None:
+    async def _acquire(self, target: Target, wait: int, lease: int) -> tuple[int, Ticket] | None:
         self._number += 1
         number = self._number
         write = self.record.write
-        write("asked", n=number, key=key, wait=wait, lease=lease)
+        key = target.keys[0]
+        write("asked", n=number, key=key, method=target.method, wait=wait, lease=lease)
         try:
-            ticket = await self._broker.acquire(key, wait, lease, 0.05)
+            ticket = await self._call(target, wait, lease)
         except IndeterminateCancelledError as error:
             write("refused", n=number, kind=str(error.kind))
             raise
@@ -194,8 +212,22 @@ class Program:
         except asyncio.CancelledError:
             write("refused", n=number, kind="cancelled")
             raise
-        write("granted", n=number, key=key, token=ticket.token, until=_end(ticket))
+        assert set(ticket.keys) == set(target.keys), (ticket, target)
+        assert ticket.slot in (range(POOLS[key]) if key in POOLS else (None,)), (ticket, target)
+        write(
+            "granted", n=number, key=key, resources=_resources(ticket), token=ticket.token, until=_end(ticket)
+        )
         return number, ticket
+
+    def _call(self, target: Target, wait: int, lease: int) -> Awaitable[Ticket]:
+        key = target.keys[0]
+        if target.method == "acquire":
+            return self._broker.acquire(key, wait, lease, 0.05)
+        arguments = {"lock": (key,), "lock_all": (target.keys,), "semaphore": (key, POOLS.get(key))}[
+            target.method
+        ]
+        options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
+        return getattr(self._broker, target.method)(*arguments, **options).acquire()
 
     async def _release(self, number: int, ticket: Ticket) -> None:
         for _ in range(2):
@@ -220,7 +252,7 @@ class Program:
     async def _write(self, number: int, ticket: Ticket) -> None:
         connection = await self._connections.get()
         try:
-            await sell(connection, ticket.key, ticket.token, self.name)
+            await sell(connection, _resources(ticket), ticket.token, self.name)
         except StaleTokenError:
             # Sampled after the refusal, so at least this much was left at the time.
             self.record.write("stale", n=number, left=ticket.conservative_remaining())
@@ -234,6 +266,18 @@ def _end(ticket: Ticket) -> int:
     """Return the conservative lease end in CLOCK_MONOTONIC time. Reading the clock first errs on the early side."""
     now = time.monotonic_ns()
     return now + int(ticket.conservative_remaining() * S)
+
+
+def _resources(ticket: Ticket) -> tuple[str, ...]:
+    return tuple(ticket.keys) if ticket.slot is None else (f"{ticket.key}/{ticket.slot}",)
+
+
+def _mixed(rng: Random) -> Target:
+    method = rng.choices(("acquire", "lock", "lock_all", "semaphore"), (1, 2, 3, 5))[0]
+    if method == "semaphore":
+        return Target(method, tuple(rng.choices(list(POOLS), (1, 6))))
+    size = rng.choices((2, 4, len(SEATS)), (20, 8, 1))[0] if method == "lock_all" else 1
+    return Target(method, tuple(rng.sample(SEATS, size)))
 
 
 def _hot(rng: Random) -> str:
