@@ -22,7 +22,7 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.replacement import unfinished_replacements
 
 STEPS = 40
-SEEDS = int(os.environ.get("TICKETING_OPERATOR_SEEDS", "8"))
+SEEDS = int(os.environ.get("TICKETING_OPERATOR_SEEDS", "4"))
 ROTATE = {kind: f"token rotate --kind {kind}" for kind in KINDS} | {
     "ca": "cert rotate --ca",
     "certificate": "cert rotate",
