@@ -5,6 +5,7 @@ Every file write and every request that changes something is a point at which a 
 """
 
 import contextlib
+import functools
 import io
 import json
 import shutil
@@ -27,6 +28,8 @@ from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import load_node
 from ticketing.config.replacement import read_command
+from ticketing.inputs.files import _check_syntax
+from ticketing.inputs.lines import find_lines
 from ticketing.inputs.reader import read_toml
 
 NODES = ("node-1", "node-2", "node-3")
@@ -71,6 +74,9 @@ class Hosts:
             "cli.commands.node.replace.call": self._call,
             "cli.commands.node.replace.LeaderClient": lambda _: self.leader,
             "cli.commands.node.replace.POLL_S": 0,
+            # The commands read the same files hundreds of times.
+            "inputs.files._check_syntax": functools.cache(_check_syntax),
+            "inputs.reader.find_lines": functools.cache(find_lines),
             "cli.remote.ssh.inspect": self._inspect,
             "cli.remote.ssh.write": self._push,
             "config.edit.write_atomically": self._write,

@@ -15,11 +15,13 @@ import random
 
 import pytest
 
-from tests.cli.credentials.hosts import NODES, trusts
+from tests.cli.credentials.hosts import INTERRUPTED, NODES, trusts
 from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.credentials.secret_files import KINDS, by_fingerprint
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.replacement import unfinished_replacements
+
+pytestmark = pytest.mark.slow
 
 STEPS = 40
 SEEDS = int(os.environ.get("TICKETING_OPERATOR_SEEDS", "4"))
@@ -139,12 +141,18 @@ class Machine:
         assert not ClusterDirectory(hosts.root).operations.rotations
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, SEEDS))]
-)
+@pytest.mark.parametrize("seed", range(SEEDS))
 def test_operator_commands(make_hosts, seed):
     machine = Machine(make_hosts("ssh"), seed)
     machine.run("config push", 0)
     for number in range(STEPS):
         machine.step(number)
     machine.recover()
+
+
+@pytest.mark.parametrize("kind", ROTATE)
+def test_each_rotation_keeps_the_invariants_across_an_interruption(make_hosts, kind):
+    machine = Machine(make_hosts("ssh"), 0)
+    machine.run(ROTATE[kind], INTERRUPTED, kill_after=9)
+    machine.recover()
+    assert machine.revoked
