@@ -9,8 +9,10 @@ from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, unsu
 from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
+    Grant,
     advance_parameters,
     advance_statements,
+    mark_keys,
     marks_schema,
     require_current,
     require_transaction,
@@ -47,6 +49,12 @@ async def advance_mark_async(connection: Any, key: str, token: int, *, table: st
     require_current(
         key, token, await execute(connection, statement, advance_parameters(POSTGRESQL, key, token))
     )
+
+
+async def advance_marks_async(connection: Any, ticket: Grant, *, table: str = TABLE) -> None:
+    """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
+    for key in mark_keys(ticket):
+        await advance_mark_async(connection, key, ticket.token, table=table)
 
 
 async def _execute_asyncpg(connection: Any, statement: str, parameters: dict[str, object]) -> Any:

@@ -6,8 +6,10 @@ from ticketing.fencing.drivers import adapt
 from ticketing.fencing.marks import (
     SQLITE,
     TABLE,
+    Grant,
     advance_parameters,
     advance_statements,
+    mark_keys,
     marks_schema,
     require_current,
     require_transaction,
@@ -62,3 +64,12 @@ def advance_mark(connection: object, key: str, token: int, *, table: str = TABLE
     if database.dialect == SQLITE:
         # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
         require_transaction(database.driver.in_transaction)
+
+
+def advance_marks(connection: object, ticket: Grant, *, table: str = TABLE) -> None:
+    """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or a permit's slot.
+
+    It takes the same connections and raises the same errors. After an error, roll back to restore all the marks.
+    """
+    for key in mark_keys(ticket):
+        advance_mark(connection, key, ticket.token, table=table)

@@ -7,7 +7,8 @@ an earlier domain. Two clusters that share a database need separate tables.
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Protocol
 
 from ticketing.protocol.fields import TOKEN_LIMIT
 
@@ -78,6 +79,28 @@ class StaleTokenError(Exception):
 
 class NoTransactionError(Exception):
     """The connection is in autocommit mode, so the mark would not protect the write that follows it."""
+
+
+class Grant(Protocol):
+    """The attributes of a `Ticket` that fencing reads."""
+
+    @property
+    def keys(self) -> Sequence[str]:
+        """The locked keys, or a semaphore's name."""
+
+    @property
+    def slot(self) -> int | None:
+        """A permit's slot."""
+
+    @property
+    def token(self) -> int:
+        """The fencing token."""
+
+
+def mark_keys(ticket: Grant) -> list[str]:
+    """Return a ticket's mark keys. All writers use this order, so their row locks cannot deadlock."""
+    # A lock key contains no space, so it cannot collide with a permit's mark.
+    return sorted(key if ticket.slot is None else f"{key} {ticket.slot}" for key in ticket.keys)
 
 
 def marks_schema(dialect: str, table: str = TABLE) -> str:
