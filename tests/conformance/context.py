@@ -24,6 +24,8 @@ class Ticket:
         self._number = number
         self.token = int(result["token"])
         self.key: str = result["key"]
+        self.keys: list[str] | None = result.get("keys")
+        self.slot: int | None = result.get("slot")
         self.domain: str | None = result["domain"]
 
     def begin(self, do: str, **arguments: Any) -> Call:
@@ -116,6 +118,11 @@ class Broker:
         self, key: str = "key", wait: float = 60, lease: float = 30, budget: float = 0
     ) -> Ticket:
         return await self.acquire(key, wait, lease, budget).ticket()
+
+    def lock(self, *keys: str, limit: int | None = None, wait: float = 60) -> Acquire:
+        """Start `lock`, `lock_all` or, with a limit, `semaphore`."""
+        times = {"wait_ms": milliseconds(wait), "lease_ms": 120_000, "budget_ms": 0}
+        return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times))
 
     async def ready(self, within_s: float = 15) -> bool:
         ready: bool = (await self.begin("wait_ready", timeout_ms=milliseconds(within_s)).answer())["ready"]
@@ -242,7 +249,7 @@ class Context:
 
 def refuse_everything(request: Request) -> None:
     """Time out every acquire and answer everything else with "not held"."""
-    request.answer("T" if request.frame.opcode in "AQ" else "N")
+    request.answer("T" if request.frame.opcode in "AQW" else "N")
 
 
 def milliseconds(seconds: float) -> int:

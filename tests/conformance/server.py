@@ -31,10 +31,12 @@ class Request(NamedTuple):
     frame: Frame
     at: float
 
-    def grant(self, token: int, waited_ms: int = 0) -> None:
-        """Reply with `G`, or with `A` to a legacy acquire."""
+    def grant(self, token: int, waited_ms: int = 0, slot: int | None = None) -> None:
+        """Reply with `G`, with `P` if there is a slot, or with `A` to a legacy acquire."""
         number, key = self.frame.number, self.frame.key
-        if self.frame.opcode == "Q":
+        if slot is not None:
+            self.session.send(wire.permit(token, number, slot, waited_ms, key))
+        elif self.frame.opcode in "QW":
             self.session.send(wire.granted_waited(token, number, waited_ms, key))
         else:
             assert self.frame.opcode == "A", self.frame
@@ -90,7 +92,7 @@ class Session(asyncio.Protocol):
         server = self.server
         head = "TICKETING/1"
         if server.extended:
-            head += "+x"
+            head += "+x+w" if server.scheduling else "+x"
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -175,6 +177,7 @@ class Server:
         self.address = ""
         self.extended = True
         """False models a legacy (0.3.0) server, whose banner has no `+x`."""
+        self.scheduling = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

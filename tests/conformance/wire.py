@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 TOP_BIT = 1 << 63
 KEEP_ALIVE = b"\n"
-ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13}
+ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13, "W": 31}
 """Bytes before the key, the opcode included."""
 
 
@@ -26,6 +26,10 @@ class Frame(NamedTuple):
     """The owner, or the token."""
     wait: int = 0
     lease: int = 0
+    keys: tuple[bytes, ...] = ()
+    limit: int = 0
+    age_s: float = 0
+    """How long the call behind a `W` has waited."""
 
 
 def frames(buffer: bytearray) -> list[Frame]:
@@ -49,6 +53,10 @@ def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
     if opcode in "AQ":
         wait, lease, owner = struct.unpack_from(">HHQ", raw, 1)
         return Frame(opcode, raw, text, owner, wait, lease)
+    if opcode == "W":
+        wait, lease, owner, limit, first_us, now_us = struct.unpack_from(">HHQHQQ", raw, 1)
+        keys = tuple(text.split(b" "))
+        return Frame(opcode, raw, keys[0], owner, wait, lease, keys, limit, (now_us - first_us) / 1e6)
     if opcode == "X":
         token, lease = struct.unpack_from(">QH", raw, 1)
         return Frame(opcode, raw, text, token, 0, lease)
@@ -80,6 +88,11 @@ def granted(token: int, owner: int, key: bytes) -> bytes:
 def granted_waited(token: int, owner: int, waited_ms: int, key: bytes) -> bytes:
     """`G` of a server."""
     return b"G" + struct.pack(">QQI", token, owner, waited_ms) + key + b"\n"
+
+
+def permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes) -> bytes:
+    """`P` of a server."""
+    return b"P" + struct.pack(">QQII", token, owner, slot, waited_ms) + key + b"\n"
 
 
 def text(opcode: str, words: str) -> bytes:

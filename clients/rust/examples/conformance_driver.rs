@@ -111,8 +111,22 @@ impl Driver {
     async fn acquire(&self, call: &Value) -> Result<Value, Failure> {
         let broker = self.broker(call)?;
         let (wait, lease) = (time(call, "wait_ms")?, time(call, "lease_ms")?);
-        let ticket = broker.acquire(text(call, "key")?, wait, lease, time(call, "budget_ms")?).await?;
-        let ok = json!({"token": ticket.token().to_string(), "key": ticket.key(), "domain": ticket.domain()});
+        let budget = time(call, "budget_ms")?;
+        let ticket = if let Some(keys) = call["keys"].as_array() {
+            let keys: Vec<&str> = keys.iter().filter_map(Value::as_str).collect();
+            let lock = match (keys.as_slice(), call["limit"].as_u64()) {
+                ([name], Some(limit)) => broker.semaphore(name, limit.try_into().unwrap_or(u32::MAX)),
+                ([key], None) => broker.lock(key),
+                _ => broker.lock_all(keys),
+            };
+            lock.wait(wait).lease(lease).min_work_budget(budget).auto_extend(false).await?
+        } else {
+            broker.acquire(text(call, "key")?, wait, lease, budget).await?
+        };
+        let ok = json!({
+            "token": ticket.token().to_string(), "key": ticket.key(), "domain": ticket.domain(),
+            "keys": Vec::from_iter(ticket.keys()), "slot": ticket.slot(),
+        });
         locked(&self.tickets).insert(number(call, "id")?, Arc::new(ticket));
         Ok(ok)
     }
@@ -146,7 +160,7 @@ impl Driver {
                 let ready = self.broker(&call)?.try_wait_ready(time(&call, "timeout_ms")?).await?;
                 Ok(json!({"ready": ready}))
             }
-            "acquire" => self.acquire(&call).await,
+            "acquire" | "lock" => self.acquire(&call).await,
             "drop" => self.drop_call(&call),
             "release" => Ok(json!({"released": self.ticket(&call)?.release().await?})),
             "extend" => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::core::UNSENT_MAX;
-use crate::core::requests::{Grant, Key, Outcome, RequestId};
+use crate::core::requests::{Claim, Grant, Outcome, RequestId};
 use crate::core::session::{CloseKind, CloseReason};
 use crate::error::TicketError;
 use crate::lease::LeaseState;
@@ -22,7 +22,7 @@ const RETRY_MAX: Nanos = 200 * MILLISECOND;
 
 /// Validated arguments.
 pub(crate) struct AcquireArgs {
-    pub(crate) key: Key,
+    pub(crate) claim: Claim,
     pub(crate) wait: Nanos,
     /// Seconds.
     pub(crate) lease: u16,
@@ -70,30 +70,37 @@ impl Drop for PendingAcquire<'_> {
 }
 
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
-    let began = handle.now();
-    let wait_end = if args.wait == 0 { 0 } else { began + args.wait };
+    let outcome = request(handle, &args, args.claim.since + args.wait, false).await?;
+    finish(handle, &args, outcome)
+}
+
+/// Sends requests until one gets an outcome other than `V`. `repeat` says that the call has sent one before.
+pub(crate) async fn request(
+    handle: &Handle,
+    args: &AcquireArgs,
+    wait_end: Nanos,
+    repeat: bool,
+) -> Result<Outcome, TicketError> {
+    let wait_end = if args.wait == 0 { 0 } else { wait_end };
     let mut retries = 0;
-    let grant = loop {
+    loop {
         handle.bind()?;
         let now = handle.now();
         let submitted = handle.with(|core| {
             ensure_open(core)?;
-            core.acquire(args.key.clone(), wait_end, args.lease, retries > 0, now).ok_or_else(|| {
+            core.acquire(args.claim.clone(), wait_end, args.lease, repeat || retries > 0, now).ok_or_else(|| {
                 TicketError::Busy {
                     detail: format!("this broker already has {UNSENT_MAX} unsent acquires; retry later"),
                 }
             })
         });
         let mut pending = PendingAcquire { handle, id: Some(submitted?) };
-        match pending.outcome().await {
-            Outcome::Granted(grant) => break grant,
-            Outcome::NotLeading => {}
-            outcome => {
-                let problems = handle.with(|core| core.pool.last_problems());
-                return Err(failure(&args, &outcome, problems));
-            }
+        let outcome = pending.outcome().await;
+        if outcome != Outcome::NotLeading {
+            return Ok(outcome);
         }
-        retries += 1;
+        // A `V` after a long wait is a new leader change. Backing off would risk the queue position.
+        retries = if wait_end != 0 && handle.now() - now > RETRY_MAX { 1 } else { retries + 1 };
         if retries > 1 {
             if wait_end == 0 {
                 return Err(TicketError::NotConnected {
@@ -104,8 +111,15 @@ pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<T
             let left = wait_end.saturating_sub(handle.now());
             tokio::time::sleep(Duration::from_nanos(pause.min(left))).await;
         }
-    };
-    into_ticket(handle, &args, grant)
+    }
+}
+
+/// Turns a call's final outcome into its result.
+pub(crate) fn finish(handle: &Arc<Handle>, args: &AcquireArgs, outcome: Outcome) -> Result<Ticket, TicketError> {
+    match outcome {
+        Outcome::Granted(grant) => into_ticket(handle, args, grant),
+        outcome => Err(failure(args, &outcome, handle.with(|core| core.pool.last_problems()))),
+    }
 }
 
 /// Returns a ticket if the remaining lease covers the budget. Otherwise releases the grant.
@@ -114,15 +128,15 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
     let now = handle.now();
     let left = end.saturating_sub(now);
     if left > 0 && left >= args.budget {
-        let state = LeaseState::new(args.key.clone(), grant.token, grant.domain, args.lease, end);
-        return Ok(Ticket::new(handle.clone(), state));
+        let state = LeaseState::new(args.claim.key.clone(), grant.token, grant.domain, args.lease, end);
+        return Ok(Ticket::new(handle.clone(), state, args.claim.keys.clone(), grant.slot));
     }
-    handle.with(|core| core.compensate(grant.token, args.key.clone(), grant.domain, args.lease, now));
+    handle.with(|core| core.compensate(grant.token, args.claim.key.clone(), grant.domain, args.lease, now));
     Err(TicketError::InsufficientLease {
         detail: format!(
             "'{}' is being released: only {:.3} s of its {} s lease remained, less than the work budget of \
              {} s; use a longer lease",
-            escaped(args.key.as_bytes()),
+            escaped(args.claim.keys.as_bytes()),
             left as f64 / SECOND as f64,
             args.lease,
             args.budget as f64 / SECOND as f64,
@@ -131,7 +145,7 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
 }
 
 fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketError {
-    let key = escaped(args.key.as_bytes());
+    let key = escaped(args.claim.keys.as_bytes());
     let wait = args.wait as f64 / SECOND as f64;
     match outcome {
         Outcome::Timeout if args.wait == 0 => TicketError::Timeout { detail: format!("'{key}' is not free") },
@@ -157,7 +171,17 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
         Outcome::Closed => TicketError::Closed {
             detail: format!("the broker was closed, or its runtime ended; nothing was sent for '{key}'"),
         },
-        Outcome::Lost | Outcome::Granted(_) => TicketError::Indeterminate {
+        // A first `acquire` gets `B` for a conflict, so its repeat reports the same error.
+        Outcome::Conflict if !args.claim.resumable => failure(args, &Outcome::Busy, problems),
+        Outcome::Conflict => TicketError::Conflict {
+            detail: format!(
+                "'{key}' is in use with another limit or lock type; use the same one, or another name"
+            ),
+        },
+        Outcome::Unsupported => TicketError::Unsupported {
+            detail: format!("cannot acquire '{key}': a node is too old for key sets and semaphores; upgrade it"),
+        },
+        Outcome::Lost | Outcome::Interrupted { .. } | Outcome::Granted(_) => TicketError::Indeterminate {
             detail: format!(
                 "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"
             ),
@@ -183,7 +207,7 @@ mod tests {
     use super::*;
 
     fn grant(sent: Nanos, read: Nanos, waited_ms: u32) -> Grant {
-        Grant { token: 1, domain: None, sent, read, waited_ms }
+        Grant { token: 1, slot: None, domain: None, sent, read, waited_ms }
     }
 
     #[test]

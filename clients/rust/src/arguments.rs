@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use crate::address;
 use crate::clock::{Nanos, SECOND};
+use crate::core::requests::Claim;
 use crate::error::TicketError;
-use crate::protocol::fields::{LEASE_MAX, LEASE_MIN, TOKEN_END, WAIT_MAX, escaped, key_problem};
+use crate::protocol::fields::{
+    LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, TOKEN_END, WAIT_MAX, escaped, key_problem,
+};
 
 const SHOWN_BYTES_MAX: usize = 160;
 
@@ -44,6 +47,31 @@ pub(crate) fn key(key: &str) -> Result<&str, TicketError> {
             let range = format!("text of 1 to 128 bytes of UTF-8 without space, CR and LF ({problem})");
             Err(invalid("key", quoted(key), range))
         }
+    }
+}
+
+/// A set of 1 to 16 distinct keys. Duplicates are merged.
+pub(crate) fn key_set(given: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Claim, TicketError> {
+    let wrong_size = |value| invalid("keys", value, format!("1 to {SET_KEYS_MAX} distinct keys"));
+    let mut keys: Vec<String> = Vec::new();
+    for one in given {
+        let one = key(one.as_ref())?.to_owned();
+        if !keys.contains(&one) {
+            keys.push(one);
+        }
+        if keys.len() > SET_KEYS_MAX {
+            return Err(wrong_size("(too many)"));
+        }
+    }
+    let first = keys.first().ok_or_else(|| wrong_size("[]"))?;
+    Ok(Claim { keys: keys.join(" ").into(), ..first.as_str().into() })
+}
+
+/// A semaphore with 1 to 10,000 permits.
+pub(crate) fn semaphore(name: &str, limit: u32) -> Result<Claim, TicketError> {
+    match u16::try_from(limit) {
+        Ok(limit @ 1..=PERMITS_MAX) => Ok(Claim { limit, ..key(name)?.into() }),
+        _ => Err(invalid("limit", limit.to_string(), format!("1 to {PERMITS_MAX}"))),
     }
 }
 

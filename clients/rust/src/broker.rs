@@ -12,8 +12,9 @@ use crate::acquire::{AcquireArgs, acquire, refused};
 use crate::arguments;
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos};
 use crate::core::Settings;
-use crate::core::requests::Key;
+use crate::core::requests::{Claim, Key};
 use crate::error::TicketError;
+use crate::lock::Lock;
 use crate::protocol::fields::hello_text;
 use crate::shared::{Handle, Shared};
 use crate::ticket::Ticket;
@@ -97,8 +98,26 @@ impl TicketBroker {
         let wait = arguments::wait(wait)?;
         let lease = arguments::lease(lease)?;
         let budget = arguments::budget(min_work_budget, lease)?;
-        let key = Key::from(arguments::key(key.as_ref())?);
-        acquire(&self.handle, AcquireArgs { key, wait, lease, budget }).await
+        let claim = Claim { since: self.handle.now(), ..arguments::key(key.as_ref())?.into() };
+        acquire(&self.handle, AcquireArgs { claim, wait, lease, budget }).await
+    }
+
+    /// Requests `key`. Unlike [`acquire`](Self::acquire), this waits through leader crashes without losing its queue
+    /// position, accepts any wait, and extends the lease automatically. See [`Lock`] for options and errors.
+    pub fn lock(&self, key: impl AsRef<str>) -> Lock {
+        Lock::new(self.handle.clone(), arguments::key(key.as_ref()).map(Claim::from))
+    }
+
+    /// Like [`lock`](Self::lock), for 1 to 16 keys that are granted together under one fencing token and lease.
+    ///
+    /// The request holds nothing while it waits, so overlapping sets cannot deadlock. Duplicate keys are merged.
+    pub fn lock_all(&self, keys: impl IntoIterator<Item = impl AsRef<str>>) -> Lock {
+        Lock::new(self.handle.clone(), arguments::key_set(keys))
+    }
+
+    /// Like [`lock`](Self::lock), for one of `limit` permits (1 to 10,000). [`Ticket::slot`] identifies the permit.
+    pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
+        Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
     }
 
     /// Releases a lock by key and fencing token, like [`Ticket::release`].

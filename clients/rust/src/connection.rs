@@ -48,10 +48,12 @@ pub(crate) async fn run(guard: TaskGuard, id: ConnectionId, address: String, wak
             () = removed(shared, id, &wake) => return,
         };
         let Some(pause) = shared.with(|core| core.disconnected(id, reason, shared.clock.now())) else { return };
-        tokio::select! {
-            () = tokio::time::sleep(Duration::from_nanos(pause)) => {}
-            () = removed(shared, id, &wake) => return,
-        }
+        let interrupted = async {
+            while shared.with(|core| core.pool.keep_backing_off(id)) {
+                wake.notified().await;
+            }
+        };
+        timeout(Duration::from_nanos(pause), interrupted).await.ok();
     }
 }
 

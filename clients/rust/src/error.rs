@@ -24,11 +24,15 @@ pub enum TicketErrorKind {
     NotConnected,
     /// Not sent: the broker was closed.
     Closed,
+    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
+    Conflict,
+    /// Not acquired: some node is too old for key sets and semaphores.
+    Unsupported,
 }
 
 impl TicketErrorKind {
     /// `timeout`, `busy`, `indeterminate`, `insufficient_lease`, `invalid_input`, `auth`, `protocol`, `io`,
-    /// `not_connected` or `closed`.
+    /// `not_connected`, `closed`, `conflict` or `unsupported`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -42,6 +46,8 @@ impl TicketErrorKind {
             Self::Io => "io",
             Self::NotConnected => "not_connected",
             Self::Closed => "closed",
+            Self::Conflict => "conflict",
+            Self::Unsupported => "unsupported",
         }
     }
 }
@@ -122,6 +128,18 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
+    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
+    #[error("{detail}")]
+    Conflict {
+        /// A one-line description.
+        detail: String,
+    },
+    /// Not acquired: some node is too old for key sets and semaphores.
+    #[error("{detail}")]
+    Unsupported {
+        /// A one-line description.
+        detail: String,
+    },
 }
 
 impl TicketError {
@@ -139,6 +157,8 @@ impl TicketError {
             Self::Io { .. } => TicketErrorKind::Io,
             Self::NotConnected { .. } => TicketErrorKind::NotConnected,
             Self::Closed { .. } => TicketErrorKind::Closed,
+            Self::Conflict { .. } => TicketErrorKind::Conflict,
+            Self::Unsupported { .. } => TicketErrorKind::Unsupported,
         }
     }
 }

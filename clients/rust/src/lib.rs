@@ -10,6 +10,7 @@ mod core;
 mod error;
 mod exit_flush;
 mod lease;
+mod lock;
 mod protocol;
 mod random;
 mod resolve;
@@ -22,6 +23,7 @@ mod tls;
 
 pub use broker::{Closing, TicketBroker, TicketBrokerBuilder};
 pub use error::{TicketError, TicketErrorKind};
+pub use lock::Lock;
 pub use ticket::Ticket;
 pub use tls::TlsMode;
 

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 use crate::arguments;
 use crate::clock::{Nanos, SECOND};
@@ -18,6 +19,8 @@ use crate::shared::Handle;
 
 /// Timers stop during suspend, so `wait_lost` rereads the elapsed clock this often.
 const CLOCK_POLL: Nanos = SECOND;
+/// The shortest pause between automatic extensions.
+const EXTEND_PAUSE: Nanos = SECOND / 20;
 
 /// A held lock, returned by [`TicketBroker::acquire`](crate::TicketBroker::acquire).
 ///
@@ -28,18 +31,33 @@ const CLOCK_POLL: Nanos = SECOND;
 pub struct Ticket {
     state: Arc<LeaseState>,
     handle: Arc<Handle>,
+    /// All keys, separated by spaces.
+    keys: Key,
+    slot: Option<u32>,
+    extender: Option<AbortHandle>,
 }
 
 impl Ticket {
-    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState) -> Self {
-        Self { state: Arc::new(state), handle }
+    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>) -> Self {
+        Self { state: Arc::new(state), handle, keys, slot, extender: None }
     }
 
     pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
-        Self::new(handle, LeaseState::from_token(key, token))
+        Self::new(handle, LeaseState::from_token(key.clone(), token), key, None)
     }
 
-    /// The key that is held.
+    /// Every key that this ticket holds.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.keys.split(' ')
+    }
+
+    /// A semaphore permit's slot, in `0..limit`, or `None` for a lock. Fence each slot separately.
+    #[must_use]
+    pub fn slot(&self) -> Option<u32> {
+        self.slot
+    }
+
+    /// The key, a set's first key, or a semaphore's name.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.state.key
@@ -144,6 +162,7 @@ impl Ticket {
     /// `Io` if no reply arrives in five seconds or too many requests are pending; the key may stay locked until
     /// its lease expires. `Closed` if the broker is closed.
     pub async fn release(&self) -> Result<bool, TicketError> {
+        self.stop_extending();
         self.handle.bind()?;
         let mut changed = pin!(self.state.changed.notified());
         changed.as_mut().enable();
@@ -218,7 +237,7 @@ impl Ticket {
             None => None,
         };
         self.handle.bind()?;
-        let Some(response) = self.begin_extension(lease)? else { return Ok(false) };
+        let Some(response) = begin_extension(&self.handle, &self.state, lease)? else { return Ok(false) };
         match response.await {
             Ok(Response::Extended) => Ok(!self.lost()),
             Ok(Response::NotHeld) => Ok(false),
@@ -231,34 +250,73 @@ impl Ticket {
         }
     }
 
-    fn begin_extension(&self, lease: Option<u16>) -> Result<Option<oneshot::Receiver<Response>>, TicketError> {
-        let now = self.handle.now();
-        let state = &self.state;
-        self.handle.with(|core| {
-            let mut inner = state.inner();
-            if inner.result.is_some() || inner.releasing.is_some() {
-                return Err(TicketError::InvalidInput {
-                    field: "ticket",
-                    value: format!("for '{}', which is released", escaped(state.key.as_bytes())),
-                    range: "a ticket that is held".to_owned(),
-                });
-            }
-            if inner.is_lost(now) || core.pool.domains.is_superseded(state.domain.as_ref()) {
-                return Ok(None);
-            }
-            let lease = lease.unwrap_or(inner.lease);
-            ensure_open(core)?;
-            inner.longest = inner.longest.max(lease);
-            drop(inner);
-            let (reply, response) = oneshot::channel();
-            let mut retry =
-                Retry::release(state.token, state.key.clone(), state.domain.clone(), now + RETRY_TIMEOUT);
-            retry.operation = Operation::Extend(lease);
-            retry.ticket = Some(state.clone());
-            retry.reply = Some(reply);
-            core.submit(retry, now).map(|_| Some(response)).ok_or_else(|| too_many(&state.key))
-        })
+    /// Starts a task that extends the lease until the ticket is released, dropped or lost.
+    pub(crate) fn extend_automatically(mut self, runtime: &tokio::runtime::Handle) -> Self {
+        self.extender =
+            Some(runtime.spawn(keep_extending(Arc::downgrade(&self.handle), self.state.clone())).abort_handle());
+        self
     }
+
+    fn stop_extending(&self) {
+        self.extender.iter().for_each(AbortHandle::abort);
+    }
+}
+
+/// Extends whenever a third of the lease has passed. The weak handle lets the last ticket's drop close the broker.
+async fn keep_extending(broker: Weak<Handle>, state: Arc<LeaseState>) {
+    while let Some(handle) = broker.upgrade() {
+        let due = {
+            let inner = state.inner();
+            if inner.release_started {
+                return;
+            }
+            inner.expiry.saturating_sub(u64::from(inner.lease) * SECOND / 3 * 2)
+        };
+        let remaining = due.saturating_sub(handle.now());
+        let started =
+            (remaining == 0).then(|| handle.bind().and_then(|()| begin_extension(&handle, &state, None)));
+        drop(handle);
+        match started {
+            // The core applies the response to the lease state.
+            Some(Ok(Some(response))) => drop(response.await),
+            None | Some(Err(TicketError::Io { .. })) => {}
+            Some(_) => return,
+        }
+        tokio::time::sleep(Duration::from_nanos(remaining.clamp(EXTEND_PAUSE, CLOCK_POLL))).await;
+    }
+}
+
+/// Starts an extension. Returns `None` if the ticket is lost.
+fn begin_extension(
+    handle: &Handle,
+    state: &Arc<LeaseState>,
+    lease: Option<u16>,
+) -> Result<Option<oneshot::Receiver<Response>>, TicketError> {
+    let now = handle.now();
+
+    handle.with(|core| {
+        let mut inner = state.inner();
+        if inner.result.is_some() || inner.releasing.is_some() {
+            return Err(TicketError::InvalidInput {
+                field: "ticket",
+                value: format!("for '{}', which is released", escaped(state.key.as_bytes())),
+                range: "a ticket that is held".to_owned(),
+            });
+        }
+        if inner.is_lost(now) || core.pool.domains.is_superseded(state.domain.as_ref()) {
+            return Ok(None);
+        }
+        let lease = lease.unwrap_or(inner.lease);
+        ensure_open(core)?;
+        inner.longest = inner.longest.max(lease);
+        drop(inner);
+        let (reply, response) = oneshot::channel();
+        let mut retry = Retry::release(state.token, state.key.clone(), state.domain.clone(), now + RETRY_TIMEOUT);
+        retry.operation = Operation::Extend(lease);
+        retry.ticket = Some(state.clone());
+        retry.reply = Some(reply);
+        core.submit(retry, now).map(|_| Some(response)).ok_or_else(|| too_many(&state.key))
+    })
 }
 
 enum ReleaseProgress {
@@ -305,11 +363,14 @@ fn too_many(key: &Key) -> TicketError {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
+        self.stop_extending();
         let now = self.handle.now();
         let state = &self.state;
         self.handle.with(|core| {
-            let inner = state.inner();
+            let mut inner = state.inner();
             if !inner.release_started && inner.result.is_none() {
+                // The extension task may be running on another thread. It must not send after this release.
+                inner.lost = true;
                 let longest = inner.longest;
                 drop(inner);
                 core.compensate(state.token, state.key.clone(), state.domain.clone(), longest, now);

@@ -301,3 +301,50 @@ async def drops_and_leader_kills_leave_no_key_held(ctx: Context) -> None:
             ticket = await acquire_with_failover(checker, key)
             assert ticket.token > max(tokens[key])
             await release_with_failover(ticket)
+
+
+@scenario("client-library")
+async def locks_keep_their_order_through_a_leader_crash(ctx: Context) -> None:
+    async with ctx.cluster_for_faults() as cluster:
+        brokers = [await connected(ctx, cluster) for _ in range(3)]
+        ticket = await brokers[0].lock("ordered").ticket()
+        waiting = []
+        for number in range(9):
+            waiting.append(brokers[number % 3].lock("ordered"))
+            await until_queued(cluster, "ordered", number + 1)
+            await asyncio.sleep(0.1)
+        (await cluster.leader()).kill()
+        await until_queued(cluster, "ordered", 9)
+        for lock in waiting:
+            await release_with_failover(ticket)
+            ticket = await lock.ticket()
+        await release_with_failover(ticket)
+
+
+@scenario("client-library")
+async def overlapping_key_sets_exclude_each_other(ctx: Context) -> None:
+    broker = await connected(ctx, await ctx.cluster())
+    first = await broker.lock("set/a", "set/b").ticket()
+    assert await broker.lock("set/b", wait=0).kind() == "timeout"
+    waiting = broker.lock("set/c", "set/b")
+    assert await first.extended()
+    assert not waiting.done
+    assert await first.released()
+    assert (await waiting.ticket()).token > first.token
+    assert await (await broker.lock("set/a", wait=0).ticket()).released()
+
+
+@scenario("client-library")
+async def a_semaphore_admits_its_limit_and_reuses_slots(ctx: Context) -> None:
+    broker = await connected(ctx, await ctx.cluster())
+    permits = [await broker.lock("pool", limit=3).ticket() for _ in range(3)]
+    assert {permit.slot for permit in permits} == {0, 1, 2}
+    assert await broker.lock("pool", limit=3, wait=0).kind() == "timeout"
+    assert await broker.lock("pool", limit=4).kind() == "conflict"
+    assert await broker.lock("pool").kind() == "conflict"
+    waiting = broker.lock("pool", limit=3)
+    assert await permits[1].extended()
+    assert await permits[1].released()
+    following = await waiting.ticket()
+    assert following.slot == permits[1].slot
+    assert following.token > permits[1].token

@@ -51,7 +51,10 @@ impl Acquires {
         let Some(request) = self.requests.get_mut(&id).filter(|one| matches!(one.state, State::Queued(_))) else {
             return;
         };
-        let session = env.pool.leader.choose(request.leader_only || request.wait_end == 0);
+        let session = env
+            .pool
+            .leader
+            .choose(request.leader_only || request.wait_end == 0 || request.claim.needs_scheduling());
         request.state = State::Queued(session);
         if let Some(session) = session {
             env.pool.enqueue(session, Item::Acquire(id));
@@ -62,13 +65,17 @@ impl Acquires {
         } else if request.wait_end == 0 && !env.pool.is_starting() {
             self.complete(env.effects, id, Outcome::NoSession);
         } else {
+            request.delayed = true;
             self.waiting.insert(id);
             env.effects.wake_by(request.deadline());
         }
     }
 
     pub(super) fn route_waiting(&mut self, env: &mut Env) {
-        for id in std::mem::take(&mut self.waiting) {
+        // A repeat has a new id but keeps the position of its call.
+        let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
+        waiting.sort_by_cached_key(|id| self.requests[id].claim.since);
+        for id in waiting {
             self.route(env, id);
         }
     }
@@ -139,9 +146,12 @@ impl Acquires {
         };
         debug_assert!(u64::from(wait) <= WAIT_MAX, "a wait of {wait} s");
         let Some(session) = env.pool.sessions.get_mut(&session_id) else { return };
+        if request.claim.needs_scheduling() && !session.scheduling() {
+            return self.complete(env.effects, id, Outcome::Unsupported);
+        }
         match new_owner(&mut self.owners) {
             Ok(owner) => {
-                session.write_acquire(out, id, &request.key, owner, wait, request.lease, env.now);
+                session.write_acquire(out, id, request, owner, wait, env.now);
                 request.state = State::Sent(session_id, owner);
                 self.unsent -= 1;
             }

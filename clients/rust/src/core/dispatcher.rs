@@ -71,7 +71,27 @@ impl Dispatcher {
         }
         if env.pool.is_ready() {
             self.retries.route_waiting(env);
+            self.leave_deposed_leaders(env);
         }
+    }
+
+    /// A partitioned leader sends no `V`, and the new leader reserves queue positions only briefly.
+    fn leave_deposed_leaders(&mut self, env: &mut Env) {
+        let leader = env.pool.leader.choose(true);
+        let others = env.pool.sessions.iter_mut().filter(|(id, _)| Some(**id) != leader);
+        let detached: Vec<_> =
+            others.map(|(_, one)| (one.detach_resumable(env.now), one.domain.clone())).collect();
+        for (requests, domain) in detached {
+            requests.into_iter().for_each(|lost| self.cancel_lost(env, lost, domain.clone()));
+        }
+    }
+
+    /// Cancels an unanswered acquire at the current leader and tells its caller.
+    fn cancel_lost(&mut self, env: &mut Env, lost: Lost, domain: Option<DomainName>) {
+        let Lost { request, owner, key, resumable, expires_by } = lost;
+        self.retries.submit(env, Retry::cancel(owner, key, domain.clone(), env.now + RETRY_TIMEOUT, expires_by));
+        let outcome = if resumable { Outcome::Interrupted { owner, domain } } else { Outcome::Lost };
+        self.acquires.complete(env.effects, request, outcome);
     }
 
     pub(super) fn on_domain_superseded(&mut self, env: &mut Env) {
@@ -84,18 +104,16 @@ impl Dispatcher {
     pub(super) fn on_session_closed(&mut self, env: &mut Env, mut session: Session) {
         let (lost, unanswered) = session.drain(env.now);
         let deadline = env.now + RETRY_TIMEOUT;
-        for Lost { request, owner, key, expires_by } in lost {
+        for lost in lost {
             if let Some(reason) = session.close_reason.as_ref().filter(|reason| reason.kind == CloseKind::Auth) {
                 // A legacy server rejects the client token late, but it has processed no request.
-                self.acquires.complete(env.effects, request, Outcome::Refused(reason.clone()));
-                continue;
-            }
-            if session.extended {
-                self.retries.submit(env, Retry::cancel(owner, key, session.domain.clone(), deadline, expires_by));
+                self.acquires.complete(env.effects, lost.request, Outcome::Refused(reason.clone()));
+            } else if session.extended {
+                self.cancel_lost(env, lost, session.domain.clone());
             } else {
-                self.retries.mark_uncertain(expires_by);
+                self.retries.mark_uncertain(lost.expires_by);
+                self.acquires.complete(env.effects, lost.request, Outcome::Lost);
             }
-            self.acquires.complete(env.effects, request, Outcome::Lost);
         }
         for item in session.queue.into_iter().chain(unanswered.into_iter().map(Item::Retry)) {
             match item {
@@ -114,9 +132,9 @@ impl Dispatcher {
         let Some(request) = self.acquires.remove(env.effects, id) else { return };
         match request.state {
             State::Queued(Some(session)) => self.compact_queue(env, session),
-            State::Sent(session, owner) => self.cancel_sent(env, session, owner, request.key),
+            State::Sent(session, owner) => self.cancel_sent(env, session, owner, request.claim.key),
             State::Answered(Outcome::Granted(grant)) => {
-                self.compensate(env, grant.token, request.key, grant.domain, request.lease);
+                self.compensate(env, grant.token, request.claim.key, grant.domain, request.lease);
             }
             State::Queued(None) | State::Answered(_) => {}
         }
@@ -182,7 +200,7 @@ impl Dispatcher {
         ids.sort_unstable();
         for id in ids {
             let Some(request) = self.acquires.requests.get_mut(&id) else { continue };
-            let (key, lease) = (request.key.clone(), request.lease);
+            let (key, lease) = (request.claim.key.clone(), request.lease);
             match request.state {
                 State::Queued(_) => {}
                 State::Sent(session, owner) => self.cancel_sent(env, session, owner, key),
@@ -204,7 +222,7 @@ impl Dispatcher {
         for request in self.acquires.requests.values() {
             match request.state {
                 State::Sent(_, owner) if extended => {
-                    frames::encode_cancel(&mut out, owner, request.key.as_bytes())
+                    frames::encode_cancel(&mut out, owner, request.claim.key.as_bytes())
                 }
                 // A legacy server cancels only when the session closes, so its socket must not stay open.
                 State::Sent(..) => return,

@@ -26,6 +26,8 @@ pub(super) struct Endpoint {
     pub(super) failures: u32,
     /// How often this address rejected the client token. It selects the next spelling to try.
     pub(super) rejections: usize,
+    /// Skip the current back-off, because this node has just become the leader.
+    pub(super) urgent: bool,
     pub(super) backoff: Nanos,
     pub(super) last_error: Option<CloseReason>,
     /// When the session that just closed had opened.
@@ -34,6 +36,11 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
+    /// The node that this connection is expected to reach.
+    pub(super) fn node(&self) -> &str {
+        self.node.as_ref().unwrap_or(&self.address)
+    }
+
     /// Records a failed attempt or a closed session, and returns the delay before the next attempt.
     pub(super) fn back_off(&mut self, (first, longest): (Nanos, Nanos), random: &mut Random, now: Nanos) -> Nanos {
         self.session = None;

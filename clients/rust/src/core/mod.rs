@@ -34,7 +34,7 @@ pub(crate) use self::pool::Settings;
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::requests::expires_by;
 use self::requests::{
-    Acquire, ConnectionId, DomainName, Key, Outcome, RequestId, Retry, RetryId, SessionId, State,
+    Acquire, Claim, ConnectionId, DomainName, Key, Outcome, RequestId, Retry, RetryId, SessionId, State,
 };
 pub(crate) use self::retries::RETRY_TIMEOUT;
 use self::session::{CloseKind, CloseReason, Event, Session};
@@ -124,13 +124,21 @@ impl Core {
     /// Starts an acquire. Returns `None` if too many are unsent.
     pub(crate) fn acquire(
         &mut self,
-        key: Key,
+        claim: Claim,
         wait_end: Nanos,
         lease: u16,
         leader_only: bool,
         now: Nanos,
     ) -> Option<RequestId> {
-        let request = Acquire { key, wait_end, lease, leader_only, state: State::Queued(None), waker: None };
+        let request = Acquire {
+            claim,
+            delayed: false,
+            wait_end,
+            lease,
+            leader_only,
+            state: State::Queued(None),
+            waker: None,
+        };
         self.step(now, |dispatcher, env| dispatcher.acquires.submit(env, request))
     }
 

@@ -121,7 +121,7 @@ impl Pool {
         self.connections.iter().any(|connection| connection.id == id)
     }
 
-    pub(super) fn refusal(&self) -> Option<&CloseReason> {
+    pub(crate) fn refusal(&self) -> Option<&CloseReason> {
         self.refusal.as_ref()
     }
 
@@ -192,11 +192,17 @@ impl Pool {
         self.dial(address.to_owned(), false);
     }
 
+    /// Whether a connection should keep waiting out its back-off.
+    pub(crate) fn keep_backing_off(&mut self, id: ConnectionId) -> bool {
+        find(&mut self.connections, id).is_some_and(|connection| !std::mem::take(&mut connection.urgent))
+    }
+
     /// Starts a session after TCP and TLS are established. Returns `None` if the connection was removed.
     pub(crate) fn connected(&mut self, id: ConnectionId, now: Nanos) -> Option<SessionId> {
         let session_id = self.new_id();
         let connection = find(&mut self.connections, id)?;
         connection.session = Some(session_id);
+        connection.urgent = false;
         let token = self.settings.tokens[connection.rejections % self.settings.tokens.len()].clone();
         let hello = self.settings.hello.clone();
         self.sessions.insert(session_id, Session::new(id, connection.address.clone(), token, hello, now));
@@ -319,8 +325,7 @@ impl Pool {
     }
 
     fn redial_one(&mut self) {
-        let reached_leader =
-            |one: &Endpoint| self.leader.address() == Some(one.node.as_ref().unwrap_or(&one.address));
+        let reached_leader = |one: &Endpoint| self.leader.address() == Some(one.node());
         if self.connections.iter().any(|one| one.configured && reached_leader(one)) {
             // That connection reconnects by itself.
             return;
@@ -362,6 +367,11 @@ impl Pool {
     fn on_hint(&mut self, id: SessionId, address: &str, now: Nanos) {
         if !self.follow_domain(id) {
             return;
+        }
+        if self.leader.address() != Some(address) {
+            self.connections
+                .iter_mut()
+                .for_each(|one| one.urgent = one.session.is_none() && one.node() == address);
         }
         if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now) {
             self.dial_hinted(id, address);

@@ -26,10 +26,40 @@ pub(crate) fn expires_by(granted_by: Nanos, lease: u16) -> Nanos {
     granted_by + u64::from(lease) * SECOND / 1000 * 1002 + ELECTION
 }
 
+/// What one call asks for. All of the call's requests share it.
+#[derive(Debug, Clone)]
+pub(crate) struct Claim {
+    /// The first key, which replies echo.
+    pub(crate) key: Key,
+    /// All keys, separated by spaces.
+    pub(crate) keys: Key,
+    /// The semaphore's limit, or 0 for a lock.
+    pub(crate) limit: u16,
+    /// When the call began, which determines its queue position.
+    pub(crate) since: Nanos,
+    /// The caller repeats a lost request after confirming its cancel.
+    pub(crate) resumable: bool,
+}
+
+impl Claim {
+    /// Whether this is a key set or a permit, which only `W` can request.
+    pub(crate) fn needs_scheduling(&self) -> bool {
+        self.limit > 0 || self.keys.len() > self.key.len()
+    }
+}
+
+impl From<&str> for Claim {
+    fn from(key: &str) -> Self {
+        let key = Key::from(key);
+        Self { keys: key.clone(), key, limit: 0, since: 0, resumable: false }
+    }
+}
+
 /// A grant received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) token: u64,
+    pub(crate) slot: Option<u32>,
     pub(crate) domain: Option<DomainName>,
     /// A clock reading from before the request's first byte was written.
     pub(crate) sent: Nanos,
@@ -51,6 +81,15 @@ pub(crate) enum Outcome {
     NotLeading,
     /// The request may have been sent, and the session closed without a reply.
     Lost,
+    /// Like `Lost`, for a resumable request. The caller may repeat it once this owner's cancel is confirmed.
+    Interrupted {
+        owner: u64,
+        domain: Option<DomainName>,
+    },
+    /// `K`
+    Conflict,
+    /// `U`, or a server without `+w`.
+    Unsupported,
     /// The wait expired before anything was sent.
     WaitExpired,
     /// A try-acquire found no session to the leader.
@@ -76,12 +115,14 @@ pub(crate) enum State {
 /// The record exists until the caller takes the outcome or drops its future.
 #[derive(Debug)]
 pub(crate) struct Acquire {
-    pub(crate) key: Key,
+    pub(crate) claim: Claim,
+    /// The request had to wait for a session.
+    pub(crate) delayed: bool,
     /// 0 for a try-acquire.
     pub(crate) wait_end: Nanos,
     /// Seconds.
     pub(crate) lease: u16,
-    /// Send only to a node that a leader hint (`L`) names.
+    /// This is a repeat. Send it only to a node that a leader hint (`L`) names.
     pub(crate) leader_only: bool,
     pub(crate) state: State,
     pub(crate) waker: Option<Waker>,

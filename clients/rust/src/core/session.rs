@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use super::pending::{Matched, Pending};
 use super::requests::{
-    ConnectionId, DomainName, Grant, Key, Operation, Outcome, RequestId, Response, Retry, RetryId, expires_by,
+    Acquire, ConnectionId, DomainName, Grant, Key, Operation, Outcome, RequestId, Response, Retry, RetryId,
+    expires_by,
 };
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
@@ -119,6 +120,8 @@ pub(crate) enum ReplyEvent {
 struct Sent {
     /// `None` once the caller has dropped its future.
     request: Option<RequestId>,
+    limit: u16,
+    resumable: bool,
     key: Key,
     /// Seconds.
     lease: u16,
@@ -133,11 +136,12 @@ impl Sent {
     }
 }
 
-/// An acquire that was in flight, with a waiting caller, when its session closed.
+/// An acquire that was in flight, with a waiting caller, when its session closed or its node was deposed.
 #[derive(Debug)]
 pub(crate) struct Lost {
     pub(crate) request: RequestId,
     pub(crate) owner: u64,
+    pub(crate) resumable: bool,
     pub(crate) key: Key,
     /// When any resulting lock must have expired, even if the cancel fails.
     pub(crate) expires_by: Nanos,
@@ -214,6 +218,11 @@ impl Session {
     /// The address that leader hints use for this node.
     pub(crate) fn node(&self) -> &str {
         self.banner.as_ref().and_then(|banner| banner.node_address.as_deref()).unwrap_or(&self.address)
+    }
+
+    /// Whether the node supports `W`.
+    pub(crate) fn scheduling(&self) -> bool {
+        self.banner.as_ref().is_some_and(|banner| banner.scheduling)
     }
 
     /// When `on_timer` must be called.
@@ -310,7 +319,9 @@ impl Session {
 
     fn read(&mut self, reply: Reply<'_>, now: Nanos) {
         match reply {
-            Reply::Granted { token, owner, waited_ms, key } => self.granted(token, owner, waited_ms, key, now),
+            Reply::Granted { token, owner, slot, waited_ms, key } => {
+                self.granted(token, owner, slot, waited_ms, key, now)
+            }
             Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, key),
             Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key),
             Reply::Leader(address) => {
@@ -322,7 +333,15 @@ impl Session {
         }
     }
 
-    fn granted(&mut self, token: u64, owner: u64, waited_ms: Option<u32>, key: &[u8], now: Nanos) {
+    fn granted(
+        &mut self,
+        token: u64,
+        owner: u64,
+        slot: Option<u32>,
+        waited_ms: Option<u32>,
+        key: &[u8],
+        now: Nanos,
+    ) {
         let Some(sent) = self.acquires.get(&owner).filter(|sent| sent.key.as_bytes() == key) else {
             let Some(ident) = self.take_abandoned(owner, key) else {
                 return self.unknown(frames::GRANTED, key);
@@ -331,6 +350,9 @@ impl Session {
             self.reply(ReplyEvent::Orphaned(token, ident.1, LEASE_MAX as u16));
             return self.serves();
         };
+        if slot.map_or(sent.limit > 0, |slot| slot >= u32::from(sent.limit)) {
+            return self.fail(CloseKind::Protocol, "malformed reply: the slot does not match the request");
+        }
         let waited = u64::from(waited_ms.unwrap_or(0)) * MILLISECOND;
         let passed = u128::from(now - sent.sent);
         if waited_ms.is_some() != self.extended
@@ -347,6 +369,7 @@ impl Session {
                 request,
                 Outcome::Granted(Grant {
                     token,
+                    slot,
                     domain: self.domain.clone(),
                     sent: sent.sent,
                     read: now,
@@ -373,7 +396,6 @@ impl Session {
     }
 
     fn not_granted(&mut self, opcode: u8, owner: u64, key: &[u8]) {
-        debug_assert!(matches!(opcode, TIMEOUT | BUSY | NOT_LEADING));
         if self.acquires.get(&owner).is_none_or(|sent| sent.key.as_bytes() != key) {
             if self.take_abandoned(owner, key).is_none() {
                 self.unknown(opcode, key);
@@ -388,6 +410,8 @@ impl Session {
             let outcome = match opcode {
                 TIMEOUT => Outcome::Timeout,
                 BUSY => Outcome::Busy,
+                frames::CONFLICT => Outcome::Conflict,
+                frames::UNSUPPORTED => Outcome::Unsupported,
                 _ => Outcome::NotLeading,
             };
             self.reply(ReplyEvent::Acquire(request, outcome));
@@ -438,21 +462,37 @@ impl Session {
     }
 
     /// Encodes an acquire. From `now` onward it may have been sent.
-    #[expect(clippy::too_many_arguments, reason = "the fields of one frame")]
     pub(crate) fn write_acquire(
         &mut self,
         out: &mut Vec<u8>,
-        request: RequestId,
-        key: &Key,
+        id: RequestId,
+        request: &Acquire,
         owner: u64,
         wait: u16,
-        lease: u16,
         now: Nanos,
     ) {
-        let opcode = if self.extended { frames::Q } else { frames::ACQUIRE };
-        frames::encode_acquire(out, opcode, wait, lease, owner, key.as_bytes());
+        let &Acquire { ref claim, lease, .. } = request;
+        if self.scheduling() && (claim.resumable || request.leader_only) {
+            // Equal times mean "new request", which the leader appends without estimating this clock's offset.
+            let first = if request.leader_only || request.delayed { claim.since } else { now };
+            frames::encode_w(
+                out,
+                wait,
+                lease,
+                owner,
+                claim.limit,
+                [first / 1000, now / 1000],
+                claim.keys.as_bytes(),
+            );
+        } else {
+            let opcode = if self.extended { frames::Q } else { frames::ACQUIRE };
+            frames::encode_acquire(out, opcode, wait, lease, owner, claim.key.as_bytes());
+        }
         let reply_by = now + u64::from(wait) * SECOND + REPLY_GRACE;
-        let sent = Sent { request: Some(request), key: key.clone(), lease, sent: now, reply_by };
+        // A try-acquire has no time to repeat.
+        let (limit, resumable) = (claim.limit, claim.resumable && wait > 0);
+        let sent =
+            Sent { request: Some(id), key: claim.key.clone(), limit, resumable, lease, sent: now, reply_by };
         self.acquires.insert(owner, sent);
         self.wake_by(reply_by);
     }
@@ -509,13 +549,25 @@ impl Session {
 
     /// Empties a closed session: returns sent acquires that have a caller, and unanswered retryable requests.
     pub(crate) fn drain(&mut self, now: Nanos) -> (Vec<Lost>, Vec<RetryId>) {
-        let acquires = std::mem::take(&mut self.acquires).into_iter();
-        let lost = acquires.filter_map(|(owner, sent)| {
-            Some(Lost { request: sent.request?, owner, expires_by: sent.expires_by(now), key: sent.key })
+        (self.detach(|_| true, now), self.pending.drain())
+    }
+
+    /// Detaches the resumable acquires from a deposed leader, so that they can queue at the new one.
+    pub(crate) fn detach_resumable(&mut self, now: Nanos) -> Vec<Lost> {
+        if self.deposed_deadline == NEVER || !self.extended {
+            return Vec::new();
+        }
+        self.detach(|sent| sent.resumable, now)
+    }
+
+    fn detach(&mut self, matches: impl Fn(&Sent) -> bool, now: Nanos) -> Vec<Lost> {
+        let lost = self.acquires.iter_mut().filter(|(_, sent)| matches(sent)).filter_map(|(&owner, sent)| {
+            let (key, resumable, expires_by) = (sent.key.clone(), sent.resumable, sent.expires_by(now));
+            Some(Lost { request: sent.request.take()?, owner, key, resumable, expires_by })
         });
         let mut lost: Vec<Lost> = lost.collect();
         lost.sort_unstable_by_key(|lost| lost.request);
-        (lost, self.pending.drain())
+        lost
     }
 
     // --- deadlines

@@ -7,16 +7,16 @@ use super::fields::{
     ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
 };
 use super::frames::{
-    BUSY, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE, NOT_HELD, NOT_LEADING, RELEASED,
-    TIMEOUT,
+    BUSY, CONFLICT, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE, NOT_HELD, NOT_LEADING,
+    PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
-    /// `A` (`waited_ms` is `None`) or `G`.
-    Granted { token: u64, owner: u64, waited_ms: Option<u32>, key: &'a [u8] },
-    /// `T`, `B` or `V`: not acquired.
+    /// `A` (`waited_ms` is `None`), `G`, or `P` (with a `slot`).
+    Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: Option<u32>, key: &'a [u8] },
+    /// `T`, `B`, `V`, `K` or `U`: not acquired.
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
     /// `R`, `N` or `X`. `number` is the token, or the owner of the cancel that it answers.
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
@@ -104,7 +104,10 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
     match opcode {
         GRANTED => Some((17, KEY_LINE_MAX)),
         GRANTED_WAITED => Some((21, KEY_LINE_MAX)),
-        TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED => Some((9, KEY_LINE_MAX)),
+        PERMIT => Some((25, KEY_LINE_MAX)),
+        CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED => {
+            Some((9, KEY_LINE_MAX))
+        }
         LEADER | MOVED => Some((1, ADDRESS_BYTES_MAX)),
         ERROR => Some((1, REASON_BYTES_MAX)),
         _ => None,
@@ -146,14 +149,16 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
         return Err(Malformed(format!("invalid key in frame '{}': {problem}", char::from(opcode))));
     }
     match opcode {
-        GRANTED | GRANTED_WAITED => {
+        GRANTED | GRANTED_WAITED | PERMIT => {
             let (token, owner) = (u64_at(frame, 1), u64_at(frame, 9));
             if token == 0 || token >= TOKEN_END {
                 return Err(Malformed("the fencing token is out of range".to_owned()));
             }
-            let waited_ms = (opcode == GRANTED_WAITED)
-                .then(|| u32::from_be_bytes(frame[17..21].try_into().expect("a slice of four bytes")));
-            Ok(Reply::Granted { token, owner, waited_ms, key: text })
+            let u32_at =
+                |at: usize| u32::from_be_bytes(frame[at..at + 4].try_into().expect("a slice of four bytes"));
+            let slot = (opcode == PERMIT).then(|| u32_at(17));
+            let waited_ms = (opcode != GRANTED).then(|| u32_at(header - 4));
+            Ok(Reply::Granted { token, owner, slot, waited_ms, key: text })
         }
         RELEASED | NOT_HELD | EXTENDED => Ok(Reply::Echoed { opcode, number: u64_at(frame, 1), key: text }),
         _ => Ok(Reply::Refused { opcode, owner: u64_at(frame, 1), key: text }),

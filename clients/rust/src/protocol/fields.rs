@@ -9,6 +9,8 @@ pub(crate) const LEASE_MIN: u64 = 1;
 /// Seconds.
 pub(crate) const LEASE_MAX: u64 = 250;
 pub(crate) const KEY_BYTES_MAX: usize = 128;
+pub(crate) const SET_KEYS_MAX: usize = 16;
+pub(crate) const PERMITS_MAX: u16 = 10_000;
 /// An oversized key up to this length is a bad key. A longer one is a bad frame.
 pub(crate) const KEY_LINE_MAX: usize = 192;
 /// Limit on the client description in `H`.

@@ -9,6 +9,8 @@ use super::fields::OWNER_TOP_BIT;
 pub(crate) const ACQUIRE: u8 = b'A';
 /// Acquire. The reply is `GRANTED_WAITED`, or `NOT_LEADING` from a follower.
 pub(crate) const Q: u8 = b'Q';
+/// Acquire a key, key set or permit, with a queue position. Only for servers that announce `+w`.
+pub(crate) const W: u8 = b'W';
 pub(crate) const RELEASE: u8 = b'R';
 pub(crate) const CANCEL: u8 = b'C';
 pub(crate) const EXTEND: u8 = b'X';
@@ -18,6 +20,9 @@ pub(crate) const HELLO: u8 = b'H';
 /// Server to client.
 pub(crate) const GRANTED: u8 = b'A';
 pub(crate) const GRANTED_WAITED: u8 = b'G';
+pub(crate) const PERMIT: u8 = b'P';
+pub(crate) const CONFLICT: u8 = b'K';
+pub(crate) const UNSUPPORTED: u8 = b'U';
 pub(crate) const TIMEOUT: u8 = b'T';
 pub(crate) const BUSY: u8 = b'B';
 pub(crate) const NOT_LEADING: u8 = b'V';
@@ -59,6 +64,25 @@ pub(crate) fn encode_acquire(out: &mut Vec<u8>, opcode: u8, wait: u16, lease: u1
     out.extend_from_slice(&lease.to_be_bytes());
     out.extend_from_slice(&owner.to_be_bytes());
     text(out, key);
+}
+
+/// `W`. `times_us` holds the client's clock at the start of the call and now. Spaces separate the `keys`.
+pub(crate) fn encode_w(
+    out: &mut Vec<u8>,
+    wait: u16,
+    lease: u16,
+    owner: u64,
+    limit: u16,
+    times_us: [u64; 2],
+    keys: &[u8],
+) {
+    out.push(W);
+    out.extend_from_slice(&wait.to_be_bytes());
+    out.extend_from_slice(&lease.to_be_bytes());
+    out.extend_from_slice(&owner.to_be_bytes());
+    out.extend_from_slice(&limit.to_be_bytes());
+    out.extend_from_slice(times_us.map(u64::to_be_bytes).as_flattened());
+    text(out, keys);
 }
 
 /// `R`: release, only while `token` still holds the key.

@@ -9,7 +9,11 @@ use super::frames;
 use super::handshake::{ClientHandshake, Verdict, digest, parse_banner};
 
 fn golden() -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/protocol/golden.json");
+    load("golden.json")
+}
+
+fn load(name: &str) -> Value {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/protocol").join(name);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     serde_json::from_str(&text).expect("the golden file is JSON")
 }
@@ -47,9 +51,12 @@ fn seconds(fields: &Value, field: &str) -> u16 {
 fn fields_of(reply: Reply<'_>) -> Value {
     let shown = |key: &[u8]| String::from_utf8(key.to_vec()).expect("a checked key");
     match reply {
-        Reply::Granted { token, owner, waited_ms: None, key } => serde_json::json!({
+        Reply::Granted { token, owner, slot: Some(slot), waited_ms, key } => serde_json::json!({
+            "opcode": "P", "token": token.to_string(), "owner": owner.to_string(), "slot": slot,
+            "waited_ms": waited_ms, "key": shown(key)}),
+        Reply::Granted { token, owner, waited_ms: None, key, .. } => serde_json::json!({
             "opcode": "A", "token": token.to_string(), "owner": owner.to_string(), "key": shown(key)}),
-        Reply::Granted { token, owner, waited_ms: Some(waited), key } => serde_json::json!({
+        Reply::Granted { token, owner, waited_ms: Some(waited), key, .. } => serde_json::json!({
             "opcode": "G", "token": token.to_string(), "owner": owner.to_string(), "waited_ms": waited,
             "key": shown(key)}),
         Reply::Refused { opcode, owner, key } => serde_json::json!({
@@ -179,6 +186,27 @@ fn handshakes_match_the_vectors_for_any_chunk_size() {
             };
             assert_eq!(verdict, Some(expected), "{case}");
             assert!(handshake.take_rest().is_empty());
+        }
+    }
+}
+
+#[test]
+fn scheduling_frames_match_the_vectors() {
+    let golden = load("golden_scheduling.json");
+    for case in cases(&golden, "requests") {
+        let keys: Vec<&str> = cases(case, "keys").iter().filter_map(Value::as_str).collect();
+        let [wait, lease, limit] = ["wait", "lease", "limit"].map(|field| seconds(case, field));
+        let times = ["first_us", "now_us"].map(|field| number(case, field));
+        let mut out = Vec::new();
+        frames::encode_w(&mut out, wait, lease, number(case, "owner"), limit, times, keys.join(" ").as_bytes());
+        assert_eq!(out, hex(case, "hex"), "{case}");
+    }
+    for case in cases(&golden, "replies") {
+        let mut decoder = ReplyDecoder::default();
+        decoder.feed(&hex(case, "hex"));
+        let decoded = fields_of(decoder.next().unwrap().unwrap());
+        for field in ["token", "owner", "slot", "waited_ms", "key"] {
+            assert_eq!(decoded[field], case[field], "{case}");
         }
     }
 }

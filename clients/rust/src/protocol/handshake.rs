@@ -21,6 +21,8 @@ pub(crate) struct Banner {
     /// `+x`: the server supports `Q C X H`, replies with `G V` and sends a first line. Legacy (0.3.0) servers do
     /// not.
     pub(crate) extended: bool,
+    /// `+w`: the server supports `W` and replies with `P K U`.
+    pub(crate) scheduling: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -71,6 +73,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     let mut banner = Banner {
         nonce: nonce_text.to_owned(),
         extended: false,
+        scheduling: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -84,6 +87,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         }
         match name {
             "x" => banner.extended = true,
+            "w" => banner.scheduling = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

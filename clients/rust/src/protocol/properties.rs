@@ -71,7 +71,7 @@ fn decoding_ignores_chunking_and_buffers_at_most_one_frame() {
             rest = others;
             decoder.feed(piece);
             drain(&mut decoder, &mut cut);
-            assert!(decoder.pending() <= 21 + 193, "{} bytes are kept", decoder.pending());
+            assert!(decoder.pending() <= 25 + 193, "{} bytes are kept", decoder.pending());
         }
         assert_eq!(whole, cut, "{data:?}");
     }
@@ -91,7 +91,7 @@ fn grants_round_trip() {
         decoder.feed(&data);
         assert_eq!(
             decoder.next(),
-            Ok(Some(Reply::Granted { token, owner, waited_ms: Some(waited), key: b"key" }))
+            Ok(Some(Reply::Granted { token, owner, slot: None, waited_ms: Some(waited), key: b"key" }))
         );
     }
 }

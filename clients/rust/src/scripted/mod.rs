@@ -431,3 +431,24 @@ fn a_timeout_reports_why_the_connection_failed() {
         assert!(began.elapsed() < 4 * SECOND);
     });
 }
+
+#[test]
+fn a_lock_extends_itself_until_it_is_released_dropped_or_lost() {
+    let server = LockServer::start();
+    runtime().block_on(async {
+        let broker = broker(&[&server]);
+        let lock = |key| broker.lock(key).lease(3 * SECOND).wait(Duration::MAX);
+        let (released, dropped, revoked) = tokio::try_join!(lock("a"), lock("b"), lock("c")).unwrap();
+        let fixed = lock("d").auto_extend(false).await.unwrap();
+        assert!(fixed.wait_lost().await);
+        assert!(!released.lost() && !dropped.lost() && !revoked.lost());
+        assert_eq!(released.release().await, Ok(true));
+        drop((dropped, fixed));
+        server.revoke("c");
+        assert!(revoked.wait_lost().await);
+        // Only the two connection tasks and the timer task remain.
+        no_more_tasks_than(3).await;
+        broker.close().await;
+        assert_eq!(server.held(), 0);
+    });
+}

@@ -290,3 +290,14 @@ fn aliased_followers_stay_connected_while_the_leaders_connection_recovers() {
     harness.advance(5 * SECOND);
     assert!(!harness.is_closed(follower));
 }
+
+#[test]
+fn a_new_leader_is_dialled_without_backoff_but_only_once() {
+    let mut harness = Harness::new(&["a:1", "a:2"]);
+    let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
+    let id = harness.core.pool.connections[1].id;
+    for backs_off in [false, true] {
+        harness.send(session, b"La:2\n");
+        assert_eq!(harness.core.pool.keep_backing_off(id), backs_off);
+    }
+}

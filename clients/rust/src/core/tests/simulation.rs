@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
-use super::super::requests::{Grant, Outcome, RequestId, Retry, SessionId, State};
+use super::super::requests::{Claim, Grant, Outcome, RequestId, Retry, SessionId, State};
 use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, expires_by};
 use super::harness::{FIRST_TOKEN, Request, banner, domain, parse};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
@@ -378,8 +378,8 @@ impl World {
                 let key = format!("key-{}", self.random.below(KEYS));
                 let wait = if self.random.below(8) == 0 { 0 } else { 3 };
                 let wait_end = if wait == 0 { 0 } else { self.now + wait * SECOND };
-                let request =
-                    self.core.acquire(key.as_str().into(), wait_end, self.lease, false, self.now).expect("room");
+                let claim = Claim { resumable: number % 2 == 0, ..key.as_str().into() };
+                let request = self.core.acquire(claim, wait_end, self.lease, false, self.now).expect("room");
                 let drop_at = match self.random.below(3) {
                     0 => Some(self.now + self.random.below(4) * MILLISECOND),
                     1 => Some(self.now + self.random.below(200) * MILLISECOND),
@@ -427,6 +427,7 @@ impl World {
             other => {
                 self.count(match other {
                     Outcome::Timeout => "timeout",
+                    Outcome::Interrupted { .. } => "interrupted",
                     Outcome::Lost => "indeterminate",
                     Outcome::WaitExpired => "wait over",
                     Outcome::NoSession => "not connected",
@@ -564,7 +565,7 @@ fn settled_implies_no_orphaned_lock_or_waiter() {
 fn drops_and_disconnects_leave_no_lock_held() {
     let (first, last) = seeds(12);
     let outcomes: BTreeSet<&str> = (first..=last).flat_map(|seed| World::new(seed).run(seed)).collect();
-    for what in ["held", "dropped", "indeterminate", "not leading"] {
+    for what in ["held", "dropped", "indeterminate", "interrupted", "not leading"] {
         assert!(outcomes.contains(what), "seeds {first} to {last}: {outcomes:?}");
     }
 }

@@ -1,0 +1,150 @@
+//! `Lock`: a request for a key, a key set or a semaphore permit that keeps its queue position through failovers.
+//!
+//! Invariant: one call has at most one request that can still be granted. It sends another only after the server has
+//! refused the previous one or confirmed its cancel.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::acquire::{AcquireArgs, finish, request};
+use crate::arguments;
+use crate::clock::{NEVER, Nanos, SECOND};
+use crate::core::RETRY_TIMEOUT;
+use crate::core::requests::{Claim, DomainName, Outcome, Response, Retry};
+use crate::error::TicketError;
+use crate::protocol::fields::WAIT_MAX;
+use crate::shared::Handle;
+use crate::ticket::Ticket;
+
+const DEFAULT_TIME: Duration = Duration::from_secs(30);
+
+/// A request built by [`lock`](crate::TicketBroker::lock), [`lock_all`](crate::TicketBroker::lock_all) or
+/// [`semaphore`](crate::TicketBroker::semaphore). Await it to get a [`Ticket`].
+///
+/// It keeps its queue position when the leader changes. Dropping the future cancels the request. The errors are
+/// those of [`acquire`](crate::TicketBroker::acquire), plus `Conflict` and `Unsupported`. `Indeterminate` occurs
+/// only if a lost request could not be cancelled within the wait.
+#[derive(Clone)]
+#[must_use = "a lock request does nothing until it is awaited"]
+pub struct Lock {
+    handle: Arc<Handle>,
+    claim: Result<Claim, TicketError>,
+    wait: Duration,
+    lease: Duration,
+    min_work_budget: Duration,
+    auto_extend: bool,
+}
+
+impl Lock {
+    pub(crate) fn new(handle: Arc<Handle>, claim: Result<Claim, TicketError>) -> Self {
+        Self {
+            handle,
+            claim,
+            wait: DEFAULT_TIME,
+            lease: DEFAULT_TIME,
+            min_work_budget: Duration::ZERO,
+            auto_extend: true,
+        }
+    }
+
+    /// Sets how long to wait. The default is 30 s. Zero makes one attempt, and `Duration::MAX` has no limit.
+    pub fn wait(self, wait: Duration) -> Self {
+        Self { wait, ..self }
+    }
+
+    /// Sets the lease, from 1 to 250 s. The default is 30 s.
+    pub fn lease(self, lease: Duration) -> Self {
+        Self { lease, ..self }
+    }
+
+    /// Rejects a grant that arrives with less than this much lease left. The default is zero.
+    pub fn min_work_budget(self, min_work_budget: Duration) -> Self {
+        Self { min_work_budget, ..self }
+    }
+
+    /// Sets whether the lease is extended until the ticket is released, dropped or lost. The default is true.
+    ///
+    /// A task on the awaiting runtime does this. Extensions can fail, so watch [`Ticket::wait_lost`].
+    pub fn auto_extend(self, auto_extend: bool) -> Self {
+        Self { auto_extend, ..self }
+    }
+
+    async fn acquire(self) -> Result<Ticket, TicketError> {
+        let handle = &self.handle;
+        let lease = arguments::lease(self.lease)?;
+        let args = AcquireArgs {
+            claim: Claim { since: handle.now(), resumable: true, ..self.claim? },
+            wait: u64::try_from(self.wait.as_nanos()).unwrap_or(NEVER).min(NEVER),
+            lease,
+            budget: arguments::budget(self.min_work_budget, lease)?,
+        };
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_| arguments::no_runtime())?;
+        let deadline = args.claim.since + args.wait;
+        let mut repeat = false;
+        let outcome = loop {
+            let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
+            match request(handle, &args, wait_end, repeat).await? {
+                Outcome::Timeout | Outcome::WaitExpired if wait_end < deadline => {}
+                Outcome::Interrupted { owner, domain } => {
+                    if !confirm_cancel(handle, &args.claim, owner, domain, deadline).await {
+                        break Outcome::Lost;
+                    }
+                }
+                outcome => break outcome,
+            }
+            repeat = true;
+        };
+        let ticket = finish(handle, &args, outcome)?;
+        Ok(if self.auto_extend { ticket.extend_automatically(&runtime) } else { ticket })
+    }
+}
+
+/// Repeats a lost request's cancel until the leader answers it. Returns false if that is not possible in time.
+async fn confirm_cancel(
+    handle: &Handle,
+    claim: &Claim,
+    owner: u64,
+    domain: Option<DomainName>,
+    deadline: Nanos,
+) -> bool {
+    loop {
+        let now = handle.now();
+        let (reply, response) = oneshot::channel();
+        // The core's own cancel for this owner shares the frame, and covers `settled`.
+        let cancel = Retry::cancel(owner, claim.key.clone(), domain.clone(), deadline.min(now + RETRY_TIMEOUT), 0);
+        let submitted = now < deadline
+            && handle.with(|core| {
+                core.closed_reason().is_none()
+                    && core.pool.refusal().is_none()
+                    && core.submit(Retry { reply: Some(reply), ..cancel }, now).is_some()
+            });
+        if !submitted {
+            return false;
+        }
+        if response.await.is_ok_and(|response| response != Response::Missing) {
+            return true;
+        }
+    }
+}
+
+impl IntoFuture for Lock {
+    type Output = Result<Ticket, TicketError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.acquire())
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("Lock")
+            .field("keys", &self.claim.as_ref().map(|claim| &claim.keys))
+            .finish_non_exhaustive()
+    }
+}
