@@ -160,6 +160,8 @@ class _Broker:
     def lock(self, *_, **__):
         return self
 
+    lock_all = lock
+
     def connection_errors(self):
         return {}
 
@@ -205,6 +207,12 @@ _acquire_kinds()
 def _(s):
     _fake_broker(s, ready=False)
     return ["k", "--wait", "0"]
+
+
+@scenario("run", 4)
+def _(s):
+    _fake_broker(s, TicketError("unsupported", "details"))
+    return ["a", "b", "--", "true"]
 
 
 @scenario("release", 0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ticketing.inputs.client_file import TLS_WORDS
-from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, PERMITS_MAX, WAIT_MAX
 
 
 class Option(NamedTuple):
@@ -79,6 +79,7 @@ LOCK_COMMANDS = {
             "DURATION",
             "Keep the lock this long from CMD's start, so that other hosts skip it.",
         ),
+        Option("--limit", "N", f"Use KEY as a semaphore: up to N jobs run at once, 1 to {PERMITS_MAX}."),
         Option("--name", "NAME", "The holder's name in lock lists. Default: CMD's file name."),
         Option("--quiet -q", None, "Print no progress, and nothing if the lock is held elsewhere."),
         Option("--pass-token", None, "Leave TICKETING_TOKEN in CMD's environment."),

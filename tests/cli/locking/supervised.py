@@ -22,6 +22,8 @@ class FakeTicket:
     """A ticket whose lease runs on this process's clock."""
 
     key = "a/key"
+    keys = (key,)
+    slot = None
     token = 1_850_000_000_000_000
     domain = "1850000000000000.00112233445566ff"
 

@@ -32,7 +32,7 @@ async def test_timeout_is_an_outage_if_the_leader_is_gone(still_connected, code)
     broker = mock.Mock(wait_ready=mock.AsyncMock(side_effect=[True, still_connected]), connection_errors=dict)
     broker.lock.return_value.acquire.side_effect = LockTimeout("timed out")
     with pytest.raises(CommandFailed) as failed:
-        await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest("k", 600, 30, 0))
+        await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest(("k",), 600, 30, 0))
     assert failed.value.code == code
 
 
@@ -62,7 +62,7 @@ async def test_untrusted_certificates_exit_8(tmp_path: Path) -> None:
     access = Access((address,), "", str(others / "ca/ca.pem"), None, (), (("tls", "--tls"),))
     async with server, open_broker(access) as broker:
         with pytest.raises(CommandFailed, match="no node's certificate is trusted") as failed:
-            await request_lock(broker, access, LockRequest("k", 0, 30, 0))
+            await request_lock(broker, access, LockRequest(("k",), 0, 30, 0))
     assert address in str(failed.value)
     assert failed.value.code == ExitCode.REFUSED
     assert "--tls" in failed.value.hint

@@ -31,7 +31,9 @@ def shell(script, environment):
 
 
 @pytest.mark.parametrize(
-    "block", re.findall(r"```console\n(.*?)```", GUIDE, re.DOTALL), ids=["run", "acquire"]
+    "block",
+    re.findall(r"```console\n(.*?)```", GUIDE, re.DOTALL),
+    ids=["run", "sets and semaphores", "acquire"],
 )
 def test_guide_example(ticketing, block):
     script = "\n".join(re.findall(r"(?m)^\$ (.*)", block))
@@ -117,3 +119,31 @@ def test_lock_commands_work_in_a_client_only_install(ticketing):
     script = f"{bare} run bare -- {bare} acquire bare --wait 0 --json"
     code, out, _ = shell(script, ticketing.environment | {"PYTHONPATH": str(ROOT)})
     assert (code, json.loads(out)["error"]["code"]) == (3, "not_acquired")
+
+
+def test_key_set_is_held_extended_and_released_as_a_whole(ticketing):
+    ticketing.ok("acquire", "taken")
+    assert ticketing.run("run", "a", "taken", "--wait", "0", "--", "echo", "ran")[:2] == (3, "")
+    script = "sleep 2.5; echo $TICKETING_KEYS; cat"
+    words = ("run", "b", "a", "b", "--wait", "0", "--lease", "2", "--", "sh", "-c", script)
+    with ticketing.start(*words, stdin=subprocess.PIPE) as job:
+        assert job.stdout.readline() == "b a\n"
+        assert [ticketing.run("acquire", key, "--wait", "0")[0] for key in "ab"] == [3, 3]
+    assert job.returncode == 0
+    assert [ticketing.run("acquire", key, "--wait", "0")[0] for key in "ab"] == [0, 0]
+
+
+def test_semaphore_admits_its_limit_and_refuses_another_limit(ticketing):
+    words = ("run", "pool", "--limit", "2", "--wait", "0", "--", "sh", "-c", "echo $TICKETING_SLOT; cat")
+    with (
+        ticketing.start(*words, stdin=subprocess.PIPE) as first,
+        ticketing.start(*words, stdin=subprocess.PIPE) as second,
+    ):
+        slots = [job.stdout.readline().strip() for job in (first, second)]
+        assert sorted(slots) == ["0", "1"]
+        assert ticketing.run(*words)[:2] == (3, "")
+        for limit in ([], ["--limit", "3"]):
+            code, _, err = ticketing.run("run", "pool", *limit, "--", "true")
+            assert (code, "--limit" in err) == (4, True)
+        second.communicate(timeout=TIMEOUT_S)
+        assert ticketing.ok(*words) == slots[1]

@@ -9,8 +9,10 @@ _HELP = """Run a command while holding a lock.
 The lease is extended while CMD runs, and CMD is stopped if the lock is lost. CMD finds its fencing token in
 TICKETING_FENCING_TOKEN.
 
+Up to 16 keys are locked together, all or none. With --limit, CMD finds its slot number in TICKETING_SLOT.
+
 Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was lost, and 124 after --max-time.
 """
 _EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
 
-app = lock_command("run", "KEY -- CMD...", complete_key, execute, help=_HELP, epilog=_EXAMPLE)
+app = lock_command("run", "KEY... -- CMD...", complete_key, execute, help=_HELP, epilog=_EXAMPLE)

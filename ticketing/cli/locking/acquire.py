@@ -24,7 +24,13 @@ _COMMAND_HINT = "put -- between the options and the command: KEY [OPTIONS] -- CM
 
 def execute(options: Namespace, invocation: Invocation) -> int:
     """Run `ticketing acquire`."""
-    request = parse_request(options, seconds(options.wait, "--wait", 0, WAIT_MAX))
+    key, *extra = options.arguments or [None]
+    if extra:
+        hint = "`ticketing run` locks several keys" if invocation.command else _COMMAND_HINT
+        raise usage_error(f"unexpected extra argument {extra[0]!r}", hint=hint)
+    request = parse_request(
+        options, (parse_key(key, options.key),), seconds(options.wait, "--wait", 0, WAIT_MAX)
+    )
     if invocation.command is not None:
         job = parse_job(options, request, invocation.command)._replace(extend=options.extend)
         return acquire(options, request, job, debug=invocation.debug)
@@ -34,16 +40,13 @@ def execute(options: Namespace, invocation: Invocation) -> int:
     return acquire(options, request, None, debug=invocation.debug)
 
 
-def parse_request(options: Namespace, wait_s: float) -> LockRequest:
-    """Check the key, the lease and the budget."""
-    key, *extra = options.arguments or [None]
-    if extra:
-        raise usage_error(f"unexpected extra argument {extra[0]!r}", hint=_COMMAND_HINT)
+def parse_request(options: Namespace, keys: tuple[str, ...], wait_s: float) -> LockRequest:
+    """Check the lease and the budget."""
     lease_s = math.ceil(seconds(options.lease, "--lease", LEASE_MIN, LEASE_MAX, above_zero=True))
     budget_s = seconds(options.budget, "--budget", 0, LEASE_MAX)
     if budget_s > lease_s:
         raise usage_error(f"--budget {budget_s:g} is longer than the lease of {lease_s} s")
-    return LockRequest(parse_key(key, options.key), wait_s, lease_s, budget_s)
+    return LockRequest(keys, wait_s, lease_s, budget_s)
 
 
 def parse_job(options: Namespace, request: LockRequest, command: list[str] | None) -> Job:
@@ -109,7 +112,7 @@ async def _acquire(
             if supervisor is not None:
                 return await supervisor.run(ticket, relay)
             try:
-                _print_ticket(request.key, ticket, as_json=as_json)
+                _print_ticket(request.keys[0], ticket, as_json=as_json)
             except BaseException:
                 await ticket.release()  # Nobody has the fencing token, so nobody else could release it.
                 raise

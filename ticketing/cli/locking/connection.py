@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import time
 from argparse import Namespace
@@ -23,6 +24,11 @@ _POLL_S = 0.25
 _STATUS_HINT = "run `ticketing status` to see the cause and the next step"
 _FAILURES = {
     "busy": (ExitCode.BUSY, f"the lock was not acquired; {_STATUS_HINT}"),
+    "conflict": (
+        ExitCode.BUSY,
+        "every holder of a key must use the same --limit, or none; see `ticketing locks show KEY`",
+    ),
+    "unsupported": (ExitCode.BUSY, "upgrade every node; `ticketing status` lists their versions"),
     "indeterminate": (ExitCode.INDETERMINATE, _STATUS_HINT),
     "insufficient_lease": (ExitCode.INSUFFICIENT_LEASE, "use a longer --lease or a smaller --budget"),
     "invalid_input": (ExitCode.USAGE, ""),
@@ -34,14 +40,16 @@ _FAILURES = {
 
 
 class LockRequest(NamedTuple):
-    """The lock that a command asks for."""
+    """The lock, key set or semaphore permit that a command asks for."""
 
-    key: str
+    keys: tuple[str, ...]
     wait_s: float
     lease_s: int
     budget_s: float
     name: str = "ticketing"
     quiet: bool = False
+    limit: int = 0
+    """The number of permits of a semaphore, or 0 for a lock."""
 
 
 def find_cluster(options: Namespace) -> Access:
@@ -97,8 +105,12 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     """Acquire a lock through `broker.lock`, which repeats a request that an election lost."""
     deadline_s = time.monotonic() + request.wait_s
     await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
-    lock = broker.lock(
-        request.key,
+    create = functools.partial(broker.lock, request.keys[0])
+    if request.limit:
+        create = functools.partial(broker.semaphore, request.keys[0], request.limit)
+    elif len(request.keys) > 1:
+        create = functools.partial(broker.lock_all, request.keys)
+    lock = create(
         wait=max(deadline_s - time.monotonic(), 0),
         lease=request.lease_s,
         min_work_budget=request.budget_s,
@@ -110,15 +122,24 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     except LockTimeout:
         if not await broker.wait_ready(0):
             raise _unreachable(broker, access) from None
-    key, holder = printable(request.key), describe_holder(access, request.key)
-    message = f"{key} is held by {holder or 'another client'}"
-    if request.wait_s:
-        # A timeout alone does not prove that somebody holds the key.
-        message = f"{key} was not granted within {request.wait_s:g} s" + (
-            holder and f": it is held by {holder}"
-        )
+        raise _not_acquired(access, request) from None
+
+
+def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
+    key, holder = ", ".join(map(printable, request.keys)), ""
+    within = f" within {request.wait_s:g} s" if request.wait_s else ""
+    if request.limit:
+        message = f"no permit of {key} (limit {request.limit}) was available{within}"
+    elif len(request.keys) > 1:
+        message = f"{key} were not all available{within}"
+    else:
+        holder = describe_holder(access, request.keys[0])
+        message = f"{key} is held by {holder}" if holder else f"{key} is held or reserved by another client"
+        if within:
+            # A timeout alone does not prove that somebody holds the key.
+            message = f"{key} was not granted{within}" + (holder and f": it is held by {holder}")
     failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
-    raise failure if holder else with_diagnosis(failure, access)
+    return failure if holder else with_diagnosis(failure, access)
 
 
 def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:

@@ -6,8 +6,10 @@ import math
 from argparse import Namespace
 from pathlib import Path
 
-from ticketing.cli.arguments import Invocation, seconds
+from ticketing.cli.arguments import Invocation, parse_key, seconds, whole_number
+from ticketing.cli.errors import usage_error
 from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
+from ticketing.protocol.fields import PERMITS_MAX, SET_KEYS_MAX
 
 DURATION_MAX_S = 365 * 86_400
 WAIT_S = 5
@@ -15,17 +17,26 @@ WAIT_S = 5
 
 def execute(options: Namespace, invocation: Invocation) -> int:
     """Run the command and return the exit code."""
+    given = options.arguments if options.key is None else [options.key, *options.arguments]
+    keys = tuple(dict.fromkeys(parse_key(key, None) for key in given or [None]))
+    limit = 0 if options.limit is None else whole_number(options.limit, "--limit", 1, PERMITS_MAX)
     hold_s = _duration(options.hold_at_least, "--hold-at-least", 0)
     # A second host that waited for the hold to end would run the job again.
-    request = parse_request(options, _duration(options.wait, "--wait", 0 if hold_s else WAIT_S))
+    request = parse_request(options, keys, _duration(options.wait, "--wait", 0 if hold_s else WAIT_S))
     job = parse_job(options, request, invocation.command)._replace(
         extend=not options.no_extend,
         max_time_s=_duration(options.max_time, "--max-time", 0) or math.inf,
         hold_s=hold_s,
         pass_token=options.pass_token,
     )
+    if len(keys) > SET_KEYS_MAX:
+        raise usage_error(f"at most {SET_KEYS_MAX} keys can be locked together, not {len(keys)}")
+    if limit and len(keys) > 1:
+        raise usage_error("--limit needs exactly one key, the semaphore's name")
     # The command's arguments may contain secrets, and operators see the name.
-    request = request._replace(name=options.name or Path(job.command[0]).name, quiet=options.quiet)
+    request = request._replace(
+        name=options.name or Path(job.command[0]).name, quiet=options.quiet, limit=limit
+    )
     return acquire(options, request, job, debug=invocation.debug)
 
 

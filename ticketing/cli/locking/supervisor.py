@@ -82,6 +82,8 @@ class Supervisor:
         # These override inherited values, so that a nested job sees its own lock.
         environment = os.environ | {
             "TICKETING_KEY": ticket.key,
+            "TICKETING_KEYS": " ".join(ticket.keys),
+            "TICKETING_SLOT": "" if ticket.slot is None else str(ticket.slot),
             "TICKETING_FENCING_TOKEN": str(ticket.token),
             "TICKETING_DOMAIN": ticket.domain or "",
             "TICKETING_LEASE_SECONDS": str(math.floor(remaining_s)),
