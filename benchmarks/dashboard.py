@@ -70,7 +70,7 @@ def leader_pid(cluster: BenchCluster) -> int:
     facts = read_admin_file(Path(cluster.view["admin_config"]))
     answers = fetch_statuses(AdminAccess(facts.nodes, facts.token, facts.tls))
     place = next(answer.name for answer in answers if answer.body is not None and answer.body["serving"])
-    return next(node.pid for node in cluster.nodes if node.name == place)
+    return next(node.pid for node in cluster.nodes if node.place == place)
 
 
 @contextlib.contextmanager
@@ -125,7 +125,7 @@ def shares(pids: list[int], seconds: float) -> list[float]:
 
 async def measure(cluster: BenchCluster, locks: int, seconds: float) -> list[list[str]]:
     await hold(cluster, locks)
-    leader = leader_pid(cluster)
+    leader = await asyncio.to_thread(leader_pid, cluster)
     await asyncio.sleep(SETTLE_S)
     (idle,) = await asyncio.to_thread(shares, [leader], seconds)
     rows = [["no dashboard", "-", f"{idle * 100:.2f} %", "-"]]

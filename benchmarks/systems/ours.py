@@ -58,7 +58,7 @@ class OurNodes(System):
 
     def __enter__(self) -> Self:
         write_cluster(self._cluster, self._home)
-        for number, spec in enumerate(self._cluster.specs):
+        for number, spec in enumerate(self._cluster.places):
             prefix = self._before(self._hosts[number]) if self._hosts else ()
             config = self._home / spec.name / NODE_FILE
             command = [*prefix, *python_module("ticketing", "node", "start", "--config", str(config))]

@@ -734,7 +734,7 @@ class TestOpenGate:
         assert gate(a, machines, 2 * MS)
         voters = tuple(machine.member for machine in (a, b, c))
         assert a.health.gate(*a.clocks(2 * MS), a.member, voters)
-        monkeypatch.setattr(PeerClock, "difference", lambda *_: pytest.fail("reckoned anew"))
+        monkeypatch.setattr(PeerClock, "difference", lambda *_: pytest.fail("the cache was not used"))
         assert a.health.gate(*a.clocks(2_900 * MS), a.member, voters)
 
 

@@ -141,9 +141,9 @@ def test_unauthenticated_connections_keep_no_peer_out() -> None:
     unauthenticated = [
         FakeLink(leader, f"10.9.9.9:{port}", inbound=True, purpose="") for port in range(INBOUND_MAX + 8)
     ]
-    for stranger in unauthenticated:
-        leader.links[stranger] = None
-        leader.call(lambda stranger=stranger: leader.up.link_up(stranger))  # type: ignore[misc]
+    for link in unauthenticated:
+        leader.links[link] = None
+        leader.call(lambda link=link: leader.up.link_up(link))  # type: ignore[misc]
     own = next(link for link in follower.links if link is inbound_of(leader, follower.place.name).other)
     follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
@@ -157,8 +157,8 @@ def test_unauthenticated_connections_are_bounded() -> None:
     cluster = formed()
     leader = cluster.leader
     for port in range(UNAUTHENTICATED_MAX + 3):
-        stranger = FakeLink(leader, f"10.9.9.9:{port}", inbound=True, purpose="")
-        leader.call(lambda stranger=stranger: leader.up.link_up(stranger))  # type: ignore[misc]
+        link = FakeLink(leader, f"10.9.9.9:{port}", inbound=True, purpose="")
+        leader.call(lambda link=link: leader.up.link_up(link))  # type: ignore[misc]
     cluster.world.run(MS)
     assert leader.logged("too many peer links") == 3
 
