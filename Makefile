@@ -1,10 +1,10 @@
-# Everything a fresh machine needs is Python 3.11 (or newer) and make.
+# A fresh machine needs only make and Python 3.11 or newer.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-rust check format sim bench bench-peers bench-compiled compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-bounds test-rust check format docs screenshots sim bench bench-peers bench-compiled compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -21,8 +21,13 @@ test: $(STAMP)
 test-slow: $(STAMP)
 	$(PYTEST) -m 'not ($(QUICK))'
 
-# The Rust library, where Cargo is installed. See docs/guides/rust.md. CONFORMANCE=no leaves the list to `make test`, which
-# plays it against every library whose driver is built.
+# Installs the project and follows the README twice: with the lowest allowed dependencies, and on the newest Python.
+NEWEST_PYTHON ?= python3.15
+test-bounds: $(STAMP)
+	TESTS_LOWEST_BOUNDS=1 $(BIN)/pytest -q tests/docs/test_first_steps.py
+	TESTS_PYTHON=$(NEWEST_PYTHON) $(BIN)/pytest -q tests/docs/test_first_steps.py
+
+# Needs Cargo. CONFORMANCE=no leaves the conformance scenarios to `make test-slow`.
 CONFORMANCE ?= yes
 test-rust: $(STAMP)
 	cd clients/rust && cargo fmt --check
@@ -36,20 +41,27 @@ check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	$(BIN)/lint-imports --no-cache
 
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# A whole cluster in one thread; SEEDS runs from FIRST on. See docs/internals/simulation.md. What was run is noted in RECORD:
-# an interrupted run goes on where it was, and with other sources all is run again.
+# Simulates SEEDS seeds from FIRST (docs/internals/simulation.md). An interrupted run resumes from RECORD,
+# unless the source has changed.
 SEEDS ?= 1000
 FIRST ?= 0
 RECORD ?= build/sim.json
 sim: $(STAMP)
 	$(BIN)/python -m tests.sim --seeds $(FIRST)..$$(($(FIRST) + $(SEEDS) - 1)) --jobs 2 --resume $(RECORD)
 
-# Draws the pictures of docs/images anew, from a cluster of its own.
+# Regenerates the reference pages from the code.
+docs: $(STAMP)
+	$(BIN)/python -m tests.cli.reference
+	$(BIN)/python -m tests.config.reference
+	$(BIN)/python -m tests.server.metrics_reference
+
+# Regenerates the dashboard pictures in docs/images from a temporary cluster.
 screenshots: $(STAMP)
 	$(BIN)/python -m tests.tui.screenshots
 
@@ -66,10 +78,9 @@ bench-peers: $(STAMP)
 	$(BIN)/python -m benchmarks.failover --client published --trials 5 --results $(RESULTS)
 	$(BIN)/python -m benchmarks.page --results $(RESULTS)
 
-# The optional compiled build: the sources once more in a folder of their own, the modules that pyproject.toml names compiled
-# beside them. Needs a C compiler, and takes a minute or two. See docs/performance.md.
+# Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
 COMPILED := .compiled
-COPIED := ticketing saro_ticketing tests benchmarks docs deploy clients pyproject.toml setup.py README.md Makefile
+COPIED := ticketing saro_ticketing tests benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)
@@ -89,7 +100,7 @@ bench-compiled: compiled
 mutants: $(STAMP)
 	$(BIN)/python -m tests.mutants
 
-# A real cluster in network namespaces, and everything that can go wrong with it (root; see docs/internals/chaos.md).
+# Injects faults into a real cluster in network namespaces. Needs root; see docs/internals/chaos.md.
 MINUTES ?= 60
 SEED ?= 1
 NODES ?= 5
