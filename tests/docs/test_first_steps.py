@@ -1,0 +1,77 @@
+"""The README and the getting-started page run unedited, for an ordinary user, from an installed wheel.
+
+`make test-bounds` runs these tests with TESTS_PYTHON (another interpreter) and TESTS_LOWEST_BOUNDS set.
+"""
+
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.docs.new_user import ALTERNATE_SCREEN, PROJECT, NewUser, code_blocks
+from tests.e2e.cluster import port_is_free
+from tests.operations.needs import missing
+from ticketing.server.state_dir import running_pid
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
+(_, INSTALL), *README = code_blocks("README.md")
+DEFAULT_PORTS = [first + node for first in (5225, 6225, 7225) for node in range(3)]
+
+
+@pytest.fixture(scope="module")
+def installed():
+    # Root's own interpreter may be in a directory that other users cannot read.
+    name = os.environ.get("TESTS_PYTHON") or ("/usr/bin/python3" if os.geteuid() == 0 else sys.executable)
+    python = shutil.which(name)
+    assert python, f"{name} is not installed"
+    with tempfile.TemporaryDirectory() as home:
+        user = NewUser(Path(home), Path(python).resolve())
+        if os.environ.get("TESTS_LOWEST_BOUNDS"):
+            bounds = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
+            (user.home / "lowest.txt").write_text("\n".join(bounds).replace(">=", "=="))
+            user.environment["PIP_CONSTRAINT"] = str(user.home / "lowest.txt")
+        user.install(INSTALL)
+        yield user
+
+
+@pytest.fixture
+def user(installed):
+    if not all(map(port_is_free, DEFAULT_PORTS)):
+        missing("another program uses ticketing's default ports")
+    yield installed
+    for state in installed.home.glob("ticketing-cluster/node-*/state"):
+        if pid := running_pid(state):
+            os.kill(pid, signal.SIGKILL)
+    shutil.rmtree(installed.home / "ticketing-cluster", ignore_errors=True)
+
+
+def test_the_readme(user):
+    output = user.type(
+        "".join(text if kind == "sh" else f"python <<'EOF'\n{text}EOF\n" for kind, text in README)
+    )
+    assert ALTERNATE_SCREEN.decode() in output
+    from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
+    assert f"fencing token: {int(from_the_cli) + 1}\n" in output
+
+
+def test_getting_started(user):
+    blocks = code_blocks("docs/getting-started.md")
+    output = user.type("".join(text for kind, text in blocks if kind == "sh"))
+    assert [text for kind, text in blocks if kind == "text" and text not in output] == []
+
+
+def test_help_and_usage_errors(user):
+    assert "acquire" in user.type("ticketing --help; ticketing node start -h; ticketing completion bash")
+    assert "exit 2" in user.type("ticketing status --no-such-flag || echo exit $?")
+
+
+def test_the_wheel_contains_the_deployment_templates(user):
+    user.type("ticketing init --host node-1 --host node-2 --host node-3; ticketing deploy compose")
+    assert "node-3" in (user.home / "ticketing-cluster/deploy/compose/compose.yaml").read_text()
