@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import contextlib
 import itertools
+import logging
 import signal
 import statistics
 import tempfile
@@ -125,6 +126,7 @@ def main() -> None:
     parser.add_argument("--against", metavar="REV", help="compare throughput with this git revision")
     parser.add_argument("--rounds", type=int, default=30, help="pairs of runs per workload")
     options = parser.parse_args()
+    logging.disable(logging.WARNING)  # Every broker reports the lost leader.
     if options.against:
         with (
             tempfile.TemporaryDirectory() as source,

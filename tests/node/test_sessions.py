@@ -210,6 +210,18 @@ def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, lim
     assert [frame[0] for frame in client.session.out] == [frames.TIMEOUT]
 
 
+def test_clock_sample_gets_no_response_and_corrects_the_age_of_a_delayed_request() -> None:
+    cluster = formed()
+    for machine in cluster.machines:
+        client = cluster.connect(machine)
+        client.send(frames.encode_w(0, 0, 0, [b"-"], 0, 5_000_000, 5_000_000))
+        cluster.world.run(SECOND)
+        assert (client.replies, client.closed) == ([], False)
+        # This request was 1 s old when it was written, and then spent 1 s in buffers.
+        age_ns = client.session.age_ns(4_000_000, 5_000_000, machine.elapsed_ns())
+        assert age_ns == pytest.approx(2 * SECOND, abs=10 * MS)
+
+
 def test_follower_redirects_release_extend_and_cancel() -> None:
     cluster = formed()
     for request in (

@@ -343,6 +343,8 @@ class Clients:
                 return
             if request[0] == frames.HELLO:
                 session.name = _display_name(request[4])
+            elif request[0] == frames.W and not request[3]:
+                _sample_clock(session, request[4], now_ns)
             elif not self.active:
                 self._shell.log(
                     "info",
@@ -562,7 +564,9 @@ class _Source:
 def dispatch(manager: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
     """Pass decoded requests to the lock manager in order."""
     for op, wait, lease, ident, key in requests:
-        if op in _ACQUIRE_OPS:
+        if not ident and op == frames.W:
+            _sample_clock(session, key, now_ns)
+        elif op in _ACQUIRE_OPS:
             manager.acquire(session, op, wait, lease, ident, key, now_ns)
         elif op == frames.RELEASE:
             manager.release(session, ident, key, now_ns)
@@ -572,6 +576,16 @@ def dispatch(manager: LockManager, session: ClientSession, requests: list[Reques
             manager.extend(session, ident, lease, key, now_ns)
         else:
             session.name = _display_name(key)
+
+
+def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
+    """Learn the client's clock offset from a `W` with owner 0, which gets no response.
+
+    Followers need it too. After a leader change, a burst delays every repeated request, so the repeats alone
+    would give each session a different error and mix up the queue.
+    """
+    client_us = frames.split_w(tail)[3]
+    session.age_ns(client_us, client_us, read_ns)
 
 
 def _display_name(text: bytes) -> str:

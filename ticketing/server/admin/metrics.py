@@ -67,7 +67,7 @@ METRICS = {
     "client_events": MetricSpec("Events on client sessions", "counter", "event"),
     "wait_seconds": MetricSpec("Time from a request until its grant is proposed", "histogram"),
     "hold_seconds": MetricSpec("Time from a grant until its end is proposed", "histogram"),
-    "locks_held": MetricSpec("Held keys"),
+    "locks_held": MetricSpec("Held locks; a key set or a permit counts as one"),
     "key_sets_held": MetricSpec("Held key sets"),
     "permits_held": MetricSpec("Held semaphore permits"),
     "semaphores_in_use": MetricSpec("Semaphores with at least one held permit"),
