@@ -98,6 +98,7 @@ bench-compiled: compiled
 	$(BIN)/python -m benchmarks.compare compiled --without etcd-memory etcd-fsync zookeeper
 
 mutants: $(STAMP)
+	$(BIN)/python -m tests.chaos.mutants --check
 	$(BIN)/python -m tests.mutants
 
 # Injects faults into a real cluster in network namespaces. Needs root; see docs/internals/chaos.md.
