@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 
-FAILOVER_EVERY = 6
 KEY = b"queue"
 
 

@@ -14,7 +14,7 @@ import msgspec
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.clients.client import Client
 from tests.sim.clients.lock_client import LockClient
-from tests.sim.failover import FAILOVER_EVERY, change_leader_under_a_queue
+from tests.sim.failover import change_leader_under_a_queue
 from tests.sim.faults import Faults
 from tests.sim.history import History
 from tests.sim.history.serving import Serving, ServingRecorder
@@ -457,7 +457,7 @@ class Scenario:
         self.history.check(rates_hold=self.swarm.rates_hold)
         if world.seed % RESTART_EVERY == 1 and self._can_restart():
             restart_cluster(self)
-        elif world.seed % FAILOVER_EVERY == 2 and self._can_fail_over():
+        elif self._can_fail_over():
             change_leader_under_a_queue(self)
 
     def _can_fail_over(self) -> bool:
