@@ -160,7 +160,7 @@ def summary(results: Results, suite: str) -> str:
     seen = {
         (one["workload"], one["system"], one["client"]): None
         for one in results.facts["runs"]
-        if one["act"] == suite
+        if one["suite"] == suite
     }
     for workload, system, client in seen:
         runs = list(results.runs(suite, workload, Subject(system, client)).values())
