@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple
 
-from benchmarks.cluster import BenchCluster
+from benchmarks.support.cluster import BenchCluster
 from benchmarks.tables import table
 
 PUBLISHED = "ticketing==0.3.0"

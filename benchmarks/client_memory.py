@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks.cluster import BenchCluster
+from benchmarks.support.cluster import BenchCluster
 from benchmarks.tables import table
 from ticketing.client import TicketBroker
 

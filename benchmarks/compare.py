@@ -19,10 +19,10 @@ from pathlib import Path
 from benchmarks import plan
 from benchmarks.load.process import LoadProcess
 from benchmarks.load.stats import RunStats
-from benchmarks.peers import MissingError, install
 from benchmarks.plan import Subject, Suite, Workload
-from benchmarks.published import TOOLS, published_client
 from benchmarks.results import Results
+from benchmarks.support.peers import MissingError, install
+from benchmarks.support.published import TOOLS, published_client
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import System
 from benchmarks.tables import table

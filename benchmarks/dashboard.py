@@ -22,8 +22,8 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.cluster import BenchCluster
 from benchmarks.rawclient import connect_to_leader, frames, owner
+from benchmarks.support.cluster import BenchCluster
 from benchmarks.tables import table
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.inputs.client_file import read_admin_file

@@ -18,8 +18,8 @@ from pathlib import Path
 from benchmarks import plan
 from benchmarks.load.outage import Outage
 from benchmarks.load.process import LoadProcess
-from benchmarks.published import published_client
 from benchmarks.results import Results
+from benchmarks.support.published import published_client
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesTls
 from benchmarks.systems.system import System
 from benchmarks.tables import percentile, table

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple
 
-from benchmarks.cluster import BenchCluster
+from benchmarks.support.cluster import BenchCluster
 from benchmarks.tables import table
 
 PYTHON_JOB = Path(__file__).with_name("client_job.py")

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import uvloop
 
-from benchmarks.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, WAIT_S, ask_many
+from benchmarks.support.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.tables import table
 from benchmarks.throughput import WARM_UP_S, Load
 from ticketing.cli.local.cluster import DevCluster

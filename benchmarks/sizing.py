@@ -23,8 +23,8 @@ from typing import NamedTuple, TypeVar
 
 import uvloop
 
-from benchmarks.cluster import BenchCluster, BenchNode, process_cpu_s
 from benchmarks.rawclient import RawSession, connect, connect_to_leader, frames, owner
+from benchmarks.support.cluster import BenchCluster, BenchNode, process_cpu_s
 from benchmarks.tables import table
 from ticketing.protocol.decoder import Reply
 from ticketing.protocol.fields import split_address

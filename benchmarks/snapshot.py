@@ -16,9 +16,9 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, ask_many
+from benchmarks.support.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.tables import percentile
 from benchmarks.throughput import Load
 from ticketing.cli.local.cluster import DevCluster, DevNode

@@ -12,8 +12,8 @@ import time
 
 import uvloop
 
-from benchmarks.cluster import BenchCluster
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
+from benchmarks.support.cluster import BenchCluster
 from benchmarks.tables import percentile, table
 from ticketing.protocol.decoder import Reply
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, ClassVar
 
-from benchmarks.peers import ENVIRONMENT, package_version
+from benchmarks.support.peers import ENVIRONMENT, package_version
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
 from benchmarks.systems.third_party import ThirdPartySystem
 

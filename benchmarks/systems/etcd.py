@@ -10,7 +10,7 @@ import json
 import urllib.request
 from typing import Any, ClassVar, NamedTuple
 
-from benchmarks.peers import package_version
+from benchmarks.support.peers import package_version
 from benchmarks.systems.processes import HOST, ServerProcess, free_ports, wait_until
 from benchmarks.systems.third_party import ThirdPartySystem, first_line
 

@@ -14,7 +14,7 @@ import sys
 import time
 from typing import Any, ClassVar, NamedTuple
 
-from benchmarks.peers import PYTHON, package_version
+from benchmarks.support.peers import PYTHON, package_version
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
 from benchmarks.systems.third_party import ThirdPartySystem
 

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, ClassVar, cast
 
-from benchmarks.peers import package_version
+from benchmarks.support.peers import package_version
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
 from benchmarks.systems.third_party import ThirdPartySystem, first_line
 

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.peers import PYTHON
+from benchmarks.support.peers import PYTHON
 from benchmarks.systems.processes import ServerProcess, memory_folder
 from benchmarks.systems.system import System
 

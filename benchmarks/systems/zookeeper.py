@@ -9,7 +9,7 @@ import socket
 from collections import defaultdict
 from typing import Any, ClassVar
 
-from benchmarks.peers import ZOOKEEPER, package_version
+from benchmarks.support.peers import ZOOKEEPER, package_version
 from benchmarks.systems.processes import HOST, ServerProcess, free_ports, wait_until
 from benchmarks.systems.third_party import ThirdPartySystem
 

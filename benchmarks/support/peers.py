@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from benchmarks.published import TOOLS
+from benchmarks.support.published import TOOLS
 
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 ENVIRONMENT = TOOLS / "peers"
