@@ -37,9 +37,10 @@ with broker.lock("green", lease=2):
     while time.monotonic() < deadline:
         pass  # never yields, so only a real thread can extend the lease
 
-if os.fork() == 0:
-    os._exit(work() + 6)
-print(work(), os.waitstatus_to_exitcode(os.waitpid(-1, 0)[1]))
+for _ in range(10):  # a child that disturbs the parent's wake-ups does so only sometimes
+    if os.fork() == 0:
+        os._exit(work() + work() + work())
+    assert work() + work() + work() == os.waitstatus_to_exitcode(os.waitpid(-1, 0)[1])
 """
 
 
@@ -50,7 +51,7 @@ print(work(), os.waitstatus_to_exitcode(os.waitpid(-1, 0)[1]))
 )
 def test_greenlets_share_a_broker(cluster, apps, patch):
     names = [node["client"].replace("127.0.0.1", "localhost") for node in cluster["nodes"]]
-    assert apps.python("-c", patch + PROGRAM, *names).split() == ["50", "50", "1", "7"]
+    assert apps.python("-c", patch + PROGRAM, *names).split() == ["50", "50"]
 
 
 @pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])

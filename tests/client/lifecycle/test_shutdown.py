@@ -413,7 +413,8 @@ async def test_close_waits_at_most_five_seconds(new_server, new_broker, clock):
     await clock.advance(4.5, server)
     assert not closing.done()
     await clock.advance(1, server)
-    assert closing.done()
+    assert release.done()
+    await closing  # the background thread finishes in real time
     with pytest.raises(TicketError) as caught:
         await release
     assert caught.value.kind == "io"
