@@ -60,6 +60,7 @@ class Session(asyncio.Protocol):
         self.nonce = base64.urlsafe_b64encode(secrets.token_bytes(32)).rstrip(b"=").decode()
         self.response: bytes | None = None
         self.hello = b""
+        self.clock_samples: list[Frame] = []
         self.received = bytearray()
         """Every byte that the client sent."""
         self.connected_at = time.monotonic()
@@ -127,6 +128,8 @@ class Session(asyncio.Protocol):
         for frame in frames:
             if frame.opcode == "H":
                 self.hello = frame.raw
+            elif frame.opcode == "W" and frame.number == 0:
+                self.clock_samples.append(frame)
             elif frame.opcode != "\n":
                 self.server.take(Request(self, frame, time.monotonic()))
 
