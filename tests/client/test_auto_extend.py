@@ -89,7 +89,7 @@ async def test_unanswered_extension_is_retried_until_expiry(new_server, new_brok
     broker = new_broker(server)
     ticket = await acquired(server, broker, lease=9)
     async with ticket:
-        told = asyncio.ensure_future(ticket.lost.wait())
+        lost = asyncio.ensure_future(ticket.lost.wait())
         for _ in range(35):
             await clock.advance(0.25, server)
         await clock.advance(0.15, server)
@@ -97,7 +97,7 @@ async def test_unanswered_extension_is_retried_until_expiry(new_server, new_brok
         assert tries >= 4
         await clock.advance(0.5, server)
         assert ticket.lost
-        assert await told is True
+        assert await lost is True
         await clock.advance(10, server)
         assert extensions(server) == tries
         assert not extended_leases(broker)
@@ -135,10 +135,10 @@ async def test_not_held_response_stops_extension(new_server, new_broker, clock):
     broker = new_broker(server)
     ticket = await acquired(server, broker, lease=30)
     async with ticket:
-        told = asyncio.ensure_future(ticket.lost.wait())
+        lost = asyncio.ensure_future(ticket.lost.wait())
         await clock.advance(11, server)
         (await server.next(frames.EXTEND)).not_held()
-        assert await told is True
+        assert await lost is True
         await clock.advance(30, server)
         assert server.quiet
         assert not extended_leases(broker)

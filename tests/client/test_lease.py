@@ -71,11 +71,11 @@ async def test_expiry_wakes_waiters_without_network(new_server, new_broker, cloc
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker, lease=2)
-    told = asyncio.ensure_future(ticket.lost.wait())
+    lost = asyncio.ensure_future(ticket.lost.wait())
     await clock.jump(1.9)
-    assert not told.done()
+    assert not lost.done()
     await clock.jump(0.1)
-    assert await told is True
+    assert await lost is True
     assert await ticket.lost is True
 
 
@@ -83,11 +83,11 @@ async def test_release_wakes_lost_waiters(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
-    told = asyncio.ensure_future(ticket.lost.wait())
+    lost = asyncio.ensure_future(ticket.lost.wait())
     release = asyncio.ensure_future(ticket.release())
     (await server.next(frames.RELEASE)).released()
     assert await release is True
-    assert await told is False
+    assert await lost is False
     assert not ticket.lost
     assert ticket.conservative_remaining() == 0.0
 
@@ -156,12 +156,12 @@ async def test_not_held_response_marks_the_ticket_lost(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
     ticket = await held(server, broker)
-    told = asyncio.ensure_future(ticket.lost.wait())
+    lost = asyncio.ensure_future(ticket.lost.wait())
     call = asyncio.ensure_future(ticket.extend(100))
     (await server.next(frames.EXTEND)).not_held()
     assert await call is False
     await asyncio.sleep(0)
-    assert told.done()
+    assert lost.done()
     assert ticket.lost
     assert ticket.conservative_remaining() == 0.0
     # A lost ticket sends no extension.

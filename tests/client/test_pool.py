@@ -136,13 +136,13 @@ async def test_newer_serving_domain_replaces_the_current_one(new_server, new_bro
     ticket = await held(old, broker)
     await until(lambda: bool(new.open_sessions))
     assert broker.domain == DOMAIN  # a banner alone changes nothing
-    told = asyncio.ensure_future(ticket.lost.wait())
+    lost = asyncio.ensure_future(ticket.lost.wait())
     await run_pending()
     assert not ticket.lost
     waiting = asyncio.ensure_future(acquiring(broker, wait=100))
     await old.next(frames.Q)
     new.broadcast(frames.encode_leader(new.address))
-    assert await told is True
+    assert await lost is True
     assert (await failure(waiting)).kind == "indeterminate"
     assert ticket.lost
     assert broker.domain == later(1)

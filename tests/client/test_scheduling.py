@@ -143,3 +143,13 @@ async def test_old_server_is_sent_no_set_or_semaphore(new_server, new_broker):
         with pytest.raises(Unsupported):
             await lock.acquire()
     assert not server.log
+
+
+async def test_clock_is_sampled_on_connect_and_on_keep_alives(nodes, clock):
+    _, follower, _ = nodes
+    samples = follower.open_sessions[0].clock_samples
+    await until(lambda: len(samples) == 1)
+    await clock.jump(3)
+    follower.keep_alive()
+    await until(lambda: len(samples) == 2)
+    assert samples[0] + 3_000_000 <= samples[1] <= clock.now_ns() // 1000

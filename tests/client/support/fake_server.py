@@ -113,6 +113,7 @@ class ServerSession(asyncio.Protocol):
         self.mute = False
         """Drop all outgoing bytes."""
         self.hello = b""
+        self.clock_samples = []
         self._decoder = RequestDecoder()
         self._transport: asyncio.Transport | None = None
         self._handshake: ServerHandshake | None = None
@@ -164,6 +165,9 @@ class ServerSession(asyncio.Protocol):
                 self.hello = key
                 continue
             options = frames.split_w(key) if opcode == frames.W else None
+            if options and ident == 0:
+                self.clock_samples.append(options[3])
+                continue
             self.server.receive(
                 Request(self, opcode, wait, lease, ident, frames.reply_key(opcode, key), options)
             )

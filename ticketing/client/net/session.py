@@ -229,6 +229,8 @@ class Session(asyncio.BufferedProtocol):
             self._continue_handshake(data, now)
             return
         decoder = self._decoder
+        if data == frames.KEEPALIVE:
+            self._send_clock_sample()
         replies = decoder.feed(data)
         self._alone = len(replies) == 1
         for reply in replies:
@@ -272,10 +274,17 @@ class Session(asyncio.BufferedProtocol):
         self.opened_ns = now
         if self.extended and self._hello:
             self._transport.write(encode_hello(self._hello))
+        self._send_clock_sample()
         self._timer.wake_by(now + SILENCE_NS)
         self._listener.session_opened(self, handshake.leader)
         if handshake.rest and self.open:
             self.data_received(handshake.rest)
+
+    def _send_clock_sample(self) -> None:
+        """Tell the node this client's clock while the session is quiet, so that it can rank delayed repeats."""
+        if self.banner.scheduling and self._transport is not None and not self.paused:
+            now_us = self._clock() // 1000
+            self._transport.write(frames.encode_w(0, 0, 0, (b"-",), 0, now_us, now_us))
 
     # --- Requests
 
