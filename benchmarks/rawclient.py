@@ -10,7 +10,7 @@ from typing import cast
 
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
-from ticketing.protocol.fields import new_owner, split_address
+from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import ClientHandshake
 
 ReplyHandler = Callable[[Reply], None]
@@ -103,7 +103,7 @@ async def connect_to_leader(
 
 def owner() -> int:
     """A fresh owner for one request."""
-    return new_owner(os.urandom(8))
+    return int.from_bytes(os.urandom(8)) | OWNER_TOP_BIT
 
 
 __all__ = ["RawSession", "connect", "connect_to_leader", "frames", "owner"]

@@ -12,7 +12,7 @@ from typing import NamedTuple, cast
 
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
-from ticketing.protocol.fields import new_owner, split_address
+from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import Banner, ClientHandshake
 
 _ABOUT_ACQUIRES = b"AGTBVPKU"
@@ -186,7 +186,7 @@ class WireSession(asyncio.Protocol):
 
 def fresh_owner() -> int:
     """Return a random owner ID."""
-    return new_owner(os.urandom(8))
+    return int.from_bytes(os.urandom(8)) | OWNER_TOP_BIT
 
 
 async def bytes_until_closed(address: str, sent: bytes, within_s: float = 10.0) -> bytes:

@@ -27,8 +27,15 @@ from ticketing.node.peers.framing import (
     PeerKind,
     encode_frame,
 )
-from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, NONCE_BYTES, LinkFacts, LinkPeer, PeerHandshake
-from ticketing.node.peers.rollback_detection import Mark, Shows
+from ticketing.node.peers.handshake import (
+    ACCEPTOR,
+    DIALLER,
+    NONCE_BYTES,
+    LinkIdentity,
+    LinkPeer,
+    PeerHandshake,
+)
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.node.state.replicated import DomainInfo
@@ -58,18 +65,18 @@ class NonMember:
     """A process without membership (`LinkHost`)."""
 
     def __init__(self, place: str) -> None:
-        self._facts = LinkFacts(place, 0, len(place), "", "", "", "0")
+        self._facts = LinkIdentity(place, 0, len(place), "", "", "", "0")
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         return self._facts
 
-    def shows(self) -> Shows:
-        return Shows()
+    def reported_state(self) -> ReportedState:
+        return ReportedState()
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         return {}
 
-    def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
+    def check_peer(self, peer: LinkPeer, baseline: Baseline) -> str | None:
         return None
 
 

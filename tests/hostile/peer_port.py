@@ -16,12 +16,12 @@ from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import (
     DIALLER,
     NONCE_BYTES,
-    LinkFacts,
     LinkFailure,
+    LinkIdentity,
     LinkPeer,
     PeerHandshake,
 )
-from ticketing.node.peers.rollback_detection import Mark, Shows
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState
 from ticketing.raft import messages
 
 REJOINED_S = 60.0
@@ -30,20 +30,20 @@ REJOINED_S = 60.0
 class Impostor:
     """A `LinkHost` that claims any identity."""
 
-    def __init__(self, facts: LinkFacts, shows: Shows) -> None:
+    def __init__(self, facts: LinkIdentity, reported_state: ReportedState) -> None:
         self._facts = facts
-        self._shows = shows
+        self._reported_state = reported_state
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         return self._facts
 
-    def shows(self) -> Shows:
-        return self._shows
+    def reported_state(self) -> ReportedState:
+        return self._reported_state
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         return {}
 
-    def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
+    def check_peer(self, peer: LinkPeer, baseline: Baseline) -> str | None:
         return None
 
 
@@ -53,8 +53,8 @@ async def impostor(
     """Return a peer that claims this identity, by default in the target's domain."""
     if not domain:
         domain = (await told_status(target.node))["domain"].partition(".")[2]
-    facts = LinkFacts("node-3", node_id, incarnation, domain, "", "", "0")
-    return Impostor(facts, Shows(term, None, 1 << 40))
+    facts = LinkIdentity("node-3", node_id, incarnation, domain, "", "", "0")
+    return Impostor(facts, ReportedState(term, None, 1 << 40))
 
 
 def secret_of(target: Target) -> bytes:

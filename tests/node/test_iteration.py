@@ -263,7 +263,7 @@ def test_batch_above_the_remaining_budget_waits(less: int) -> None:
     assert node.raft is not None
     requests = b"".join(frames.encode_q(60, 60, OWNER + n, b"k%d" % n) for n in range(1, 200))
     node.session_data(session, requests)
-    change = MembersChange("undo", "a", 0, why="x" * (node.raft.room(reserved=True) - less))
+    change = MembersChange("undo", "a", 0, why="x" * (sum(node.raft.budgets()) - less))
     node.raft.propose_configuration(
         ConfigurationChange(node.raft.configuration, change.encode()), cluster.world.now_ns
     )

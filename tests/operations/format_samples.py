@@ -19,8 +19,8 @@ from ticketing.locks.table.table import LockTable
 from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
-from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, FORMAT, LinkFacts, PeerHandshake
-from ticketing.node.peers.rollback_detection import Mark, Shows
+from ticketing.node.peers.handshake import ACCEPTOR, DIALLER, FORMAT, LinkIdentity, PeerHandshake
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots import stream as snapshots
@@ -183,19 +183,19 @@ class End:
     def __init__(self, number: int) -> None:
         self.number = number
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         record = RECORDS[self.number - 1]
-        return LinkFacts(
+        return LinkIdentity(
             record.place, record.node_id, record.incarnation, DOMAIN, "a digest", "a permit", "0.1.0"
         )
 
-    def shows(self) -> Shows:
-        return Shows(8, MEMBERS[0], 100)
+    def reported_state(self) -> ReportedState:
+        return ReportedState(8, MEMBERS[0], 100)
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         return {}
 
-    def judge(self, _peer: object, _mark: object) -> None:
+    def check_peer(self, _peer: object, _baseline: object) -> None:
         return None
 
     def handshake(self) -> PeerHandshake:

@@ -25,7 +25,7 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import FORMAT as LINK_FORMAT
-from ticketing.node.peers.handshake import FORMAT_OLDEST, NONCE_BYTES, LinkFacts, LinkPeer
+from ticketing.node.peers.handshake import FORMAT_OLDEST, NONCE_BYTES, LinkIdentity, LinkPeer
 from ticketing.node.settings import OperatorCommand
 from ticketing.node.shell import Link
 from ticketing.node.snapshots import stream as snapshots
@@ -67,7 +67,7 @@ def send_hello(cluster: Cluster, newest: int, oldest: int) -> tuple[FakeLink, by
             send(link, frame)
 
     leader.send = noted  # type: ignore[method-assign]
-    facts = LinkFacts("b", 0, 99, "", "digest", "", "0")
+    facts = LinkIdentity("b", 0, 99, "", "digest", "", "0")
     hello = [1, newest, oldest, "peer", "", facts, b"n" * NONCE_BYTES, "a field of the future"]
     leader.call(lambda: leader.up.link_up(inbound))
     frame = encode_frame(PeerKind.HANDSHAKE, HELLO + msgspec.msgpack.encode(hello))
@@ -103,7 +103,7 @@ def test_link_without_a_common_format_is_refused(other: int) -> None:
     assert link not in leader.links
     refused = next(facts for _, event, facts in leader.lines if event == "peer link refused")
     assert refused["reason"] == "format"
-    assert refused["detail"] == f"speaks formats {other} to {other}, this node 1 to 2"
+    assert refused["detail"] == f"the peer supports link formats {other} to {other}, this node 1 to 2"
 
 
 @pytest.mark.parametrize("other", OTHER_FORMATS)

@@ -8,12 +8,10 @@ from ticketing.protocol.fields import (
     ADDRESS_BYTES_MAX,
     HELLO_BYTES_MAX,
     KEY_BYTES_MAX,
-    OWNER_TOP_BIT,
     address_problem,
     escaped,
     hello_text,
     key_problem,
-    new_owner,
     split_address,
 )
 
@@ -44,19 +42,6 @@ def test_invalid_key_is_explained(key: bytes, words: str) -> None:
     problem = key_problem(key)
     assert problem is not None
     assert words in problem
-
-
-@given(st.binary(min_size=8, max_size=8))
-@settings(max_examples=50)
-def test_owner_has_its_top_bit_set_and_63_random_bits(random_bytes: bytes) -> None:
-    owner = new_owner(random_bytes)
-    assert OWNER_TOP_BIT <= owner <= 2**64 - 1
-    assert owner % OWNER_TOP_BIT == int.from_bytes(random_bytes, "big") % OWNER_TOP_BIT
-
-
-def test_owner_needs_exactly_eight_random_bytes() -> None:
-    with pytest.raises(AssertionError):
-        new_owner(b"short")
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ def refusal_of(raft: Raft, size: int, *, reserved: bool = False) -> str | None:
         return "not_leader"
     if raft.transferring is not None:
         return "transferring"
-    budget, reserve = raft.rooms()
+    budget, reserve = raft.budgets()
     return "full" if size > budget + reserve * reserved else None
 
 
@@ -197,7 +197,7 @@ class Driver:
     def acknowledge(self, *members: Member, match: int | None = None) -> list[tuple[Member, Message]]:
         """Let members acknowledge the newest round up to `match`, by default the whole log."""
         match = self.raft.last_index if match is None else match
-        lead = self.raft._election.lead
+        lead = self.raft._election.leader_state
         assert lead is not None
         for member in members:
             self.raft.step(

@@ -24,7 +24,7 @@ def check(raft: Raft, *, whole: bool = True) -> None:
         _check_log(replica)
         _check_configurations(replica)
     _check_role(raft)
-    lead = raft._election.lead
+    lead = raft._election.leader_state
     if lead is not None:
         assert lead.term_start_index <= replica.log.last_index
         _check_replication(replica, lead.replication)
@@ -73,7 +73,7 @@ def _check_configurations(replica: Replica) -> None:
 def _check_role(raft: Raft) -> None:
     election = raft._election
     leads = raft.role is Role.LEADER
-    assert leads == (election.lead is not None)
+    assert leads == (election.leader_state is not None)
     assert leads == (raft.leader == raft.me)
     if raft.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         assert raft.leader is None, raft.leader

@@ -38,5 +38,5 @@ def with_blank_learner(settings: RaftSettings | None = None) -> Driver:
 def refuse(driver: Driver) -> None:
     """Let D refuse an append because its log is empty."""
     view = progress(driver, D)
-    round_ = driver.raft._election.lead.replication.round  # type: ignore[union-attr]
+    round_ = driver.raft._election.leader_state.replication.round  # type: ignore[union-attr]
     driver.receive(D, AppendRefusal(driver.raft.term, round_, view.next - 1, 0, 0, 0))

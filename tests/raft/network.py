@@ -141,7 +141,7 @@ class Network:
         inbox, process.inbox = process.inbox, []
         for sender, data in inbox:
             process.raft.step(sender, decode(data), process.now())
-        process.raft.after_gap(gap, process.now())
+        process.raft.after_stall(gap, process.now())
         self.flush(process)
 
     def raft(self, member: Member) -> Raft:

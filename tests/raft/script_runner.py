@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from tests.raft.driver import refusal_of
+from tests.raft.formatting import show_configuration, show_entries, show_progress
 from tests.raft.scripted_cluster import Envelope, Process, ScriptedCluster, Snapshot
-from tests.raft.showing import show_configuration, show_entries, show_progress
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, RaftSettings
 from ticketing.units import MS
@@ -190,7 +190,7 @@ def _timeout(cluster: ScriptedCluster, words: list[str], _: Options) -> None:
 def _stall(cluster: ScriptedCluster, words: list[str], _: Options) -> None:
     process, gap = cluster.process(words[0]), _duration(words[1])
     cluster.now += gap
-    process.raft.after_gap(gap, cluster.now)
+    process.raft.after_stall(gap, cluster.now)
     process.raft.tick(cluster.now)
     cluster.flush(process)
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tests.raft.driver import output_of
+from tests.raft.formatting import show_configuration, show_entry, show_message
 from tests.raft.invariants import Witness
-from tests.raft.showing import show_configuration, show_entry, show_message
 from ticketing.raft.core import Output, Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendEntries, Message, WireEntry, decode, encode

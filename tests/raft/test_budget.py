@@ -11,36 +11,36 @@ SETTINGS = RaftSettings(uncommitted_bytes_max=10_000, uncommitted_bytes_reserved
 
 def test_the_default_is_16_mib_of_which_1_mib_is_reserved() -> None:
     driver = leader()
-    assert driver.raft.rooms()[0] == 15 * MIB - ENTRY_OVERHEAD
-    assert sum(driver.raft.rooms()) == 16 * MIB - ENTRY_OVERHEAD
+    assert driver.raft.budgets()[0] == 15 * MIB - ENTRY_OVERHEAD
+    assert sum(driver.raft.budgets()) == 16 * MIB - ENTRY_OVERHEAD
 
 
 def test_proposal_is_accepted_exactly_up_to_the_budget() -> None:
     driver = leader(settings=SETTINGS)
-    budget = driver.raft.rooms()[0]
+    budget = driver.raft.budgets()[0]
     last = driver.raft.last_index
     assert refusal_of(driver.raft, budget + 1) == "full"
     assert driver.raft.propose(b"x" * (budget + 1), driver.now) == 0
     assert driver.raft.last_index == last, "a refusal changes nothing"
     assert refusal_of(driver.raft, budget) is None
     assert driver.raft.propose(b"x" * budget, driver.now) == last + 1
-    assert driver.raft.rooms()[0] == 0
+    assert driver.raft.budgets()[0] == 0
 
 
 def test_reserve_remains_when_the_budget_is_spent() -> None:
     driver = leader(settings=SETTINGS)
-    driver.propose(b"x" * driver.raft.rooms()[0])
+    driver.propose(b"x" * driver.raft.budgets()[0])
     assert driver.raft.propose(b"grant", driver.now) == 0
     assert driver.raft.propose(b"release", driver.now, reserved=True)
-    assert 0 < sum(driver.raft.rooms()) < 2_000
+    assert 0 < sum(driver.raft.budgets()) < 2_000
 
 
 def test_commit_restores_the_budget() -> None:
     driver = leader(settings=SETTINGS)
-    full = driver.raft.rooms()[0]
+    full = driver.raft.budgets()[0]
     driver.propose(b"x" * full)
     driver.acknowledge(B)
-    assert driver.raft.rooms()[0] == full
+    assert driver.raft.budgets()[0] == full
 
 
 def test_f078_new_leader_counts_entries_of_earlier_terms() -> None:
@@ -48,9 +48,9 @@ def test_f078_new_leader_counts_entries_of_earlier_terms() -> None:
     driver.append(B, 2, (1, 1), commands(*[2] * 30))
     driver.become_leader()
     left = 30 * (len(b"term 2") + ENTRY_OVERHEAD) + ENTRY_OVERHEAD
-    assert driver.raft.rooms()[0] == 8_000 - left - ENTRY_OVERHEAD
+    assert driver.raft.budgets()[0] == 8_000 - left - ENTRY_OVERHEAD
     driver.acknowledge(C)
-    assert driver.raft.rooms()[0] == 8_000 - ENTRY_OVERHEAD
+    assert driver.raft.budgets()[0] == 8_000 - ENTRY_OVERHEAD
 
 
 def test_f078_flapping_leaders_cannot_amass_a_log() -> None:
@@ -77,7 +77,7 @@ def test_entry_overhead_bounds_empty_entries() -> None:
 def test_only_a_leader_accepts_proposals() -> None:
     driver = Driver()
     assert driver.raft.propose(b"x", driver.now) == 0
-    assert (refusal_of(driver.raft, 1), driver.raft.rooms()[0]) == ("not_leader", 0)
+    assert (refusal_of(driver.raft, 1), driver.raft.budgets()[0]) == ("not_leader", 0)
     assert only(AppendEntries, driver.flush()) == []
 
 

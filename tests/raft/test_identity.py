@@ -11,7 +11,7 @@ A_AGAIN = Member(A.node_id, 777)
 
 
 def current_round(driver: Driver) -> int:
-    lead = driver.raft._election.lead
+    lead = driver.raft._election.leader_state
     assert lead is not None
     return lead.replication.round
 

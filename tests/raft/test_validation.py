@@ -61,7 +61,7 @@ def follower() -> Driver:
 def test_impossible_message_changes_nothing(make: Callable[[], Driver], message: Message) -> None:
     driver = make()
     before = (
-        driver.raft.shows(),
+        driver.raft.reported_state(),
         driver.log(),
         driver.raft.role,
         driver.raft.configuration,
@@ -70,7 +70,7 @@ def test_impossible_message_changes_nothing(make: Callable[[], Driver], message:
     with pytest.raises(InvalidMessageError):
         driver.raft.step(B, message, driver.now)
     after = (
-        driver.raft.shows(),
+        driver.raft.reported_state(),
         driver.log(),
         driver.raft.role,
         driver.raft.configuration,

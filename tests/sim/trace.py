@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from tests.raft.showing import show_message
+from tests.raft.formatting import show_message
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
 from ticketing.node.bootstrap.messages import decode_bootstrap
@@ -64,4 +64,4 @@ def _show_command(command: LockCommand) -> str:
         case Cancel():
             return "cancel:" + "+".join(f"{owner:x}" for owner in command.owners)
         case Revoke():
-            return f"revoke:{_show_command(command.turn)}"
+            return f"revoke:{_show_command(command.change)}"

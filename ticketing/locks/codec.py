@@ -60,4 +60,4 @@ def size_of(command: LockCommand) -> int:
         return _CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name)
     assert isinstance(command, Revoke), f"not a lock command: {command!r}"
     texts = len(command.command_id) + len(command.who) + len(command.why)
-    return _REVOKE_FIXED + 4 * (texts + len(command.turn.name)) + len(command.turn.key)
+    return _REVOKE_FIXED + 4 * (texts + len(command.change.name)) + len(command.change.key)

@@ -51,7 +51,7 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     """An operator's `ChangeOwner`. `command_id` makes it idempotent, and every node that applies it audits it."""
 
     command_id: str
-    turn: ChangeOwner
+    change: ChangeOwner
     who: str
     why: str
 

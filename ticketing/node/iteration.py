@@ -92,9 +92,9 @@ class Iteration:
         self._shell.log(
             "warning", "the loop stood still", message="The event loop stalled.", ms=stall_ns // MS
         )
-        self._peers.after_gap(stall_ns, now_ns)
+        self._peers.after_stall(stall_ns, now_ns)
         if member is not None:
-            member.raft.after_gap(stall_ns, now_ns)
+            member.raft.after_stall(stall_ns, now_ns)
             self._leadership.sync(member, now_ns)
 
     def flush(self) -> None:

@@ -59,7 +59,7 @@ class Node:
         """Lock tables that are being freed in slices."""
         self.events = events = EventLog(shell.wall_ns)
         self.clients = clients = Clients(settings, shell, local.spec.client)
-        self.peers = peers = Peers(None, shell, settings.peer_secrets, self._rng)
+        self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
         self.clock = clock = ClockHealth(settings.delta_ns)
         self.checksums = Checksums()
         self.snapshots = snapshots = SnapshotManager(
@@ -338,7 +338,7 @@ class Node:
     def clock_source(self, *, synchronised: bool, detail: str) -> None:
         """Take an external time source's verdict on the wall clock."""
         self.iteration.begin()
-        self.clock.source_says(synchronised, detail)
+        self.clock.set_source_status(synchronised, detail)
 
     def status(self) -> dict[str, Any]:
         """Return the node's part of `GET /v1/status`."""

@@ -37,9 +37,9 @@ from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.removal import RemovalNotices
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.peers.framing import PeerKind
-from ticketing.node.peers.handshake import LinkFacts, LinkFailure, LinkPeer, Refusal
+from ticketing.node.peers.handshake import LinkFailure, LinkIdentity, LinkPeer, Refusal
 from ticketing.node.peers.links import Peers
-from ticketing.node.peers.rollback_detection import Mark, ShownRecord, Shows
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState, RollbackDetector
 from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess, MemberState
@@ -86,7 +86,7 @@ class PeerRouter:
 
     def reset(self) -> None:
         """Forget the previous domain. Terms and node ids start over in each domain."""
-        self._observed = ShownRecord()
+        self._observed = RollbackDetector()
         self._removals = RemovalNotices(self._peers)
 
     def member_removed(self, record: MemberRecord, now_ns: int) -> None:
@@ -99,21 +99,25 @@ class PeerRouter:
 
     # --- identity
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         """Describe this process for a handshake."""
         local, settings, permit = self._local, self._local.settings, self._bootstrap.protocol.permit
         domain_id = "" if local.member is None else local.domain_id
-        return LinkFacts(settings.place, *local.me, domain_id, settings.cluster, permit, settings.version)
+        return LinkIdentity(settings.place, *local.me, domain_id, settings.cluster, permit, settings.version)
 
-    def shows(self) -> Shows:
+    def reported_state(self) -> ReportedState:
         """Return this process's term, vote and last index for a handshake."""
-        return Shows() if self._local.member is None else Shows(*self._local.member.raft.shows())
+        return (
+            ReportedState()
+            if self._local.member is None
+            else ReportedState(*self._local.member.raft.reported_state())
+        )
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         """Capture the peers' observed Raft state just before a nonce is sent."""
-        return self._observed.mark()
+        return self._observed.baseline()
 
-    def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
+    def check_peer(self, peer: LinkPeer, baseline: Baseline) -> str | None:
         """Return why an authenticated process must not get a link, or None."""
         if self._local.member is None or not peer.domain:
             return None
@@ -125,9 +129,9 @@ class PeerRouter:
             return Refusal.OTHER_INCARNATION
         if members.removed(peer.member.node_id):
             return Refusal.REMOVED
-        if self._observed.rolled_back(peer.member, peer.shows, mark):
+        if self._observed.rolled_back(peer.member, peer.reported_state, baseline):
             return Refusal.ROLLED_BACK
-        self._observed.seen(peer.member, peer.shows.term, peer.shows.vote)
+        self._observed.seen(peer.member, peer.reported_state.term, peer.reported_state.vote)
         return None
 
     def addresses_of(self, name: str) -> list[str]:
@@ -182,7 +186,7 @@ class PeerRouter:
             )
             raft.leader_gone(self._shell.elapsed_ns())
 
-    def turned_away(self, name: str, failure: LinkFailure) -> None:
+    def handshake_failed(self, name: str, failure: LinkFailure) -> None:
         """Handle a failed handshake."""
         if self._rejoin.protocol is not None:
             self._rejoin.protocol.link_refused(name, failure.text, self._shell.elapsed_ns())

@@ -33,8 +33,6 @@ LINE_BYTES_MAX: Final = 256
 OWNER_BYTES: Final = 8
 OWNER_TOP_BIT: Final = 1 << 63
 """Distinguishes a cancellable owner from a fencing token in replies. Legacy clients may leave it clear."""
-TOKEN_MAX: Final = 1 << 62
-"""The previous name of TOKEN_LIMIT."""
 
 # Characters that Unicode calls printable but that display nothing: Hangul fillers, the Braille blank, the combining
 # grapheme joiner, Khmer inherent vowels and variation selectors.
@@ -75,12 +73,6 @@ def key_problem(key: bytes) -> str | None:
 def is_valid_group(keys: Sequence[bytes], limit: int) -> bool:
     """Return whether these are distinct keys within the size of a set, or one name with a semaphore's limit."""
     return 0 <= limit <= PERMITS_MAX and 0 < len(set(keys)) == len(keys) <= (1 if limit else SET_KEYS_MAX)
-
-
-def new_owner(random_bytes: bytes) -> int:
-    """Build a single-use owner from 8 bytes of the system's random source."""
-    assert len(random_bytes) == OWNER_BYTES, len(random_bytes)
-    return int.from_bytes(random_bytes, "big") | OWNER_TOP_BIT
 
 
 def hello_text(text: str) -> bytes:

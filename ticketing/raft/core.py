@@ -187,33 +187,37 @@ class Raft:
     @property
     def own_term_committed(self) -> bool:
         """Whether this is the leader and has committed an entry of its term, and with it all earlier commits."""
-        lead = self._election.lead
-        return lead is not None and lead.own_term_committed
+        leader_state = self._election.leader_state
+        return leader_state is not None and leader_state.own_term_committed
 
     @property
     def confirmed(self) -> bool:
         """Whether this is the leader and is not waiting for confirmation after an event-loop stall."""
-        lead = self._election.lead
-        return lead is not None and lead.confirmed
+        leader_state = self._election.leader_state
+        return leader_state is not None and leader_state.confirmed
 
     @property
     def transferring(self) -> Member | None:
         """The target of the leadership transfer in progress."""
-        lead = self._election.lead
-        return lead.transfer.target if lead is not None and lead.transfer is not None else None
+        leader_state = self._election.leader_state
+        return (
+            leader_state.transfer.target
+            if leader_state is not None and leader_state.transfer is not None
+            else None
+        )
 
     @property
     def next_deadline_ns(self) -> int:
         """When `tick` is due."""
-        lead = self._election.lead
-        return self._election.deadline_ns if lead is None else lead.next_deadline_ns
+        leader_state = self._election.leader_state
+        return self._election.deadline_ns if leader_state is None else leader_state.next_deadline_ns
 
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""
-        lead = self._election.lead
-        return None if lead is None else lead.replication.view(member)
+        leader_state = self._election.leader_state
+        return None if leader_state is None else leader_state.replication.view(member)
 
-    def shows(self) -> tuple[int, Member | None, int]:
+    def reported_state(self) -> tuple[int, Member | None, int]:
         """Return term, vote and last index, which a peer handshake reports for rollback detection."""
         return self._replica.term, self._replica.vote, self._replica.log.last_index
 
@@ -233,8 +237,8 @@ class Raft:
             self.refused_incarnations += 1
             return
         election = self._election
-        lead = election.lead
-        check_message(replica, None if lead is None else lead.replication, message)
+        leader_state = election.leader_state
+        check_message(replica, None if leader_state is None else leader_state.replication, message)
         match message:
             case AppendReply() | AppendRefusal():
                 self._on_append_response(sender, message, now_ns)
@@ -265,21 +269,21 @@ class Raft:
 
     def _on_append_response(self, sender: Member, message: AppendReply | AppendRefusal, now_ns: int) -> None:
         term = self._replica.term
-        lead = self._election.lead
+        leader_state = self._election.leader_state
         if message.term > term:
             self._election.enter_term(message.term, now_ns)
-        elif lead is None or message.term < term:
+        elif leader_state is None or message.term < term:
             return
         elif type(message) is AppendReply:
-            lead.on_reply(sender, message, now_ns)
+            leader_state.on_reply(sender, message, now_ns)
         elif type(message) is AppendRefusal:
-            lead.on_refusal(sender, message, now_ns)
+            leader_state.on_refusal(sender, message, now_ns)
 
     def tick(self, now_ns: int) -> None:
         """Run the timers that are due. An early call is cheap."""
         self._election.tick(now_ns)
 
-    def after_gap(self, stall_ns: int, now_ns: int) -> None:
+    def after_stall(self, stall_ns: int, now_ns: int) -> None:
         """Account for an event-loop stall. Call this before `tick`; socket input may come before or after.
 
         Timers count at most one heartbeat interval of the stall. After a stall longer than the minimum election
@@ -289,9 +293,9 @@ class Raft:
         shift = stall_ns - settings.heartbeat_ns
         if shift > 0:
             self._election.shift(shift, now_ns)
-        lead = self._election.lead
-        if lead is not None and stall_ns > settings.election_timeout_min_ns:
-            lead.require_confirmation()
+        leader_state = self._election.leader_state
+        if leader_state is not None and stall_ns > settings.election_timeout_min_ns:
+            leader_state.require_confirmation()
 
     def campaign(self, now_ns: int) -> None:
         """Start an election at once, without a PreVote. Use this only when no leader can exist yet."""
@@ -303,16 +307,12 @@ class Raft:
 
     # --- proposals
 
-    def room(self, *, reserved: bool = False) -> int:
-        """Return the size of the largest data that `propose` would accept."""
-        return sum(self.rooms()) if reserved else self.rooms()[0]
-
-    def rooms(self) -> tuple[int, int]:
+    def budgets(self) -> tuple[int, int]:
         """Return how many bytes `propose` accepts, and how many more it accepts with `reserved`."""
-        lead = self._election.lead
-        if lead is None or lead.transfer is not None:
+        leader_state = self._election.leader_state
+        if leader_state is None or leader_state.transfer is not None:
             return 0, 0
-        total = lead.budget(reserved=True) - ENTRY_OVERHEAD
+        total = leader_state.budget(reserved=True) - ENTRY_OVERHEAD
         if total <= 0:
             return 0, 0
         reserved = self._replica.settings.uncommitted_bytes_reserved
@@ -325,10 +325,14 @@ class Raft:
         allows use of the reserved budget. The entry counts only once it appears in `Output.committed` with this
         index and term.
         """
-        lead = self._election.lead
-        if lead is None or lead.transfer is not None or len(data) + ENTRY_OVERHEAD > lead.budget(reserved):
+        leader_state = self._election.leader_state
+        if (
+            leader_state is None
+            or leader_state.transfer is not None
+            or len(data) + ENTRY_OVERHEAD > leader_state.budget(reserved)
+        ):
             return 0
-        return lead.append(_COMMANDS, data, now_ns, decoded)
+        return leader_state.append(_COMMANDS, data, now_ns, decoded)
 
     def propose_configuration(self, change: ConfigurationChange, now_ns: int) -> int:
         """Append a configuration change and return its index. Raises `ChangeRefused` without changing anything.
@@ -336,10 +340,10 @@ class Raft:
         Learners change in one step. Voters change through a joint configuration (`membership.swapping`). Whichever
         leader commits that appends the final configuration, with an empty `context`.
         """
-        lead = self._election.lead
-        if lead is None:
+        leader_state = self._election.leader_state
+        if leader_state is None:
             raise ChangeRefused("not_leader")
-        return lead.change(change, now_ns)
+        return leader_state.change(change, now_ns)
 
     def begin_barrier(self) -> int:
         """Begin a read barrier and return its id, or 0 on a non-leader. Calls in one iteration share an id.
@@ -348,11 +352,11 @@ class Raft:
         committed, and all entries committed so far have been output. If leadership ends first, it appears in
         `Output.barriers_lost`.
         """
-        lead = self._election.lead
-        if lead is None:
+        leader_state = self._election.leader_state
+        if leader_state is None:
             return 0
         self._barriers_begun += 1
-        return lead.begin_barrier(self._barriers_begun)
+        return leader_state.begin_barrier(self._barriers_begun)
 
     def transfer(self, target: Member, now_ns: int) -> str | None:
         """Start a leadership transfer. Proposals are refused until it completes or times out.
@@ -361,8 +365,8 @@ class Raft:
             None on success, otherwise not_leader, already_leader, transferring, not_voter or rolled_back.
 
         """
-        lead = self._election.lead
-        return "not_leader" if lead is None else lead.begin_transfer(target, now_ns)
+        leader_state = self._election.leader_state
+        return "not_leader" if leader_state is None else leader_state.begin_transfer(target, now_ns)
 
     # --- links and snapshots; for uniformity these all take the time, although not all of them use it
 
@@ -375,29 +379,29 @@ class Raft:
         self._renew_link(member)
 
     def _renew_link(self, member: Member) -> None:
-        lead = self._election.lead
-        if lead is not None:
-            lead.replication.renew_link(member)
+        leader_state = self._election.leader_state
+        if leader_state is not None:
+            leader_state.replication.renew_link(member)
 
     def snapshot_begun(self, member: Member, base: Base, now_ns: int) -> bool:  # noqa: ARG002
         """Retain the log after `base` while the member receives a snapshot, up to a limit (see `Output.given_up`).
 
         Return False if this is not the member's leader, or the log is already compacted beyond `base`.
         """
-        lead = self._election.lead
-        return lead is not None and lead.replication.snapshot_begun(member, base)
+        leader_state = self._election.leader_state
+        return leader_state is not None and leader_state.replication.snapshot_begun(member, base)
 
     def snapshot_done(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
         """Resume replication to a member that has installed its snapshot."""
-        lead = self._election.lead
-        if lead is not None:
-            lead.replication.snapshot_done(member)
+        leader_state = self._election.leader_state
+        if leader_state is not None:
+            leader_state.replication.snapshot_done(member)
 
     def snapshot_failed(self, member: Member, now_ns: int) -> None:  # noqa: ARG002
         """Handle a failed stream. The member reappears in `Output.snapshots_wanted` if it still needs a snapshot."""
-        lead = self._election.lead
-        if lead is not None:
-            lead.replication.snapshot_failed(member)
+        leader_state = self._election.leader_state
+        if leader_state is not None:
+            leader_state.replication.snapshot_failed(member)
 
     def restore(self, base: Base, now_ns: int) -> bool:
         """Adopt a snapshot. Call this before replacing the state machine, and replace it only if this returns True.
@@ -431,24 +435,24 @@ class Raft:
             or self._reported != (election.role, replica.term, election.leader)
         ):
             return True
-        lead = election.lead
-        return self._follower.has_pending_ack if lead is None else lead.has_output
+        leader_state = election.leader_state
+        return self._follower.has_pending_ack if leader_state is None else leader_state.has_output
 
     def take_output(self, now_ns: int) -> Output:
         """Return the work since the last call. Each member gets one append, unless the size limit splits it."""
         replica = self._replica
         election = self._election
         output = Output()
-        if election.lead is None:
+        if election.leader_state is None:
             self._follower.flush()
-        elif not election.lead.flush(now_ns):
+        elif not election.leader_state.flush(now_ns):
             election.become_follower(now_ns)
         if replica.applied_index < replica.commit_index:
             output.committed = replica.take_committed()
-        lead = election.lead
-        if lead is not None:
-            output.barriers = lead.completed_barriers()
-        replication = None if lead is None else lead.replication
+        leader_state = election.leader_state
+        if leader_state is not None:
+            output.barriers = leader_state.completed_barriers()
+        replication = None if leader_state is None else leader_state.replication
         if output.committed or self._compacting:
             self._compact(replication)
         if replication is not None:

@@ -32,7 +32,7 @@ _LEADER = Role.LEADER
 class Election:
     """This member's role, election timer and votes.
 
-    Invariants: `lead` exists exactly while the role is LEADER, and `leader` is then this member. A candidate or
+    Invariants: `leader_state` exists exactly while the role is LEADER, and `leader` is then this member. A candidate or
     pre-candidate has no leader. The timer runs in every role except LEADER. A member votes once per term.
     """
 
@@ -43,8 +43,8 @@ class Election:
         "_votes",
         "barriers_lost",
         "deadline_ns",
-        "lead",
         "leader",
+        "leader_state",
         "role",
     )
 
@@ -52,7 +52,7 @@ class Election:
         self._replica = replica
         self.role = Role.FOLLOWER
         self.leader: Member | None = None
-        self.lead: LeaderState | None = None
+        self.leader_state: LeaderState | None = None
         self.barriers_lost: list[int] = []
         self._heard_ns = 0
         self._votes: dict[Member, bool] = {}
@@ -85,9 +85,9 @@ class Election:
 
     def become_follower(self, now_ns: int) -> None:
         """Become a follower with no known leader."""
-        if self.lead is not None:
-            self.barriers_lost += self.lead.barriers.drop()
-            self.lead = None
+        if self.leader_state is not None:
+            self.barriers_lost += self.leader_state.barriers.drop()
+            self.leader_state = None
         self.role = Role.FOLLOWER
         self.leader = None
         self._restart_timer(now_ns)
@@ -109,8 +109,8 @@ class Election:
 
     def tick(self, now_ns: int) -> None:
         """Run the leader's timers, or campaign if the election timer has expired."""
-        if self.lead is not None:
-            if not self.lead.tick(now_ns):
+        if self.leader_state is not None:
+            if not self.leader_state.tick(now_ns):
                 self.become_follower(now_ns)
         elif now_ns >= self.deadline_ns:
             if self._may_campaign():
@@ -120,8 +120,8 @@ class Election:
 
     def shift(self, shift_ns: int, now_ns: int) -> None:
         """Postpone timers after a local stall, which must not count as silence from peers."""
-        if self.lead is not None:
-            self.lead.shift(shift_ns, now_ns)
+        if self.leader_state is not None:
+            self.leader_state.shift(shift_ns, now_ns)
             return
         settings = self._replica.settings
         # Messages handled since the stall may already have reset these, so cap them at fresh values.
@@ -173,7 +173,7 @@ class Election:
             else:
                 self.role = Role.LEADER
                 self.leader = self._replica.me
-                self.lead = LeaderState(self._replica, now_ns)
+                self.leader_state = LeaderState(self._replica, now_ns)
 
     def on_timeout_now(self, term: int, now_ns: int) -> None:
         """Campaign for a leadership transfer, skipping PreVote and the leader lease (thesis 3.10)."""
@@ -233,7 +233,7 @@ class Election:
         replica.send(sender, VoteAnswer(replica.term, granted))
 
     def _leader_is_alive(self, now_ns: int) -> bool:
-        if self.lead is not None:
+        if self.leader_state is not None:
             return True  # until CheckQuorum says otherwise
         return self.leader is not None and now_ns - self._heard_ns < self._replica.settings.leader_lease_ns
 

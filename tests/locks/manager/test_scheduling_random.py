@@ -63,7 +63,7 @@ class Run:
 
         class Checked(list):
             def append(self, command):
-                change = command.turn if isinstance(command, Revoke) else command
+                change = command.change if isinstance(command, Revoke) else command
                 if isinstance(change, Grant | ChangeOwner) and change.owner:
                     _, keys, _, order = run.requests[change.owner]
                     assert run.manager.gate_open

@@ -92,7 +92,7 @@ class TableModel:
             if command.command_id in self.admin_ids:
                 return -1
             self.admin_ids.append(command.command_id)
-            command = command.turn
+            command = command.change
         holder = self.holder(command.key)
         if (holder["token"] if holder else 0) != command.expect:
             return -1

@@ -12,8 +12,8 @@ from random import Random
 from ticketing.node.bootstrap.messages import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.state import BootstrapOutput
-from ticketing.node.peers.handshake import LinkFacts, LinkPeer
-from ticketing.node.peers.rollback_detection import Shows
+from ticketing.node.peers.handshake import LinkIdentity, LinkPeer
+from ticketing.node.peers.rollback_detection import ReportedState
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
@@ -97,7 +97,7 @@ class Process:
         return recorded.domain_id
 
     def peer(self) -> LinkPeer:
-        facts = LinkFacts(
+        facts = LinkIdentity(
             self.machine.name,
             0,
             self.incarnation,
@@ -106,7 +106,7 @@ class Process:
             self.bootstrap.permit,
             "1",
         )
-        return LinkPeer(facts=facts, purpose="peer", format=1, shows=Shows())
+        return LinkPeer(facts=facts, purpose="peer", format=1, reported_state=ReportedState())
 
     def execute(self) -> None:
         """Execute the protocol's output."""

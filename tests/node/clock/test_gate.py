@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.node.clocks import Machine, S, exchange
+from tests.node.clock.machines import Machine, S, exchange
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import PEERS_MAX, ClockHealth, ClocksApartError, read_together
 from ticketing.node.clock.messages import ClockProbe, ClockReply
@@ -275,9 +275,9 @@ class TestGate:
     def test_a_source_that_is_not_synchronised_closes_it(self) -> None:
         machines = cluster(0, 0, 0)
         measure_all(machines, 0)
-        machines[0].health.source_says(False, "stratum 0")
+        machines[0].health.set_source_status(False, "stratum 0")
         assert not gate(machines[0], machines, 2 * MS)
-        machines[0].health.source_says(None)
+        machines[0].health.set_source_status(None)
         assert gate(machines[0], machines, 2 * MS)
 
     def test_forgotten_peer_is_unknown(self) -> None:
@@ -379,11 +379,11 @@ class TestWithinDelta:
         assert a.health.within_delta(b.life, *a.clocks(4 * S)) is None
 
 
-class TestOddOneOut:
+class TestHealthierVoters:
     def odd(self, machines: list[Machine], true: int) -> tuple[Member, ...]:
         leader = machines[0]
         voters = [m.member for m in machines]
-        return leader.health.odd_one_out(*leader.clocks(true), leader.member, voters)
+        return leader.health.healthier_voters(*leader.clocks(true), leader.member, voters)
 
     def test_a_leader_that_is_outside_alone_names_the_others(self) -> None:
         machines = cluster(800, 0, 10)
@@ -446,7 +446,7 @@ class TestOddOneOut:
         machines = cluster(0, 0, 0)
         measure_all(machines, 0)
         report_all(machines, 2 * MS)
-        machines[0].health.source_says(False)
+        machines[0].health.set_source_status(False)
         assert self.odd(machines, 3 * MS) == (machines[1].member, machines[2].member)
 
     def test_joint_needs_a_majority_of_both(self) -> None:
@@ -455,9 +455,9 @@ class TestOddOneOut:
         report_all(machines[:3], 2 * MS)
         clocks = a.clocks(3 * MS)
         old, new = [a.member, b.member, c.member], [a.member, b.member, d.member]
-        assert a.health.odd_one_out(*clocks, a.member, old) == (b.member, c.member)
-        assert a.health.odd_one_out(*clocks, a.member, old, new) == ()
-        assert a.health.odd_one_out(*clocks, a.member, old, [a.member, b.member, c.member]) != ()
+        assert a.health.healthier_voters(*clocks, a.member, old) == (b.member, c.member)
+        assert a.health.healthier_voters(*clocks, a.member, old, new) == ()
+        assert a.health.healthier_voters(*clocks, a.member, old, [a.member, b.member, c.member]) != ()
 
     def test_the_verdict_travels_in_the_probe(self) -> None:
         a, b = cluster(0, 0)
@@ -619,7 +619,7 @@ class TestOpenGate:
                 case "forget":
                     own.health.forget(peer.life)
                 case "source":
-                    own.health.source_says((None, True, False)[whom - 1])
+                    own.health.set_source_status((None, True, False)[whom - 1])
                 case "delta":
                     own.health.delta_ns = max(2 * MS, 500 * MS + amount)
                 case "voters":

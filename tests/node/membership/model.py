@@ -6,7 +6,7 @@ one, and a live learner catches up after a fixed delay.
 
 from __future__ import annotations
 
-from tests.node.clocks import S
+from tests.node.clock.machines import S
 from ticketing.node.membership.liveness import ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse
 from ticketing.node.membership.rejoin import AppliedReport

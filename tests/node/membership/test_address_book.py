@@ -9,7 +9,7 @@ import pytest
 
 from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from tests.node.membership.test_lifecycle import voter
-from tests.node.test_certified_links import moved
+from tests.node.peers.test_certificates import moved
 from tests.node.test_snapshots import SMALL_LOG, hold
 from ticketing.node.membership.address_book import CLAIM_NS, DIAL_ME_NS
 from ticketing.node.membership.replacement import Replacement

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from tests.node.clocks import S
+from tests.node.clock.machines import S
 from tests.node.membership.model import ModelCluster, join_request
 from ticketing.node.membership import messages
 from ticketing.node.membership.messages import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.node.clocks import S
+from tests.node.clock.machines import S
 from tests.node.membership.model import TICK, ModelCluster, join_request
 from ticketing.node.membership.liveness import redundancy
 from ticketing.node.membership.messages import StopRequest, StopResponse

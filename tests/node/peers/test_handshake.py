@@ -13,46 +13,48 @@ from ticketing.node.peers.handshake import (
     DIALLER,
     FORMAT,
     NONCE_BYTES,
-    LinkFacts,
     LinkFailure,
+    LinkIdentity,
     LinkPeer,
     PeerHandshake,
     Refusal,
 )
-from ticketing.node.peers.rollback_detection import Mark, ShownRecord, Shows
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState, RollbackDetector
 from ticketing.raft.types import Member
 
 SECRET = b"peer secret of the cluster"
 DOMAIN = "0123456789abcdef"
-NEAR_SHOWS = Shows(3, Member(1, 101), 9)
+NEAR_STATE = ReportedState(3, Member(1, 101), 9)
 
 
-def facts(place: str = "node-1", node_id: int = 1, incarnation: int = 101, domain: str = DOMAIN) -> LinkFacts:
-    return LinkFacts(place, node_id, incarnation, domain, "digest", "permit", "1.0")
+def facts(
+    place: str = "node-1", node_id: int = 1, incarnation: int = 101, domain: str = DOMAIN
+) -> LinkIdentity:
+    return LinkIdentity(place, node_id, incarnation, domain, "digest", "permit", "1.0")
 
 
 class Host:
     """A minimal `LinkHost`."""
 
-    def __init__(self, own: LinkFacts, shows: Shows = NEAR_SHOWS) -> None:
+    def __init__(self, own: LinkIdentity, reported_state: ReportedState = NEAR_STATE) -> None:
         self.own = own
-        self.state = shows
-        self.record = ShownRecord()
+        self.state = reported_state
+        self.record = RollbackDetector()
         self.reason: str | None = None
         self.judged: list[LinkPeer] = []
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         return self.own
 
-    def shows(self) -> Shows:
+    def reported_state(self) -> ReportedState:
         return self.state
 
-    def mark(self) -> Mark:
-        return self.record.mark()
+    def baseline(self) -> Baseline:
+        return self.record.baseline()
 
-    def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
+    def check_peer(self, peer: LinkPeer, baseline: Baseline) -> str | None:
         self.judged.append(peer)
-        if self.record.rolled_back(peer.member, peer.shows, mark):
+        if self.record.rolled_back(peer.member, peer.reported_state, baseline):
             return Refusal.ROLLED_BACK
         return self.reason
 
@@ -71,7 +73,7 @@ class Pair:
         purpose: str = "peer",
     ) -> None:
         self.near = dialler or Host(facts())
-        self.far = acceptor or Host(facts("node-2", 2, 202), Shows(4, Member(2, 202), 10))
+        self.far = acceptor or Host(facts("node-2", 2, 202), ReportedState(4, Member(2, 202), 10))
         self.dialler = PeerHandshake(
             DIALLER, self.near, dialler_secrets, b"d" * NONCE_BYTES, purpose=purpose, to=to
         )
@@ -105,10 +107,10 @@ def test_each_end_learns_the_identity_of_the_other(purpose: str) -> None:
     pair = Pair(purpose=purpose)
     pair.run()
     assert peer(pair.dialler) == LinkPeer(
-        facts=pair.far.own, purpose=purpose, format=FORMAT, shows=pair.far.state
+        facts=pair.far.own, purpose=purpose, format=FORMAT, reported_state=pair.far.state
     )
     assert peer(pair.acceptor) == LinkPeer(
-        facts=pair.near.own, purpose=purpose, format=FORMAT, shows=pair.near.state
+        facts=pair.near.own, purpose=purpose, format=FORMAT, reported_state=pair.near.state
     )
     assert peer(pair.acceptor).member == Member(1, 101)
     assert peer(pair.acceptor).place == "node-1"
@@ -116,11 +118,11 @@ def test_each_end_learns_the_identity_of_the_other(purpose: str) -> None:
 
 
 def test_without_membership_on_either_end() -> None:
-    outside = Host(facts("node-1", 0, 101, ""), Shows())
+    outside = Host(facts("node-1", 0, 101, ""), ReportedState())
     pair = Pair(dialler=outside)
     pair.run()
     assert peer(pair.acceptor).member == Member(0, 101)
-    assert peer(pair.acceptor).shows == Shows(0, None, 0)
+    assert peer(pair.acceptor).reported_state == ReportedState(0, None, 0)
     assert peer(pair.dialler).domain == DOMAIN
 
 
@@ -293,7 +295,9 @@ def test_no_identity_field_can_be_changed(end: str, changed: dict[str, object]) 
             body, mac = body[:-32], body[-32:]
         message = msgspec.msgpack.decode(body)
         position = 5 if number == 0 else 2
-        message[position] = msgspec.structs.replace(msgspec.convert(message[position], LinkFacts), **changed)
+        message[position] = msgspec.structs.replace(
+            msgspec.convert(message[position], LinkIdentity), **changed
+        )
         return encode_frame(
             PeerKind.HANDSHAKE,
             data[HEADER.size : HEADER.size + 8] + msgspec.msgpack.encode(message) + mac,
@@ -404,14 +408,14 @@ def test_raft_state_is_read_after_the_nonce_arrives() -> None:
 
     def grow(number: int, data: bytes) -> bytes:
         if number == 0:
-            pair.far.state = Shows(20, None, 1)
+            pair.far.state = ReportedState(20, None, 1)
         if number == 1:
-            pair.near.state = Shows(30, Member(2, 202), 2)
+            pair.near.state = ReportedState(30, Member(2, 202), 2)
         return data
 
     pair.run(grow)
-    assert peer(pair.dialler).shows == Shows(20, None, 1)
-    assert peer(pair.acceptor).shows == Shows(30, Member(2, 202), 2)
+    assert peer(pair.dialler).reported_state == ReportedState(20, None, 1)
+    assert peer(pair.acceptor).reported_state == ReportedState(30, Member(2, 202), 2)
 
 
 # --- invalid input

@@ -188,9 +188,9 @@ def test_5_1_a_log_that_contains_the_base_keeps_what_comes_after_it() -> None:
 def test_5_1_a_snapshot_that_is_not_past_the_commit_index_changes_nothing() -> None:
     driver = Driver()
     driver.append(B, 2, (1, 1), commands(2, 2), commit=3)
-    before = driver.raft.shows(), driver.log(), driver.raft.configuration
+    before = driver.raft.reported_state(), driver.log(), driver.raft.configuration
     assert not driver.raft.restore(Base(3, 2, LEARNING), driver.now)
-    assert (driver.raft.shows(), driver.log(), driver.raft.configuration) == before
+    assert (driver.raft.reported_state(), driver.log(), driver.raft.configuration) == before
 
 
 def test_5_1_receiver_acknowledges_a_snapshot_at_once() -> None:

@@ -250,5 +250,5 @@ def test_a_pre_vote_answer_for_another_term_does_not_count() -> None:
 def test_handshake_state_is_term_vote_and_last_index() -> None:
     driver = Driver()
     driver.vote(B, 4, (1, 1))
-    assert driver.raft.shows() == (4, B, 1)
+    assert driver.raft.reported_state() == (4, B, 1)
     assert isinstance(driver.raft, Raft)

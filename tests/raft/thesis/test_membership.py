@@ -113,8 +113,8 @@ def test_change_is_refused_during_a_transfer() -> None:
 
 def test_change_ignores_the_proposal_budget() -> None:
     driver = leader()
-    driver.propose(b"x" * driver.raft.rooms()[0])
-    assert driver.raft.rooms()[0] == 0
+    driver.propose(b"x" * driver.raft.budgets()[0])
+    assert driver.raft.budgets()[0] == 0
     assert propose(driver, LEARNING)
 
 

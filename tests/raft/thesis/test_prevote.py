@@ -24,10 +24,10 @@ def test_9_6_the_term_rises_once_a_majority_would_vote() -> None:
 
 def test_9_6_pre_vote_request_changes_no_state() -> None:
     driver = Driver()
-    shown = driver.raft.shows(), driver.raft.next_deadline_ns
+    shown = driver.raft.reported_state(), driver.raft.next_deadline_ns
     assert driver.pre_vote(B, 1, (1, 1))
     assert driver.pre_vote(C, 1, (1, 1)), "a pre-vote is no vote: both may have it"
-    assert (driver.raft.shows(), driver.raft.next_deadline_ns) == shown
+    assert (driver.raft.reported_state(), driver.raft.next_deadline_ns) == shown
 
 
 def test_9_6_receiver_does_not_adopt_the_term_of_a_pre_candidate() -> None:

@@ -33,7 +33,7 @@ def test_6_2_refusals_also_satisfy_check_quorum() -> None:
     driver = leader()
     for _ in range(100):
         driver.wait(50 * MS)
-        round_ = driver.raft._election.lead.replication.round  # type: ignore[union-attr]
+        round_ = driver.raft._election.leader_state.replication.round  # type: ignore[union-attr]
         driver.receive(B, AppendRefusal(2, round_, 2, last_index=2, hint_index=2, hint_term=2))
     assert driver.has_role(Role.LEADER)
 
@@ -62,7 +62,7 @@ def test_6_2_learners_do_not_satisfy_check_quorum() -> None:
 
 def test_6_4_a_barrier_needs_a_round_begun_after_it() -> None:
     driver = leader()
-    round_ = driver.raft._election.lead.replication.round  # type: ignore[union-attr]
+    round_ = driver.raft._election.leader_state.replication.round  # type: ignore[union-attr]
     identity = driver.raft.begin_barrier()
     messages = driver.flush()
     assert {m.round for _, m in only(AppendEntries, messages)} == {round_ + 1}
@@ -153,7 +153,7 @@ def test_stall_counts_as_at_most_one_tick() -> None:
     driver.append(B, 2, (1, 1))
     left = driver.raft.next_deadline_ns - driver.now
     driver.now += 30_000 * MS
-    driver.raft.after_gap(30_000 * MS, driver.now)
+    driver.raft.after_stall(30_000 * MS, driver.now)
     assert driver.raft.next_deadline_ns - driver.now == left - 50 * MS
     driver.raft.tick(driver.now)
     assert driver.has_role(Role.FOLLOWER)
@@ -165,21 +165,21 @@ def test_order_of_messages_and_stall_report_does_not_matter() -> None:
     driver.append(B, 2, (1, 1))
     driver.now += 30_000 * MS
     driver.append(B, 2, (1, 1))
-    driver.raft.after_gap(30_000 * MS, driver.now)
+    driver.raft.after_stall(30_000 * MS, driver.now)
     assert driver.now < driver.raft.next_deadline_ns <= driver.now + 800 * MS
 
 
 def test_short_stall_changes_nothing() -> None:
     driver = leader()
     driver.now += 50 * MS
-    driver.raft.after_gap(50 * MS, driver.now)
+    driver.raft.after_stall(50 * MS, driver.now)
     assert driver.raft.confirmed
 
 
 def test_stalled_leader_seeks_confirmation_instead_of_stepping_down() -> None:
     driver = leader()
     driver.now += 5_000 * MS
-    driver.raft.after_gap(5_000 * MS, driver.now)
+    driver.raft.after_stall(5_000 * MS, driver.now)
     driver.raft.tick(driver.now)
     assert driver.has_role(Role.LEADER)
     assert not driver.raft.confirmed
@@ -198,7 +198,7 @@ def test_leader_stall_counts_as_neither_silence_nor_response() -> None:
     assert before is not None
     assert before.answered_ns == before.heard_ns == driver.now
     driver.now += 5_000 * MS
-    driver.raft.after_gap(5_000 * MS, driver.now)
+    driver.raft.after_stall(5_000 * MS, driver.now)
     after = driver.raft.progress(B)
     assert after is not None
     assert after.heard_ns > before.heard_ns
@@ -220,7 +220,7 @@ def test_response_proves_liveness_only_at_the_start_of_its_round() -> None:
 def test_deposed_leader_finds_out_in_the_confirmation_round() -> None:
     driver = leader()
     driver.now += 5_000 * MS
-    driver.raft.after_gap(5_000 * MS, driver.now)
+    driver.raft.after_stall(5_000 * MS, driver.now)
     driver.flush()
     driver.receive(B, AppendEntries(3, 1, 2, 2, 2, []))
     assert (driver.raft.leader, driver.raft.confirmed) == (B, False)
@@ -230,5 +230,5 @@ def test_follower_stall_does_not_end_the_leader_lease() -> None:
     driver = Driver()
     driver.append(B, 2, (1, 1))
     driver.now += 5_000 * MS
-    driver.raft.after_gap(5_000 * MS, driver.now)
+    driver.raft.after_stall(5_000 * MS, driver.now)
     assert not driver.pre_vote(C, 2, (1, 1))

@@ -31,7 +31,7 @@ def test_proposals_are_refused_during_a_transfer() -> None:
     driver = leader()
     driver.raft.transfer(B, driver.now)
     assert refusal_of(driver.raft, 1) == "transferring"
-    assert driver.raft.rooms()[0] == sum(driver.raft.rooms()) == 0
+    assert driver.raft.budgets()[0] == sum(driver.raft.budgets()) == 0
     assert driver.raft.propose(b"x", driver.now, reserved=True) == 0
     assert driver.raft.last_index == 2
 

@@ -83,7 +83,7 @@ class Acknowledgements:
 
     def _check_barriers(self, name: str, raft: Raft, passed: Sequence[int]) -> None:
         """A majority must have acknowledged a round that began after the barrier (thesis 6.4)."""
-        lead = raft._election.lead
+        lead = raft._election.leader_state
         rounds = self._barrier_rounds.get(raft)
         assert lead is not None
         for barrier in passed:

@@ -75,7 +75,7 @@ class Applied:
         if appended_ns is None:  # A standalone leader appends and applies in one iteration.
             appended_ns = min(self._world.now, process.clock.true_ns(entry.stamp_ns))
         for decoded in decode_commands(entry.data):
-            command = decoded.turn if isinstance(decoded, Revoke) else decoded
+            command = decoded.change if isinstance(decoded, Revoke) else decoded
             if not isinstance(command, ChangeOwner | Extend):
                 continue
             held = state.table.held.get(command.key)

@@ -154,7 +154,7 @@ class Invariants:
         if facts != observed.facts:
             self._changed(process, raft, state, observed)
             observed.facts = facts
-        lead = election.lead
+        lead = election.leader_state
         if lead is not None:
             self._majorities.check_answers(process, raft)
             self._acks.after_leader_iteration(raft, lead)
@@ -350,7 +350,7 @@ class Invariants:
     def _check_proposed(self, process: Process, raft: Raft, domain: Domain, entry: Entry) -> None:
         """Check the commands that a leader has just appended."""
         commands: list[LockCommand] = [
-            command.turn if isinstance(command, Revoke) else command
+            command.change if isinstance(command, Revoke) else command
             for command in decode_commands(entry.data)
         ]
         grants = [

@@ -84,7 +84,7 @@ class Clocks:
         apart_ppb = abs(other.clock.rate_ppb - process.clock.rate_ppb)
         if apart_ppb <= RHO_PPB:
             return False
-        beats = peer._beats
+        beats = peer._rate_samples
         moments = [beat.low_ns for beat in beats if beat.high_ns < process.decided_from_ns]
         if len(moments) < 2:
             return False

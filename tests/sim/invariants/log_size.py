@@ -27,7 +27,7 @@ def check_kept(name: str, raft: Raft) -> None:
 
     Call this when Raft outputs committed entries, which is when it compacts.
     """
-    replica, lead = raft._replica, raft._election.lead
+    replica, lead = raft._replica, raft._election.leader_state
     log, settings = replica.log, replica.settings
     limit = settings.log_keep_bytes + settings.log_keep_bytes // 8
     if lead is not None and any(progress.pin >= 0 for progress in lead.replication.members.values()):

@@ -74,7 +74,7 @@ class Majorities:
 
     def check_answers(self, process: Process, raft: Raft) -> None:
         """Check that the rounds and entries that a leader counts were really acknowledged."""
-        lead = raft._election.lead
+        lead = raft._election.leader_state
         assert lead is not None
         replica = raft._replica
         mine, term = replica.log, replica.term

@@ -185,7 +185,7 @@ class LockManager:
 
     def revoke(self, command: Revoke, done: Callable[[int], None], now_ns: int) -> None:
         """Release a lock for an operator. `done` receives the outcome from `LockTable.apply`, or LOST."""
-        change = command.turn
+        change = command.change
         assert change == ChangeOwner(change.key, change.expect), "the scheduler chooses the next owner"
         request = Request(REVOKE, NO_SESSION, change.expect, change.key)
         request.command, request.done = command, done
@@ -221,7 +221,7 @@ class LockManager:
                     touched[self._scheduler.group_applied(command, outcome)] = None
                     self._touch(command.keys, touched)
                     continue
-                command = command.turn if isinstance(command, Revoke) else command
+                command = command.change if isinstance(command, Revoke) else command
             state = self.keys.states[command.key]
             self._scheduler.applied(state, command, outcome)
             if state.related:

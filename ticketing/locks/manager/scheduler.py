@@ -208,7 +208,7 @@ class KeyScheduler:
         if request.kind == REVOKE:
             # A revocation that does not match is still logged, so that every node remembers its id.
             return self._propose(
-                state, replace(request.command, turn=ChangeOwner(state.key, request.ident)), None, request
+                state, replace(request.command, change=ChangeOwner(state.key, request.ident)), None, request
             )
         if request.kind == CANCEL:
             self._replies.result(request, succeeded=request.dequeued)
@@ -305,7 +305,7 @@ class KeyScheduler:
             change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, name, renewal)
         command: LockCommand = change
         if request is not None and request.kind == REVOKE:
-            command = replace(request.command, turn=change)
+            command = replace(request.command, change=change)
         if not self._propose(state, command, waiter, request):
             return False
         state.related = related

@@ -101,8 +101,8 @@ class LockTable:
     def _revoke(self, command: Revoke, stamp_ns: int) -> int:
         if not self.remember_admin(command.command_id):
             return NO_EFFECT
-        held = self.held.get(command.turn.key)
-        outcome = self._change_owner(command.turn, stamp_ns)
+        held = self.held.get(command.change.key)
+        outcome = self._change_owner(command.change, stamp_ns)
         if outcome != NO_EFFECT and held is not None:
             self.revocations.append(Revocation(command, held.owner, held.name, outcome))
         return outcome

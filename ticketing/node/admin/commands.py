@@ -201,8 +201,8 @@ def audit_revocations(table: LockTable, shell: Shell, events: EventLog) -> None:
     revocations, table.revocations = table.revocations, []
     for command, owner, name, next_token in revocations:
         fields = {
-            "key": command.turn.key.partition(b" ")[0].decode("utf-8", "replace"),
-            "token": str(command.turn.expect),
+            "key": command.change.key.partition(b" ")[0].decode("utf-8", "replace"),
+            "token": str(command.change.expect),
             "owner": str(owner),
             "name": name,
             "next_token": str(next_token) if next_token else None,

@@ -184,7 +184,7 @@ class ClockHealth:
 
     # --- our own clocks
 
-    def source_says(self, synchronised: bool | None, detail: str = "") -> None:
+    def set_source_status(self, synchronised: bool | None, detail: str = "") -> None:
         """Record chrony's status. An unsynchronised clock closes the gate."""
         self._open = None
         self.source_synchronised = synchronised
@@ -304,7 +304,7 @@ class ClockHealth:
                 against += 1
         return against >= majority(len(voters))
 
-    def odd_one_out(
+    def healthier_voters(
         self, now_ns: int, wall_ns: int, me: Member, voters: Sequence[Member], outgoing: Sequence[Member] = ()
     ) -> tuple[Member, ...]:
         """If our own clock is the outlier, return the voters that could take over leadership, best first.

@@ -52,9 +52,9 @@ class PeerClock:
     """One peer's clock measurements. A positive difference means that the peer is ahead."""
 
     __slots__ = (
-        "_beats",
         "_error_ns",
         "_offset_ns",
+        "_rate_samples",
         "probe_due_ns",
         "probe_sent_ns",
         "probe_wall_ns",
@@ -80,7 +80,7 @@ class PeerClock:
         """The peer's wall time minus our elapsed time."""
         self._error_ns = 0
         self.round_trip_ns = 0
-        self._beats: deque[_RateSample] = deque(maxlen=_RATE_SAMPLES_MAX)
+        self._rate_samples: deque[_RateSample] = deque(maxlen=_RATE_SAMPLES_MAX)
         self.rate_low_ppb: int | None = None
         """Bounds on the peer's relative rate; None until two samples are far enough apart."""
         self.rate_high_ppb: int | None = None
@@ -181,7 +181,7 @@ class PeerClock:
     # --- the elapsed clock's rate
 
     def _update_rate(self, sample: _RateSample, now_ns: int) -> None:
-        samples = self._beats
+        samples = self._rate_samples
         samples.append(sample)
         while len(samples) > 1 and samples[0].low_ns < now_ns - RATE_WINDOW_NS:
             samples.popleft()

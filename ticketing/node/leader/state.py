@@ -83,7 +83,7 @@ class ServingLeader:
     def _update_budget(self) -> None:
         budget = reserved = 0
         if self.serving and not self._entries:
-            budget, reserved = self.raft.rooms()
+            budget, reserved = self.raft.budgets()
             budget -= budget // OVERHEAD_SHARE + ENTRY_OVERHEAD_MAX
             reserved -= reserved // OVERHEAD_SHARE + ENTRY_OVERHEAD_MAX
         self.lock_manager.proposals.allow(budget, reserved)

@@ -182,7 +182,7 @@ class Leadership:
             return
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         configuration = raft.configuration
-        healthy = self._clock.odd_one_out(
+        healthy = self._clock.healthier_voters(
             now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
         )
         for target in healthy:

@@ -31,7 +31,7 @@ from ticketing.node.peers.framing import (
     encode_frame,
     oversize,
 )
-from ticketing.node.peers.rollback_detection import Mark, Shows
+from ticketing.node.peers.rollback_detection import Baseline, ReportedState
 from ticketing.raft.types import Member
 
 FORMAT = 2
@@ -79,7 +79,7 @@ class Refusal(StrEnum):
     """The sender's membership changed during the handshake. Dialling again resolves this."""
 
 
-class LinkFacts(msgspec.Struct, frozen=True, array_like=True):
+class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
     """The identity that a process claims. For a non-member, `node_id` is 0 and `domain` is empty."""
 
     place: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
@@ -95,12 +95,12 @@ class LinkFacts(msgspec.Struct, frozen=True, array_like=True):
 class LinkPeer(msgspec.Struct, frozen=True, kw_only=True):
     """The authenticated process at the other end of a link."""
 
-    facts: LinkFacts
+    facts: LinkIdentity
     purpose: str
     """`peer` or `snapshot`, chosen by the dialler."""
     format: int
     """The newest link format that both ends support."""
-    shows: Shows
+    reported_state: ReportedState
 
     @property
     def place(self) -> str:
@@ -133,19 +133,19 @@ class LinkFailure(NamedTuple):
 class LinkHost(Protocol):
     """What the handshake needs from the node. Each value is read just before the message that carries it."""
 
-    def facts(self) -> LinkFacts:
+    def facts(self) -> LinkIdentity:
         """Return this process's current identity."""
         ...
 
-    def shows(self) -> Shows:
+    def reported_state(self) -> ReportedState:
         """Return this process's current Raft state."""
         ...
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         """Return the baseline for rollback detection. This is called just before the nonce is sent."""
         ...
 
-    def judge(self, peer: LinkPeer, mark: Mark) -> str | None:
+    def check_peer(self, peer: LinkPeer, baseline: Baseline) -> str | None:
         """Return a `Refusal` for an authenticated peer, or None to accept it."""
         ...
 
@@ -158,7 +158,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     purpose: Text
     to: Text
     """The expected node name, or empty to accept any node."""
-    facts: LinkFacts
+    facts: LinkIdentity
     nonce: Nonce
 
 
@@ -166,15 +166,15 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The acceptor's signed reply."""
 
     format: U64
-    facts: LinkFacts
+    facts: LinkIdentity
     nonce: Nonce
-    shows: Shows
+    reported_state: ReportedState
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The dialler's signed reply."""
 
-    shows: Shows
+    reported_state: ReportedState
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -226,8 +226,8 @@ class PeerHandshake:
         self._to = to
         self._uncertified = uncertified
         self._format = FORMAT
-        self._facts: LinkFacts | None = None
-        self._mark: Mark = {}
+        self._facts: LinkIdentity | None = None
+        self._baseline: Baseline = {}
         self._peer: LinkPeer | None = None
         self._hello: Hello | None = None
         self._transcript = hashlib.sha256()
@@ -238,7 +238,7 @@ class PeerHandshake:
         assert self._role == DIALLER
         assert self._facts is None, "started twice"
         self._facts = self._host.facts()
-        self._mark = self._host.mark()
+        self._baseline = self._host.baseline()
         hello = Hello(FORMAT, FORMAT_OLDEST, self._purpose, self._to, self._facts, self._nonce)
         return self._emit(_MAGIC + _encode(hello))
 
@@ -300,15 +300,15 @@ class PeerHandshake:
         if message.format < FORMAT_OLDEST or message.format_oldest > FORMAT:
             return self._fail(
                 "format",
-                f"speaks formats {message.format_oldest} to {message.format}, "
+                f"the peer supports link formats {message.format_oldest} to {message.format}, "
                 f"this node {FORMAT_OLDEST} to {FORMAT}",
             )
         self._record(payload)
         self._hello = message
         self._format = min(FORMAT, message.format)
         self._facts = self._host.facts()
-        self._mark = self._host.mark()
-        return self._sign(Welcome(self._format, self._facts, self._nonce, self._host.shows()))
+        self._baseline = self._host.baseline()
+        return self._sign(Welcome(self._format, self._facts, self._nonce, self._host.reported_state()))
 
     def _on_welcome(self, message: _Message) -> bytes:
         if not isinstance(message, Welcome):
@@ -319,12 +319,15 @@ class PeerHandshake:
             )
         self._format = message.format
         self._peer = LinkPeer(
-            facts=message.facts, purpose=self._purpose, format=self._format, shows=message.shows
+            facts=message.facts,
+            purpose=self._purpose,
+            format=self._format,
+            reported_state=message.reported_state,
         )
         reason = self._check_peer(self._peer, self._to, message.facts.place)
         if reason:
             return self._sign(Verdict(reason)) + self._refuse(reason)
-        return self._sign(Proof(self._host.shows()))
+        return self._sign(Proof(self._host.reported_state()))
 
     def _on_proof(self, message: _Message) -> bytes:
         hello = self._hello
@@ -334,7 +337,10 @@ class PeerHandshake:
         if not isinstance(message, Proof):
             return self._fail("malformed", "expected a Proof message")
         self._peer = LinkPeer(
-            facts=hello.facts, purpose=hello.purpose, format=self._format, shows=message.shows
+            facts=hello.facts,
+            purpose=hello.purpose,
+            format=self._format,
+            reported_state=message.reported_state,
         )
         foreign = self._uncertified(hello.facts.place) if self._uncertified is not None else None
         if foreign is not None:
@@ -368,9 +374,9 @@ class PeerHandshake:
         if self._host.facts() != own:
             # The identity that we sent is out of date, and a link must start with a correct one.
             return Refusal.CHANGED
-        return self._host.judge(peer, self._mark)
+        return self._host.check_peer(peer, self._baseline)
 
-    def _own(self) -> LinkFacts:
+    def _own(self) -> LinkIdentity:
         assert self._facts is not None
         return self._facts
 

@@ -80,7 +80,7 @@ class PeerHost(LinkHost, Protocol):
         """Handle a frame from an authenticated peer. `now_ns` was sampled after its bytes were read."""
         ...
 
-    def turned_away(self, place: str, failure: LinkFailure) -> None:
+    def handshake_failed(self, place: str, failure: LinkFailure) -> None:
         """A handshake has failed."""
         ...
 
@@ -134,9 +134,9 @@ class LinkState:
 class Peers:
     """All peer links: one outbound link per address and purpose, and a bounded number of inbound links."""
 
-    def __init__(self, host: PeerHost | None, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
-        if host is not None:
-            self._host = host
+    _host: PeerHost
+
+    def __init__(self, shell: Shell, secrets: Sequence[bytes], rng: Random) -> None:
         self._shell = shell
         self._rng = rng
         self.secrets = tuple(secrets)
@@ -380,7 +380,7 @@ class Peers:
             if found != target.expected:
                 former, target.expected = target.expected, None
                 self._gone(former)
-        self._host.turned_away(place, failure)
+        self._host.handshake_failed(place, failure)
         self.close(link, now_ns)
         if (
             target is not None
@@ -525,7 +525,7 @@ class Peers:
 
     # --- time
 
-    def after_gap(self, stall_ns: int, now_ns: int) -> None:
+    def after_stall(self, stall_ns: int, now_ns: int) -> None:
         """Discard unread input after a long event-loop stall.
 
         Peers have closed their links by now, but their data of unknown age is still in the kernel. Reading it would

@@ -16,7 +16,7 @@ MEMBERS_MAX = 64
 """The number of members remembered. A domain has at most 6 at a time, and the oldest record is evicted."""
 
 
-class Shows(NamedTuple):
+class ReportedState(NamedTuple):
     """The Raft state that a process reports in a handshake."""
 
     term: int = 0
@@ -32,11 +32,11 @@ class Observation(NamedTuple):
     vote: Member | None
 
 
-Mark = Mapping[Member, Observation]
+Baseline = Mapping[Member, Observation]
 """The observations at the moment a nonce was sent. They are immutable, so a shallow copy is enough."""
 
 
-class ShownRecord:
+class RollbackDetector:
     """Remembers each member's highest observed term and its vote in that term."""
 
     __slots__ = ("_observed",)
@@ -62,21 +62,21 @@ class ShownRecord:
             del self._observed[member]
         self._observed[member] = Observation(term, vote)
 
-    def mark(self) -> Mark:
+    def baseline(self) -> Baseline:
         """Return the baseline for a handshake. Call this when the nonce is sent."""
         return self._observed.copy()
 
-    def rolled_back(self, member: Member, shows: Shows, mark: Mark) -> bool:
+    def rolled_back(self, member: Member, reported_state: ReportedState, baseline: Baseline) -> bool:
         """Return whether the report has a lower term than the baseline, or a changed or forgotten vote.
 
         The last index is not checked, because logs can be truncated legitimately.
         """
-        observed = mark.get(member)
+        observed = baseline.get(member)
         if observed is None:
             return False
-        if shows.term != observed.term:
-            return shows.term < observed.term
-        return observed.vote is not None and shows.vote != observed.vote
+        if reported_state.term != observed.term:
+            return reported_state.term < observed.term
+        return observed.vote is not None and reported_state.vote != observed.vote
 
     def forget(self, member: Member) -> None:
         """Drop a removed member, whose links are refused in any case."""
