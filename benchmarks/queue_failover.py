@@ -25,8 +25,8 @@ import uvloop
 from benchmarks.rawclient import connect_to_leader
 from benchmarks.tables import table
 from benchmarks.throughput import Load
-from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, told_status
-from tests.e2e.waiting import until_told
+from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, wait_status
+from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
 
 BROKERS = 10
@@ -57,11 +57,11 @@ async def wait_for_queue(nodes: list[NodeProcess], length: int) -> int:
                 return int(status["raft"]["term"])
         return None
 
-    return await until_told(term, f"{length} requests wait", 30)
+    return await until_async(term, f"{length} requests wait", 30)
 
 
 async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list[str]:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     served: list[int] = []
 
     async def wait(broker: TicketBroker, wave: int) -> None:
@@ -85,7 +85,7 @@ async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list
         await wait_for_queue(cluster.others(leader), waiters)
         recovered_s = time.monotonic() - started
         await holder.release()
-    new_term = int((await told_status(await cluster.leader()))["raft"]["term"])
+    new_term = int((await wait_status(await cluster.leader()))["raft"]["term"])
     overtaken = sum(
         wave < latest for wave, latest in zip(served, itertools.accumulate(served, max), strict=True)
     )
@@ -107,7 +107,7 @@ async def pairs_per_second(cluster: Cluster, workers: int, keys: int, seconds: f
 
 async def steady_state(before: Cluster, after: Cluster, rounds: int) -> list[list[str]]:
     """Alternate short runs on both clusters, so that the machine's drift affects them equally."""
-    await asyncio.gather(before.whole(), after.whole())
+    await asyncio.gather(before.wait_healthy(), after.wait_healthy())
     rows = []
     for name, (workers, keys) in WORKLOADS.items():
         rates: dict[Cluster, list[float]] = {before: [], after: []}

@@ -2,7 +2,7 @@
 
 from hypothesis import strategies as st
 
-from tests.cli.fake_admin import facts, member
+from tests.cli.fake_admin import member, node_status
 from ticketing.admin.client import Reply
 from ticketing.admin.errors import AdminError
 
@@ -18,7 +18,7 @@ def _links(number, size, down):
 
 def voter(number, *, leads=0, down=(), restarted=(), size=3, **more):
     """A member. It has no link to the nodes in `down`, and links to new processes on those in `restarted`."""
-    body = facts(number, leads=leads, links=_links(number, size, down), leader_serves=bool(leads))
+    body = node_status(number, leads=leads, links=_links(number, size, down), leader_serves=bool(leads))
     gone = {*down, *restarted}
     body["leader"] = {"place": f"node-{leads}"} if leads else None
     body["raft"]["members"] = [member(n) | {"linked": n not in gone} for n in range(1, size + 1)]
@@ -40,7 +40,7 @@ def outsider(number, *, down=(), members=(), permit=False, forming=False, size=3
             "waiting_for": [f"{name}: is a member of a domain" for name in names(members)],
         }
     empty = dict.fromkeys(("domain", "node_id", "raft", "locks"))
-    return facts(
+    return node_status(
         number, leads=0, role="waiting", links=_links(number, size, down), membership=membership, **empty
     )
 

@@ -14,7 +14,7 @@ import aiohttp
 
 from tests.chaos.machines import Machine
 from tests.chaos.network import Network
-from tests.e2e.cluster import COMMAND, Ended, environment
+from tests.e2e.cluster import COMMAND, CommandResult, environment
 from ticketing.inputs.client_file import read_admin_file
 
 OPERATOR = "ops"
@@ -88,7 +88,7 @@ class ChaosCluster:
 
     # --- commands
 
-    async def run(self, *words: str, within_s: float = 60.0, must: bool = False) -> Ended:
+    async def run(self, *words: str, within_s: float = 60.0, must: bool = False) -> CommandResult:
         """Run a `ticketing` command."""
         process = await asyncio.create_subprocess_exec(
             *COMMAND,
@@ -110,7 +110,7 @@ class ChaosCluster:
                 process.kill()
                 await process.wait()
         assert process.returncode is not None
-        ended = Ended(process.returncode, out.decode(), error.decode())
+        ended = CommandResult(process.returncode, out.decode(), error.decode())
         if ended.status:
             self.failed_commands.append(
                 f"ticketing {' '.join(words)} -> {ended.status}: {ended.error.strip()[-500:]}"

@@ -201,7 +201,7 @@ class Machine(Supervised):
         resource.prlimit(self.pid, what, (value, former[1]))
         self.limited = True
 
-    def log_end(self, lines: int = 30) -> str:
+    def log_tail(self, lines: int = 30) -> str:
         """Return the last lines of the node's log."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-lines:])

@@ -174,7 +174,7 @@ class Nemesis:
                     self.note(f"{machine} ended with {ending.status} ({ending.cause or 'by itself'})")
                     if not ending.cause:
                         self.violations.append(
-                            f"{machine} exited unexpectedly with status {ending.status}:\n{machine.log_end()}"
+                            f"{machine} exited unexpectedly with status {ending.status}:\n{machine.log_tail()}"
                         )
                     elif ending.status == REMOVED and "replaced" not in ending.cause:
                         self.violations.append(f"{machine} was removed without being replaced")

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
-from tests.e2e.cluster import _die_with_parent as die_with_parent
+from tests.e2e.cluster import die_with_parent
 
 NICE = -10
 

@@ -280,4 +280,4 @@ def _check_database_and_logs(
 
 
 def _logs(cluster: ChaosCluster) -> str:
-    return "\n".join(f"--- {machine}\n{machine.log_end()}" for machine in cluster.machines.values())
+    return "\n".join(f"--- {machine}\n{machine.log_tail()}" for machine in cluster.machines.values())

@@ -3,7 +3,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cli.fake_admin import facts, running
+from tests.cli.fake_admin import node_status, running
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.main import main
 
@@ -24,7 +24,7 @@ def isolated(tmp_path, monkeypatch):
 def fake_admin(isolated, tmp_path, monkeypatch):
     """The admin APIs of three healthy nodes, with their cluster directory as the working directory."""
     with running() as found:
-        found.statuses(facts(1), facts(2), facts(3))
+        found.statuses(node_status(1), node_status(2), node_status(3))
         found.on("GET", "/v1/checksum", {"index": "40", "checksum": "00112233445566ff", "held": 2})
         monkeypatch.chdir(found.write_files(tmp_path / "cluster"))
         yield found

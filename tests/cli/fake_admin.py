@@ -16,7 +16,7 @@ TOKEN = "an-admin-token-of-the-tests"
 DOMAIN = "1883295816089600.00112233445566ff"
 
 
-class Asked(NamedTuple):
+class Request(NamedTuple):
     """One recorded request."""
 
     place: str
@@ -28,7 +28,7 @@ class Asked(NamedTuple):
 
 
 Reply = dict[str, Any] | tuple[int, dict[str, Any]]
-Route = Reply | Callable[[Asked], Reply]
+Route = Reply | Callable[[Request], Reply]
 
 
 class FakeAdmin:
@@ -36,7 +36,7 @@ class FakeAdmin:
 
     def __init__(self, count: int = 3) -> None:
         self.routes: dict[tuple[str, str, str], Route] = {}
-        self.asked: list[Asked] = []
+        self.requests: list[Request] = []
         self.down: set[str] = set()
         self.tokens = {TOKEN}
         """The accepted admin tokens."""
@@ -49,9 +49,9 @@ class FakeAdmin:
     def on(self, method: str, path: str, reply: Route, place: str = "*") -> None:
         self.routes[place, method, path] = reply
 
-    def statuses(self, *facts: dict[str, Any] | None) -> None:
+    def statuses(self, *bodies: dict[str, Any] | None) -> None:
         """Set each node's `/v1/status`. None stops the node."""
-        for number, own in enumerate(facts, start=1):
+        for number, own in enumerate(bodies, start=1):
             place = f"node-{number}"
             if own is None:
                 self.stop(place)
@@ -65,9 +65,9 @@ class FakeAdmin:
             self.servers[place].shutdown()
             self.servers[place].server_close()
 
-    def commands(self) -> list[Asked]:
+    def commands(self) -> list[Request]:
         """Return the requests other than GET."""
-        return [asked for asked in self.asked if asked.method != "GET"]
+        return [request for request in self.requests if request.method != "GET"]
 
     def write_files(self, folder: Path) -> Path:
         """Write this cluster's `client.toml` and `admin.toml`, and return the directory."""
@@ -83,18 +83,18 @@ class FakeAdmin:
             (folder / name).chmod(0o600)
         return folder
 
-    def answer(self, asked: Asked) -> tuple[int, dict[str, Any]]:
+    def answer(self, request: Request) -> tuple[int, dict[str, Any]]:
         with self._lock:
-            self.asked.append(asked)
-            reply = self.routes.get((asked.place, asked.method, asked.path))
+            self.requests.append(request)
+            reply = self.routes.get((request.place, request.method, request.path))
             if reply is None:
-                reply = self.routes.get(("*", asked.method, asked.path))
-        if asked.headers.get("authorization") not in {f"Bearer {token}" for token in self.tokens}:
+                reply = self.routes.get(("*", request.method, request.path))
+        if request.headers.get("authorization") not in {f"Bearer {token}" for token in self.tokens}:
             return error(401, "unauthorized", "the admin token is missing or wrong")
         if reply is None:
-            return error(404, "not_found", f"nothing at {asked.path}")
+            return error(404, "not_found", f"nothing at {request.path}")
         if callable(reply):
-            reply = reply(asked)
+            reply = reply(request)
         return reply if isinstance(reply, tuple) else (200, reply)
 
     def _server(self, place: str) -> ThreadingTCPServer:
@@ -105,7 +105,7 @@ class FakeAdmin:
                 length = int(self.headers.get("Content-Length", 0))
                 body = self.rfile.read(length)
                 parts = urlsplit(self.path)
-                asked = Asked(
+                request = Request(
                     place,
                     self.command,
                     parts.path,
@@ -113,7 +113,7 @@ class FakeAdmin:
                     json.loads(body) if body else None,
                     {name.lower(): value for name, value in self.headers.items()},
                 )
-                status, value = fake_admin.answer(asked)
+                status, value = fake_admin.answer(request)
                 content = json.dumps(value).encode()
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(content)))
@@ -148,7 +148,7 @@ def error(status: int, code: str, message: str, **more: Any) -> tuple[int, dict[
     return status, {"error": {"code": code, "message": message, "hint": "", **more}}
 
 
-def facts(number: int, *, leads: int = 1, **more: Any) -> dict[str, Any]:
+def node_status(number: int, *, leads: int = 1, **more: Any) -> dict[str, Any]:
     """Return the status of a healthy node."""
     others = [n for n in (1, 2, 3) if n != number]
     own: dict[str, Any] = {

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.fake_admin import facts
+from tests.cli.fake_admin import node_status
 from tests.cli.processes import TIMEOUT_S, Ticketing, alive, until
 from ticketing.cli.local.cluster import DevCluster, DevNode
 
@@ -46,11 +46,11 @@ def test_nodes_die_when_dev_is_killed(tmp_path, monkeypatch):
 
 
 def test_cluster_is_not_announced_before_every_node_has_an_id(monkeypatch):
-    statuses = {"node-1": facts(1), "node-2": facts(2), "node-3": facts(3, node_id=None)}
+    statuses = {"node-1": node_status(1), "node-2": node_status(2), "node-3": node_status(3, node_id=None)}
     monkeypatch.setattr(DevNode, "start", lambda _: None)
     monkeypatch.setattr(DevNode, "pid", None)
     monkeypatch.setattr(DevCluster, "statuses", lambda _: statuses)
     with DevCluster(3) as cluster:
         assert cluster.view() is None
-        statuses["node-3"] = facts(3)
+        statuses["node-3"] = node_status(3)
         assert [node["node_id"] for node in cluster.view()["nodes"]] == ["1", "2", "3"]

@@ -19,7 +19,7 @@ import typer
 
 import ticketing
 from tests.e2e.cluster import Cluster, run_ticketing
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from ticketing.cli.app import app
 from ticketing.cli.errors import ExitCode
 from ticketing.config.models import NodeFile
@@ -136,18 +136,18 @@ def _json_keys(value, prefix):
 
 async def live_surface(cluster):
     """Routes, JSON keys, metrics and files, as a started three-node cluster shows them."""
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     folder = leader.folder.parent
     found = []
 
     async def has_a_waiter():
-        return (await leader.ask_admin("GET", "/v1/locks/seat"))["waiters"]
+        return (await leader.admin_request("GET", "/v1/locks/seat"))["waiters"]
 
     broker = ticketing.TicketBroker(cluster.addresses, token=cluster.token)
     await broker.wait_ready(20)
     ticket = await broker.acquire("seat", 20, 250, 0)
     waiter = asyncio.ensure_future(broker.acquire("seat", 250, 250, 0))
-    await until_told(has_a_waiter, "the second request is queued")
+    await until_async(has_a_waiter, "the second request is queued")
     for report in REPORTS:
         ended = await asyncio.to_thread(run_ticketing, *report.split(), "-o", "json", folder=folder)
         found += _json_keys(json.loads(ended.out), f"json `{report}` ")

@@ -37,7 +37,7 @@ class Clusters:
         """Lend the fault-injection cluster, with all nodes running, to one scenario at a time."""
         async with self._locks.setdefault("borrower", asyncio.Lock()):
             cluster = await self._cluster("faulty", ())
-            await cluster.whole(within_s=STARTUP_S)
+            await cluster.wait_healthy(within_s=STARTUP_S)
             try:
                 yield cluster
             finally:

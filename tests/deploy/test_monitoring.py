@@ -157,7 +157,7 @@ async def monitored(make_cluster):
 async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monitored):
     cluster, prometheus = monitored
     tiles = (2, "A"), (3, "A"), (5, "A")  # Serving leaders, redundancy, nodes up.
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     alerts, panels = await prometheus.evaluate_when("count(sum_over_time(ticketing_ready[1m]) >= 3) == 3")
     assert (alerts, [panels[tile] for tile in tiles]) == (set(), [[1], [1], [3]])
     assert panels[32, "B"] == [(await leader.status())["process"]["client_connections_max"]]

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 from tests.e2e.cluster import Cluster, NodeProcess
-from tests.e2e.load import Kept, Load, Sessions
+from tests.e2e.load import HeldLocks, Load, Sessions
 
 BETWEEN_S = 0.2
 """The mean pause between faults."""
@@ -37,7 +37,7 @@ class Chaos:
         node = self.rng.choice(self.cluster.nodes)
         self.summary.append(f"{fault.__name__} {node.place}")
         await fault(self, node)
-        await self.cluster.whole()
+        await self.cluster.wait_healthy()
 
     async def pass_time(self, least_s: float, most_s: float) -> None:
         await asyncio.sleep(self.rng.uniform(least_s, most_s))
@@ -115,11 +115,11 @@ FAULTS: tuple[Fault, ...] = (
 async def run_chaos(cluster: Cluster, seed: int, seconds: float) -> list[str]:
     """Run for `seconds`, which must be below the longest lease. Check the history and return a summary."""
     chaos = Chaos(cluster, seed)
-    await cluster.whole()
+    await cluster.wait_healthy()
     until_s = time.monotonic() + seconds
     async with Sessions(cluster.addresses, cluster.token) as sessions:
         async with Load(sessions, wait=2) as load:
-            kept = Kept(sessions)
+            kept = HeldLocks(sessions)
             await kept.take(5)
             while time.monotonic() < until_s:
                 await chaos.inject()
@@ -128,7 +128,7 @@ async def run_chaos(cluster: Cluster, seed: int, seconds: float) -> list[str]:
                 await chaos.pass_time(0, 2 * BETWEEN_S)
             await kept.still_held()
             await kept.release_all()
-        load.judge()
+        load.check_history()
     return [*chaos.summary, f"{len(load.grants)} grants, {load.indeterminate} requests without an answer"]
 
 

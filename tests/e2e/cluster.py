@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.e2e.waiting import until, until_told
+from tests.e2e.waiting import until, until_async
 
 HOST = "127.0.0.1"
 COMMAND = (sys.executable, "-m", "ticketing")
@@ -32,7 +32,7 @@ STATUS_TIMEOUT_S = 1.0
 """The timeout for one status request."""
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     """The exit code and output of a command."""
 
     status: int
@@ -40,7 +40,9 @@ class Ended(NamedTuple):
     error: str
 
 
-def run_ticketing(*words: str | Path, folder: Path, within_s: float = 20.0, program: Path = PROJECT) -> Ended:
+def run_ticketing(
+    *words: str | Path, folder: Path, within_s: float = 20.0, program: Path = PROJECT
+) -> CommandResult:
     """Run a command in `folder`, importing the package from the directory `program`."""
     done = subprocess.run(
         [*COMMAND, *map(str, words)],
@@ -52,7 +54,7 @@ def run_ticketing(*words: str | Path, folder: Path, within_s: float = 20.0, prog
         timeout=within_s,
         check=False,
     )
-    return Ended(done.returncode, done.stdout, done.stderr)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
 def environment(**more: str) -> dict[str, str]:
@@ -125,14 +127,14 @@ class NodeProcess:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                preexec_fn=_die_with_parent,
+                preexec_fn=die_with_parent,
             )
         self.paused = False
 
     def signal(self, number: int) -> None:
         """Signal the process, which must be running."""
         assert self._process is not None
-        assert self.running, f"{self.place} ended with status {self._process.returncode}:\n{self.log_end()}"
+        assert self.running, f"{self.place} ended with status {self._process.returncode}:\n{self.log_tail()}"
         self._process.send_signal(number)
 
     def kill(self) -> None:
@@ -167,11 +169,13 @@ class NodeProcess:
             return None
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
-                return await self.ask_admin("GET", "/v1/status")
+                return await self.admin_request("GET", "/v1/status")
         except (OSError, asyncio.IncompleteReadError):  # Includes TimeoutError.
             return None
 
-    async def ask_admin(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    async def admin_request(
+        self, method: str, path: str, body: dict[str, Any] | None = None
+    ) -> dict[str, Any]:
         """Call the admin API. Raise `ConnectionError` unless the status is 200."""
         host, _, port = self.admin.rpartition(":")
         content = json.dumps(body).encode() if body is not None else b""
@@ -193,7 +197,7 @@ class NodeProcess:
         decoded: dict[str, Any] = json.loads(payload)
         return decoded
 
-    def log_end(self, lines: int = 40) -> str:
+    def log_tail(self, lines: int = 40) -> str:
         """Return the tail of the node's log."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
@@ -207,9 +211,9 @@ class NodeProcess:
             self._process.wait(10)
 
 
-async def told_status(node: NodeProcess) -> dict[str, Any]:
+async def wait_status(node: NodeProcess) -> dict[str, Any]:
     """Wait until the node responds, and return its status."""
-    return await until_told(node.status, f"{node.place} answers")
+    return await until_async(node.status, f"{node.place} answers")
 
 
 class Cluster:
@@ -264,9 +268,9 @@ class Cluster:
                 return None
             return next(node for node in candidates if node.place == place)
 
-        return await until_told(agreed, "all nodes agree on a serving leader", within_s)
+        return await until_async(agreed, "all nodes agree on a serving leader", within_s)
 
-    async def whole(self, within_s: float = 30.0) -> NodeProcess:
+    async def wait_healthy(self, within_s: float = 30.0) -> NodeProcess:
         """Wait until every node is a voter and no membership change is pending. Return the leader."""
 
         async def filled() -> NodeProcess | None:
@@ -288,7 +292,7 @@ class Cluster:
                 return None
             return next(node for node in self.nodes if node.place == leading["place"])
 
-        return await until_told(filled, "every node is a voter", within_s)
+        return await until_async(filled, "every node is a voter", within_s)
 
     def end(self) -> None:
         for node in self.nodes:
@@ -296,7 +300,7 @@ class Cluster:
 
     def logs(self) -> str:
         """Return the tail of each log, for a failure report."""
-        return "\n".join(f"--- {node.place} ({node.folder})\n{node.log_end()}" for node in self.nodes)
+        return "\n".join(f"--- {node.place} ({node.folder})\n{node.log_tail()}" for node in self.nodes)
 
 
 def free_client_port(nodes: int) -> int:
@@ -336,5 +340,5 @@ _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def _die_with_parent() -> None:
+def die_with_parent() -> None:
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)

@@ -50,8 +50,8 @@ def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mak
         cluster.end()
     for node in (node for cluster in made for node in cluster.nodes):
         log = node.log.read_text(errors="replace") if node.log.exists() else ""
-        assert "internal fault" not in log, node.log_end()
-        assert "Traceback" not in log, node.log_end()
+        assert "internal fault" not in log, node.log_tail()
+        assert "Traceback" not in log, node.log_tail()
 
 
 @pytest.fixture

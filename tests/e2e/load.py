@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import NamedTuple
 
 from tests.e2e.waiting import until
-from tests.e2e.wire import Answer, SessionOverError, WireSession, fresh_owner
+from tests.e2e.wire import Response, SessionClosedError, WireSession, fresh_owner
 
 RECONNECT_S = 0.02
 RELEASE_TRY_S = 1.5
@@ -33,7 +33,7 @@ class Grant:
 
     __slots__ = ("asked_at", "granted_at", "key", "lease", "release", "released_at", "token", "waited_ms")
 
-    def __init__(self, key: bytes, asked_at: float, lease: int, response: Answer) -> None:
+    def __init__(self, key: bytes, asked_at: float, lease: int, response: Response) -> None:
         self.key = key
         self.asked_at = asked_at
         self.granted_at = response.at
@@ -115,7 +115,7 @@ class Sessions:
                 try:
                     async with asyncio.timeout(RELEASE_TRY_S):
                         response = await session.release(token, key)
-                except (SessionOverError, TimeoutError):
+                except (SessionClosedError, TimeoutError):
                     continue
                 return Released(response.what, tries, response.at)
 
@@ -172,7 +172,7 @@ class Load:
             try:
                 async with asyncio.timeout(self.wait + UNANSWERED_S):
                     response = await session.acquire(key, self.wait, self.lease, owner=owner)
-            except SessionOverError:
+            except SessionClosedError:
                 self.indeterminate += 1
                 continue
             except TimeoutError:
@@ -218,13 +218,13 @@ class Load:
         enough = len(self.grants) + count
         await until(lambda: len(self.grants) >= enough, f"{count} more grants", within_s)
 
-    def judge(self) -> None:
+    def check_history(self) -> None:
         """Fail if a worker saw an invalid response or the history violates a guarantee."""
         assert not self.faults, self.faults
-        judge(self.grants)
+        check_history(self.grants)
 
 
-def judge(grants: Sequence[Grant]) -> None:
+def check_history(grants: Sequence[Grant]) -> None:
     """Check mutual exclusion, and that fencing tokens increase in real-time order across all keys."""
     tokens = [grant.token for grant in grants]
     assert len(set(tokens)) == len(tokens), "a token was granted twice"
@@ -256,7 +256,7 @@ def judge(grants: Sequence[Grant]) -> None:
         assert grant.token > greatest, f"token {grant.token} was granted after {greatest} had been"
 
 
-class Kept:
+class HeldLocks:
     """Long-lived locks that must survive every injected fault."""
 
     def __init__(self, sessions: Sessions) -> None:
@@ -287,6 +287,6 @@ class Kept:
         self.grants.clear()
 
 
-async def _all(pending: Iterable[asyncio.Future[Answer]]) -> list[Answer]:
+async def _all(pending: Iterable[asyncio.Future[Response]]) -> list[Response]:
     async with asyncio.timeout(15):
         return await asyncio.gather(*pending)

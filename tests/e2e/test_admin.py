@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.e2e.cluster import Cluster, NodeProcess
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from tests.server.admin.raw_http import EventReader, request, request_raw
 from ticketing.node.state_files import REPLACE
 
@@ -27,7 +27,7 @@ async def command(node: NodeProcess, method: str, path: str, **body: object) -> 
 
 
 async def test_lock_routes_and_follower_redirects(cluster: Cluster, open_session: OpenSession) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     follower = cluster.others(leader)[0]
     session = await open_session(leader)
     for number in range(5):
@@ -35,7 +35,7 @@ async def test_lock_routes_and_follower_redirects(cluster: Cluster, open_session
         assert granted.what == "G"
     waiting = session.acquire(b"seat/4", wait=60, lease=60)
     for node in cluster.nodes:
-        page = await until_told(partial(_all_listed, node), "every node knows the holders")
+        page = await until_async(partial(_all_listed, node), "every node knows the holders")
         assert [lock["key"] for lock in page["locks"]] == [f"seat/{number}" for number in range(5)]
     detail = await get(leader, "/v1/locks/seat%2F4")
     assert detail["waiting"] == 1
@@ -48,7 +48,7 @@ async def test_lock_routes_and_follower_redirects(cluster: Cluster, open_session
     assert (status, response["revoked"]) == (200, True)
     assert (await waiting).what == "G"
     for node in cluster.nodes:
-        await until_told(partial(_logged, node, "lock revoked"), f"{node.place} has the audit line")
+        await until_async(partial(_logged, node, "lock revoked"), f"{node.place} has the audit line")
 
 
 async def _all_listed(node: NodeProcess) -> Any:
@@ -63,7 +63,7 @@ async def _logged(node: NodeProcess, event: str) -> bool:
 async def test_revoke_repeated_on_the_next_leader_acts_once(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     granted = await session.acquire(b"k", wait=5, lease=200)
     body = {"token": str(granted.token), "reason": "x", "id": "same"}
@@ -72,7 +72,7 @@ async def test_revoke_repeated_on_the_next_leader_acts_once(
     assert status == 200
     others = cluster.others(leader)
     second = await cluster.leader()
-    await until_told(lambda: _other_leads(cluster, leader), "leadership moves")
+    await until_async(lambda: _other_leads(cluster, leader), "leadership moves")
     second = await cluster.leader()
     assert second in others
     status, response = await command(second, "POST", "/v1/locks/k/revoke", **body)
@@ -84,7 +84,7 @@ async def _other_leads(cluster: Cluster, former: NodeProcess) -> bool:
 
 
 async def test_metrics_and_events_report_a_failover(cluster: Cluster, open_session: OpenSession) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     watched = cluster.others(leader)[0]
     reader = await EventReader.follow(watched.admin, "?kinds=leader,member", token=watched.admin_token)
     session = await open_session(leader)
@@ -111,7 +111,7 @@ async def test_metrics_and_events_report_a_failover(cluster: Cluster, open_sessi
 
 
 async def test_running_node_is_replaced_from_another_directory(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     old = cluster.others(leader)[0]
     status, response = await command(
         leader, "POST", f"/v1/members/{old.place}/replace", reason="disk broken", id="replace-1"
@@ -124,7 +124,7 @@ async def test_running_node_is_replaced_from_another_directory(cluster: Cluster)
     fresh.start()
     try:
         assert await old.ended(30) == 12
-        new = await until_told(lambda: _voter(leader, old.place, fresh), "the new process is a voter", 30)
+        new = await until_async(lambda: _voter(leader, old.place, fresh), "the new process is a voter", 30)
         assert int(new["node_id"]) == 4
         assert not (fresh.folder / "state" / REPLACE).exists()
         # A completed replacement cannot be undone.
@@ -160,13 +160,13 @@ async def _voter(leader: NodeProcess, place: str, fresh: NodeProcess) -> Any:
 
 
 async def test_only_one_of_three_nodes_may_stop(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     first, second = cluster.others(leader)
 
     async def may_stop() -> bool:
         return bool((await get(leader, f"/v1/can-stop?place={first.place}"))["can_stop"])
 
-    await until_told(may_stop, "a new leader approves stops after its first second")
+    await until_async(may_stop, "a new leader approves stops after its first second")
     status, response = await command(first, "POST", "/v1/leave", place=first.place)
     assert (status, response) == (200, {"leave": True, "stopping": True})
     assert await first.ended() == 0
@@ -186,7 +186,7 @@ async def test_only_one_of_three_nodes_may_stop(cluster: Cluster) -> None:
 
 
 async def test_leader_transfers_leadership_before_it_stops(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     status, response = await command(leader, "POST", "/v1/leave")
     assert (status, response["leave"] if status == 200 else response) == (200, True)
     assert await leader.ended() == 0
@@ -205,13 +205,13 @@ async def test_leader_with_an_unsynchronized_clock_steps_down(make_cluster: Make
         assert str(tool) in text
         node.config.write_text(text)
     cluster.start()
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     assert "stratum 3" in (await get(leader, "/v1/clock"))["source"]
     (cluster.folder / f"{leader.place}.says").write_text(good.replace("Normal", "Not synchronised"))
-    await until_told(lambda: _other_leads(cluster, leader), "a node with a good clock leads", 20)
+    await until_async(lambda: _other_leads(cluster, leader), "a node with a good clock leads", 20)
 
     async def closed() -> bool:
         clock = await get(leader, "/v1/clock")
         return (clock["gate"], clock["source"]) == ("closed", "chrony: not synchronised")
 
-    await until_told(closed, "the old leader reports its clock")
+    await until_async(closed, "the old leader reports its clock")

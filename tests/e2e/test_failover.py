@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.e2e.cluster import Cluster
-from tests.e2e.load import Kept, Load, Sessions
+from tests.e2e.load import HeldLocks, Load, Sessions
 
 NEXT_GRANT_S = 15.0
 """A timeout, not a latency goal. The benchmarks measure failover time."""
@@ -17,7 +17,7 @@ NEXT_GRANT_S = 15.0
 async def test_killed_leader_loses_no_delivered_grant(cluster: Cluster, trial: int) -> None:
     leader = await cluster.leader()
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions) as load:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         await kept.take(5)
         await load.more(100)
         leader.kill()
@@ -30,14 +30,14 @@ async def test_killed_leader_loses_no_delivered_grant(cluster: Cluster, trial: i
         await kept.still_held()
         await kept.release_all()
         assert await cluster.leader() is not leader
-    load.judge()
+    load.check_history()
 
 
 @pytest.mark.parametrize("trial", range(3))
 async def test_stopped_leader_loses_no_delivered_grant(cluster: Cluster, trial: int) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions) as load:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         await kept.take(5)
         await load.more(100)
         leader.terminate()
@@ -51,4 +51,4 @@ async def test_stopped_leader_loses_no_delivered_grant(cluster: Cluster, trial: 
         await load.every_key_granted_since(failed_at, load.lease + NEXT_GRANT_S)
         await kept.still_held()
         await kept.release_all()
-    load.judge()
+    load.check_history()

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import Cluster, NodeProcess, run_ticketing, told_status
+from tests.e2e.cluster import Cluster, NodeProcess, run_ticketing, wait_status
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.waiting import until_told
-from tests.e2e.wire import SessionOverError
+from tests.e2e.waiting import until_async
+from tests.e2e.wire import SessionClosedError
 
 
 def record(node: NodeProcess) -> dict[str, Any]:
@@ -21,7 +21,7 @@ def record(node: NodeProcess) -> dict[str, Any]:
 
 
 async def test_second_process_in_a_directory_is_refused(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     before = record(leader)
     second = await asyncio.to_thread(
         run_ticketing, "node", "start", "--config", leader.config, folder=leader.folder
@@ -33,25 +33,25 @@ async def test_second_process_in_a_directory_is_refused(cluster: Cluster) -> Non
     unnamed = await asyncio.to_thread(run_ticketing, "node", "start", folder=cluster.folder)
     assert unnamed.status == 2, unnamed
     assert "node-1, node-2, node-3" in unnamed.error
-    assert await cluster.whole() is leader
+    assert await cluster.wait_healthy() is leader
     assert record(leader) == before
 
 
 @pytest.mark.parametrize("end_it", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "stopped"])
 async def test_restarted_process_gets_a_new_node_id(cluster: Cluster, end_it: signal.Signals) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     node = cluster.others(leader)[0]
-    before = await told_status(node)
+    before = await wait_status(node)
     node.signal(end_it)
     status = await node.ended()
     assert status == (0 if end_it == signal.SIGTERM else -signal.SIGKILL)
 
     node.start()
     # The new process has no node id until it joins.
-    seen = await told_status(node)
+    seen = await wait_status(node)
     assert seen["node_id"] != before["node_id"]
-    await cluster.whole()
-    after = await told_status(node)
+    await cluster.wait_healthy()
+    after = await wait_status(node)
     assert int(after["node_id"]) > max(int(member["node_id"]) for member in before["raft"]["members"])
     assert after["incarnation"] != before["incarnation"]
     assert after["domain"] == before["domain"]
@@ -60,7 +60,7 @@ async def test_restarted_process_gets_a_new_node_id(cluster: Cluster, end_it: si
 
 
 async def test_no_rejoin_refuses_and_names_the_commands(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     node = cluster.others(leader)[0]
     before = record(node)
     node.kill()
@@ -71,11 +71,11 @@ async def test_no_rejoin_refuses_and_names_the_commands(cluster: Cluster) -> Non
     assert "ticketing node start" in started.error
     assert "ticketing node replace" in started.error
     assert record(node) == before
-    assert (await told_status(leader))["serving"]
+    assert (await wait_status(leader))["serving"]
 
 
 async def test_restarted_cluster_does_not_form_by_itself(cluster: Cluster, open_session: OpenSession) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     assert (await session.acquire(b"seat", 0, 250)).what == "G"
     records = {node.place: record(node) for node in cluster.nodes}
@@ -87,12 +87,12 @@ async def test_restarted_cluster_does_not_form_by_itself(cluster: Cluster, open_
         statuses = await asyncio.gather(*(node.status() for node in cluster.nodes))
         return all(status is not None and not status["links"]["missing"] for status in statuses)
 
-    await until_told(all_linked, "the new processes are linked")
+    await until_async(all_linked, "the new processes are linked")
     for node in cluster.nodes:
         session = await open_session(node)
         assert session.leader is None
         assert session.banner.domain is None
-        with pytest.raises(SessionOverError, match="Enot_active"):
+        with pytest.raises(SessionClosedError, match="Enot_active"):
             await session.acquire(b"seat", 5, 5)
 
     async def all_wait_for_form() -> bool:
@@ -104,7 +104,7 @@ async def test_restarted_cluster_does_not_form_by_itself(cluster: Cluster, open_
             for status in statuses
         )
 
-    await until_told(all_wait_for_form, "status says what to do")
+    await until_async(all_wait_for_form, "status says what to do")
     assert {node.place: record(node) for node in cluster.nodes} == records
 
 
@@ -113,10 +113,10 @@ async def test_a_node_without_permit_waits_for_the_operator(
 ) -> None:
     cluster = make_cluster(options=["--no-permit"])
     cluster.start()
-    session = await until_told(lambda: _try_open(open_session, cluster.nodes[0]), "the node listens")
-    with pytest.raises(SessionOverError, match="Enot_active"):
+    session = await until_async(lambda: _try_open(open_session, cluster.nodes[0]), "the node listens")
+    with pytest.raises(SessionClosedError, match="Enot_active"):
         await session.acquire(b"seat", 5, 5)
-    status = await told_status(cluster.nodes[0])
+    status = await wait_status(cluster.nodes[0])
     assert status["role"] == "waiting"
     assert "ticketing form" in status["membership"]["state"]
 
@@ -129,16 +129,16 @@ async def _try_open(open_session: OpenSession, node: NodeProcess) -> Any:
 
 
 async def test_form_creates_a_domain_with_higher_tokens(cluster: Cluster, open_session: OpenSession) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     held = await session.acquire(b"seat", 0, 250)
-    lost = await told_status(leader)
+    lost = await wait_status(leader)
     for node in cluster.nodes:
         node.kill()
     cluster.start()
     proposer = cluster.nodes[0]
-    await told_status(proposer)
-    assert await proposer.ask_admin("POST", "/v1/form", {"first": False}) == {"accepted": True}
+    await wait_status(proposer)
+    assert await proposer.admin_request("POST", "/v1/form", {"first": False}) == {"accepted": True}
 
     async def all_members() -> bool:
         statuses = await asyncio.gather(*(node.status() for node in cluster.nodes))
@@ -146,8 +146,8 @@ async def test_form_creates_a_domain_with_higher_tokens(cluster: Cluster, open_s
             status is not None and status["domain"] not in (None, lost["domain"]) for status in statuses
         )
 
-    await until_told(all_members, "all are members of the new domain")
-    status = await told_status(proposer)
+    await until_async(all_members, "all are members of the new domain")
+    status = await wait_status(proposer)
     assert int(status["domain"].partition(".")[0]) >= int(lost["domain"].partition(".")[0]) + (1 << 40)
     assert int(status["locks"]["next_token"]) > held.token
     # The holder of the old 250 s lease may still be working.

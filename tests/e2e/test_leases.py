@@ -7,14 +7,14 @@ import time
 
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import OpenSession
-from tests.e2e.load import Kept, Sessions
-from tests.e2e.wire import Answer, WireSession
+from tests.e2e.load import HeldLocks, Sessions
+from tests.e2e.wire import Response, WireSession
 
 LATE_S = 2.0
 """Tolerance for the 0.2 % safety margin, an election and a busy machine. A restarted lease would exceed it."""
 
 
-async def queue_behind(session: WireSession, key: bytes, wait: int) -> asyncio.Future[Answer]:
+async def queue_behind(session: WireSession, key: bytes, wait: int) -> asyncio.Future[Response]:
     """Check that the key is held, then queue for it."""
     assert (await session.acquire(key, 0, 5)).what == "T"
     return session.acquire(key, wait, 5)
@@ -23,7 +23,7 @@ async def queue_behind(session: WireSession, key: bytes, wait: int) -> asyncio.F
 async def test_dead_client_loses_its_waiters_at_once_and_its_locks_at_expiry(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     dying, living = await open_session(leader), await open_session(leader)
     sent_at = time.monotonic()
     held = await dying.acquire(b"seat", 0, 2)
@@ -38,7 +38,7 @@ async def test_dead_client_loses_its_waiters_at_once_and_its_locks_at_expiry(
 
 
 async def test_new_leader_keeps_the_expiry_time(cluster: Cluster, open_session: OpenSession) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     lease = 5
     session = await open_session(leader)
     sent_at = time.monotonic()
@@ -56,10 +56,10 @@ async def test_new_leader_keeps_the_expiry_time(cluster: Cluster, open_session: 
 async def test_leader_restored_from_a_snapshot_keeps_all_locks_and_expiry_times(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     lease = 16
     async with Sessions(cluster.addresses, cluster.token) as sessions:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         await kept.take(5_000)
         session = await open_session(leader)
         sent_at = time.monotonic()
@@ -67,7 +67,7 @@ async def test_leader_restored_from_a_snapshot_keeps_all_locks_and_expiry_times(
         for node in [*cluster.others(leader), leader]:
             node.kill()
             node.start()
-            await cluster.whole()
+            await cluster.wait_healthy()
         # Every node now knows the grants only from a snapshot.
         replaced_s = time.monotonic() - sent_at
         assert replaced_s < lease, "the machine is too slow for this test"

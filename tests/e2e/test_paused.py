@@ -9,9 +9,9 @@ import pytest
 
 from tests.e2e.cluster import Cluster, NodeProcess
 from tests.e2e.conftest import OpenSession
-from tests.e2e.load import Kept, Load, Sessions
-from tests.e2e.waiting import until, until_told
-from tests.e2e.wire import SessionOverError, WireSession
+from tests.e2e.load import HeldLocks, Load, Sessions
+from tests.e2e.waiting import until, until_async
+from tests.e2e.wire import SessionClosedError, WireSession
 from ticketing.client import TicketBroker, TicketError
 
 EITHER_SURVIVOR = pytest.mark.parametrize(
@@ -40,7 +40,7 @@ async def acquire_outcome(session: WireSession, key: bytes, wait: int, *, publis
     try:
         async with asyncio.timeout(wait + 6):
             return (await session.acquire(key, wait, 5, published=published)).what
-    except SessionOverError as over:
+    except SessionClosedError as over:
         return over.last[:1] or "closed"
 
 
@@ -49,7 +49,7 @@ async def test_minority_grants_nothing_and_rejects_requests(
     cluster: Cluster, open_session: OpenSession, leader_survives: bool
 ) -> None:
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, wait=1) as load:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         await kept.take(3)
         await load.more()
         survivor, paused = await pause_two(cluster, leader_survives=leader_survives)
@@ -60,7 +60,7 @@ async def test_minority_grants_nothing_and_rejects_requests(
         in_time = asyncio.gather(
             acquire_outcome(clients[0], b"free", 0), acquire_outcome(clients[1], b"free", 2)
         )
-        await until_told(lambda: does_not_serve(survivor), "the survivor serves no more")
+        await until_async(lambda: does_not_serve(survivor), "the survivor serves no more")
         alone = time.monotonic()
         assert set(await in_time) <= {"V", "E", "M", "T"}
 
@@ -69,7 +69,7 @@ async def test_minority_grants_nothing_and_rejects_requests(
         assert await acquire_outcome(session, b"free", 2) == "V"
         assert await acquire_outcome(session, b"free", 2, published=True) == "B"
         key, token = next(iter(kept.grants.items()))
-        with pytest.raises(SessionOverError, match=r"^(Eno_leader|M)"):
+        with pytest.raises(SessionClosedError, match=r"^(Eno_leader|M)"):
             await session.release(token, key)
         assert not [grant for grant in load.grants if grant.granted_at > alone]
 
@@ -78,15 +78,15 @@ async def test_minority_grants_nothing_and_rejects_requests(
         await load.granted_since(resumed, 10)
         await kept.still_held()
         paused[1].resume()
-        await cluster.whole()
+        await cluster.wait_healthy()
         await load.every_key_granted_since(resumed, load.lease + 10)
         await kept.release_all()
-    load.judge()
+    load.check_history()
 
 
 @EITHER_SURVIVOR
 async def test_library_times_out_without_a_majority(cluster: Cluster, leader_survives: bool) -> None:
-    await cluster.whole()
+    await cluster.wait_healthy()
     wait_s = 1
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         assert await broker.wait_ready(10)
@@ -118,7 +118,7 @@ async def test_library_times_out_without_a_majority(cluster: Cluster, leader_sur
 async def test_resumed_leader_does_not_respond_from_stale_state(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    old = await cluster.whole()
+    old = await cluster.wait_healthy()
     at_old = {
         name: await open_session(old)
         for name in ("try freed", "try taken", "release", "release other", "extend", "cancel", "silent")
@@ -149,9 +149,9 @@ async def test_resumed_leader_does_not_respond_from_stale_state(
         ends = await asyncio.gather(*unanswerable, return_exceptions=True)
     assert [response.what for response in responses] == ["V", "V"]
     for end in ends:
-        assert isinstance(end, SessionOverError), end
+        assert isinstance(end, SessionClosedError), end
         assert end.last in (f"M{new.client}", "Eno_leader"), end
     # An idle session stays open and learns the new leader.
     assert at_old["silent"].is_open
     await until(lambda: at_old["silent"].leader == new.client, "the old leader names the new one")
-    await cluster.whole()
+    await cluster.wait_healthy()

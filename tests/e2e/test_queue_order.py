@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
 
 WAITERS = 24
@@ -13,7 +13,7 @@ WAITERS = 24
 
 async def change_leader(cluster, leader, how):
     if how == "transfer":
-        await leader.ask_admin("POST", "/v1/transfer", {})
+        await leader.admin_request("POST", "/v1/transfer", {})
     elif how == "kill":
         leader.kill()
     elif how == "pause":
@@ -23,7 +23,7 @@ async def change_leader(cluster, leader, how):
             node.terminate()
             assert await node.ended(30) == 0
             node.start()
-            await cluster.whole()
+            await cluster.wait_healthy()
         return
     await cluster.leader(cluster.others(leader))
 
@@ -33,7 +33,7 @@ async def change_leader(cluster, leader, how):
     [("lock", "kill"), ("lock", "pause"), ("lock", "rolling restart"), ("acquire", "transfer")],
 )
 async def test_waiters_are_served_in_arrival_order(cluster, call, how):
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     served = []
 
     async def wait(broker, number):
@@ -55,7 +55,7 @@ async def test_waiters_are_served_in_arrival_order(cluster, call, how):
         holder = await brokers[0].acquire("sale", 10, 200, 0)
         for number in range(WAITERS):
             tasks.create_task(wait(brokers[number % 4], number))
-            await until_told(lambda length=number + 1: queue_has(length), "the request is queued")
+            await until_async(lambda length=number + 1: queue_has(length), "the request is queued")
             await asyncio.sleep(0.04)
         await change_leader(cluster, leader, how)
         # A newcomer and the release race with the returning waiters.

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.e2e.cluster import PROJECT
-from tests.e2e.waiting import until, until_told
+from tests.e2e.waiting import until, until_async
 from tests.operations import test_upgrade
 
 previous = test_upgrade.previous
@@ -27,15 +27,15 @@ async def start_and_form(cluster):
     """Return the first node's status once the new domain has a leader."""
     first = cluster.nodes[0]
     cluster.start()
-    await until_told(first.status, "the admin API responds")
+    await until_async(first.status, "the admin API responds")
     if len(cluster.nodes) > 1:
-        await first.ask_admin("POST", "/v1/form", {})
+        await first.admin_request("POST", "/v1/form", {})
 
     async def led():
         status = await first.status()
         return status if status and status["leader"] else None
 
-    return await until_told(led, "the new domain has a leader")
+    return await until_async(led, "the new domain has a leader")
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -59,7 +59,7 @@ async def test_restart_waits_only_for_live_leases(make_cluster, open_session, si
         session = await open_session(cluster.by_address(status["leader"]["client"]))
         assert (await session.acquire(b"seat", 0, 5)).what == "V"
 
-    await cluster.nodes[0].ask_admin("POST", "/v1/form", {"first": True})
+    await cluster.nodes[0].admin_request("POST", "/v1/form", {"first": True})
     session = await open_session(await cluster.leader())
     assert session.banner.domain == status["domain"]
     assert (await session.acquire(b"seat", 5, 5)).token > held.token
@@ -94,7 +94,7 @@ async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, pre
     for node in cluster.nodes:
         node.program = PROJECT
     cluster.start()
-    await cluster.whole()
+    await cluster.wait_healthy()
     await stop_all(cluster, clean=True)
 
     first.program = previous
@@ -105,7 +105,7 @@ async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, pre
     else:
         assert status["serves_in_s"] > 220
         for node in cluster.others(first):
-            assert (await until_told(node.status, "the node responds"))["serves_in_s"] > 220
+            assert (await until_async(node.status, "the node responds"))["serves_in_s"] > 220
     await stop_all(cluster, clean=True)
 
     first.program = PROJECT

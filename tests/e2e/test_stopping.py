@@ -5,50 +5,50 @@ from __future__ import annotations
 import asyncio
 import time
 
-from tests.e2e.cluster import Cluster, NodeProcess, told_status
+from tests.e2e.cluster import Cluster, NodeProcess, wait_status
 from tests.e2e.conftest import MakeCluster
-from tests.e2e.load import Kept, Load, Sessions
-from tests.e2e.waiting import until_told
+from tests.e2e.load import HeldLocks, Load, Sessions
+from tests.e2e.waiting import until_async
 
 
 async def test_rolling_restart_loses_no_lock(cluster: Cluster) -> None:
-    await cluster.whole()
+    await cluster.wait_healthy()
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, workers=4) as load:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         for node in cluster.nodes:
             await kept.take(3)
             await load.more()
             node.terminate()
             assert await node.ended() == 0
             node.start()
-            await cluster.whole()
+            await cluster.wait_healthy()
         greatest = max(grant.token for grant in load.grants)
         await load.more()
         assert max(grant.token for grant in load.grants) > greatest
         await kept.still_held()
         await kept.release_all()
-    load.judge()
-    node_ids = {(await told_status(node))["node_id"] for node in cluster.nodes}
+    load.check_history()
+    node_ids = {(await wait_status(node))["node_id"] for node in cluster.nodes}
     assert node_ids.isdisjoint({"1", "2", "3"})
 
 
 async def test_simultaneous_restart_loses_no_lock(
     cluster: Cluster,
 ) -> None:
-    await cluster.whole()
+    await cluster.wait_healthy()
     async with Sessions(cluster.addresses, cluster.token) as sessions:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
         await kept.take(3)
 
         async def restart(node: NodeProcess) -> None:
             assert await node.ended(25) == 0
-            assert "stop approved" in node.log_end()
+            assert "stop approved" in node.log_tail()
             node.start()
 
         for node in cluster.nodes:
             node.terminate()
         await asyncio.gather(*map(restart, cluster.nodes))
-        await cluster.whole()
+        await cluster.wait_healthy()
         await kept.still_held()
         await kept.release_all()
 
@@ -73,29 +73,29 @@ async def test_needed_voter_runs_until_the_stop_timeout(
         assert "# stop_wait_s = 25" in settings
         node.config.write_text(settings.replace("# stop_wait_s = 25", f"stop_wait_s = {stop_wait_s}"))
     cluster.start()
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     dead, stopping = cluster.others(leader)
     async with Sessions(cluster.addresses, cluster.token) as sessions:
         dead.kill()
         stopping.terminate()
         signalled_s = time.monotonic()
-        await until_told(lambda: stop_refused(stopping), "the stop is refused")
+        await until_async(lambda: stop_refused(stopping), "the stop is refused")
         # Grants continue because the node has not stopped.
         async with Load(sessions, workers=2, wait=1) as load:
             await load.more(5)
-        load.judge()
+        load.check_history()
     assert await stopping.ended(stop_wait_s + 5) == 0
     assert time.monotonic() - signalled_s >= stop_wait_s
-    assert "ticketing status" in stopping.log_end()
-    await until_told(lambda: stopped_serving(leader), "the survivor stops serving")
+    assert "ticketing status" in stopping.log_tail()
+    await until_async(lambda: stopped_serving(leader), "the survivor stops serving")
 
 
 async def test_second_signal_stops_at_once(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     dead, stopping = cluster.others(leader)
     dead.kill()
     stopping.terminate()
-    await until_told(lambda: stop_refused(stopping), "the stop is refused")
+    await until_async(lambda: stop_refused(stopping), "the stop is refused")
     stopping.terminate()
     assert await stopping.ended(3) == 0
 
@@ -103,28 +103,28 @@ async def test_second_signal_stops_at_once(cluster: Cluster) -> None:
 async def test_second_voter_waits_for_the_first_to_rejoin(
     cluster: Cluster,
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     first, second = cluster.others(leader)
     first.terminate()
     assert await first.ended() == 0
     second.terminate()
-    await until_told(lambda: stop_refused(second), "the stop is refused")
+    await until_async(lambda: stop_refused(second), "the stop is refused")
     first.start()
     assert await second.ended(20) == 0
-    assert (await told_status(leader))["serving"]
+    assert (await wait_status(leader))["serving"]
     second.start()
-    await cluster.whole()
+    await cluster.wait_healthy()
 
 
 async def test_exit_status_requests_a_restart(cluster: Cluster) -> None:
     """A supervisor restarts the node after `node restart --supervised`, but not after `node stop`."""
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     for node, body, status in (
         (cluster.others(leader)[0], {"again": True}, 13),
         (cluster.others(leader)[1], {}, 0),
     ):
-        answer = await node.ask_admin("POST", "/v1/leave", body)
+        answer = await node.admin_request("POST", "/v1/leave", body)
         assert answer == {"leave": True, "stopping": True}
         assert await node.ended() == status
         node.start()
-        await cluster.whole()
+        await cluster.wait_healthy()

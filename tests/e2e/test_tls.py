@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.wire import SessionOverError, WireSession, bytes_until_closed
+from tests.e2e.wire import SessionClosedError, WireSession, bytes_until_closed
 from ticketing.protocol import frames
 
 
@@ -23,7 +23,7 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 async def test_tls_cluster_bootstraps_grants_and_fails_over(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     held = await session.acquire(b"seat", 0, 250)
     assert held.what == "G"
@@ -34,23 +34,23 @@ async def test_tls_cluster_bootstraps_grants_and_fails_over(
     assert (await session.acquire(b"seat", 0, 5)).what == "T"
     assert (await session.release(held.token, b"seat")).what == "R"
     leader.start()
-    await cluster.whole()
+    await cluster.wait_healthy()
 
 
 async def test_final_frames_arrive_and_invalid_clients_are_rejected(
     cluster: Cluster, open_session: OpenSession
 ) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     session.send(b"Z\n")
     async with asyncio.timeout(5):
         assert await session.over == "Ebad_frame"
 
     follower = await open_session(cluster.others(leader)[0])
-    with pytest.raises(SessionOverError, match=f"^M{leader.client}$"):
+    with pytest.raises(SessionClosedError, match=f"^M{leader.client}$"):
         await follower.release(7, b"seat")
 
-    with pytest.raises(SessionOverError, match="Eauth_failed"):
+    with pytest.raises(SessionClosedError, match="Eauth_failed"):
         await WireSession.open(leader.client, "wrong", tls=leader.tls())
 
     # Every port closes a connection that does not speak TLS.
@@ -60,4 +60,4 @@ async def test_final_frames_arrive_and_invalid_clients_are_rejected(
     # A client that does not trust the cluster's CA refuses to connect.
     with pytest.raises(ssl.SSLCertVerificationError):
         await WireSession.open(leader.client, cluster.token, tls=ssl.create_default_context())
-    assert await cluster.whole() is leader
+    assert await cluster.wait_healthy() is leader

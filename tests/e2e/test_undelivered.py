@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from tests.e2e.wire import bytes_until_closed
 
 KEYS = [b"seat-%d" % number for number in range(30)]
@@ -55,7 +55,7 @@ async def test_undelivered_key_set_and_permit_are_released(make_cluster, open_se
     async def both_released():
         return (await node.status())["counters"]["lock_undeliverable"] == 2
 
-    await until_told(both_released, "both grants are released")
+    await until_async(both_released, "both grants are released")
     assert (await rival.acquire_group([b"b", b"a"], 5, 200)).what == "G"
     assert [(await rival.acquire_group([b"pool"], 0, 200, limit=2)).what for _ in range(2)] == ["P", "T"]
     request = f"GET /metrics HTTP/1.0\r\nAuthorization: Bearer {node.admin_token}\r\n\r\n"
@@ -71,7 +71,7 @@ async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluste
     for node in cluster.nodes:
         node.config.write_text(node.config.read_text().replace("[raft]", timing))
     cluster.start()
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     followers = cluster.others(leader)
     client = await open_session(leader)
     assert (await client.acquire(b"delivered", 5, 200)).what == "G"
@@ -84,11 +84,11 @@ async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluste
         await follower.pause()
     for key in KEYS:
         client.acquire(key, 5, 200)
-    await until_told(lambda: has_the_grants(leader), "the leader proposes the grants")
+    await until_async(lambda: has_the_grants(leader), "the leader proposes the grants")
     await leader.pause()
     for follower in followers:
         follower.resume()
-    await until_told(lambda: has_the_grants(followers[0]), "a follower acknowledges the grants")
+    await until_async(lambda: has_the_grants(followers[0]), "a follower acknowledges the grants")
     await reset(client)
     leader.resume()
     await assert_only_the_delivered_grant_is_held(await open_session(leader))

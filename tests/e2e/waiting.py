@@ -18,10 +18,10 @@ async def until(probe: Callable[[], T | None], what: str, within_s: float = 15.0
     async def async_probe() -> T | None:
         return probe()
 
-    return await until_told(async_probe, what, within_s)
+    return await until_async(async_probe, what, within_s)
 
 
-async def until_told(probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0) -> T:
+async def until_async(probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0) -> T:
     """Like `until`, for an async probe."""
     deadline = time.monotonic() + within_s
     while not (found := await probe()):

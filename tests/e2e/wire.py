@@ -19,7 +19,7 @@ _ABOUT_ACQUIRES = b"AGTBVPKU"
 _ECHOES = b"RNX"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response to one request."""
 
     what: str
@@ -33,7 +33,7 @@ class Answer(NamedTuple):
     """When it was read, on the monotonic clock."""
 
 
-class SessionOverError(ConnectionError):
+class SessionClosedError(ConnectionError):
     """The session closed before the response. `last` is the final `M` or `E` frame, if any."""
 
     def __init__(self, last: str) -> None:
@@ -49,21 +49,21 @@ class WireSession(asyncio.Protocol):
         self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
         self._transport: asyncio.Transport | None = None
-        self._pending: dict[tuple[bool, int, bytes], deque[asyncio.Future[Answer]]] = {}
+        self._pending: dict[tuple[bool, int, bytes], deque[asyncio.Future[Response]]] = {}
         self._ready: asyncio.Future[None] = loop.create_future()
         self.over: asyncio.Future[str] = loop.create_future()
         """Resolves to the final `M` or `E` frame, or an empty string, when the session closes."""
         self.leader: str | None = None
         """The most recently announced leader."""
         self.last = ""
-        self.unasked: list[Answer] = []
+        self.unasked: list[Response] = []
         """Responses that match no request."""
 
     @classmethod
     async def open(
         cls, address: str, token: str, *, tls: ssl.SSLContext | None = None, within_s: float = 5.0
     ) -> WireSession:
-        """Open a session. Raise `SessionOverError` if the node refuses it."""
+        """Open a session. Raise `SessionClosedError` if the node refuses it."""
         host, port = split_address(address)
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(within_s):
@@ -114,7 +114,7 @@ class WireSession(asyncio.Protocol):
         elif opcode in (frames.MOVED, frames.ERROR):
             self.last = letter + key.decode()
         else:
-            response = Answer(letter, token, owner, waited_ms, key, time.monotonic())
+            response = Response(letter, token, owner, waited_ms, key, time.monotonic())
             about_acquire = opcode in _ABOUT_ACQUIRES
             pending = self._pending.get((about_acquire, owner if about_acquire else token, key))
             if pending:
@@ -125,7 +125,7 @@ class WireSession(asyncio.Protocol):
                 self.unasked.append(response)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        over = SessionOverError(self.last)
+        over = SessionClosedError(self.last)
         if not self._ready.done():
             self._ready.set_exception(over)
         for pending in self._pending.values():
@@ -142,10 +142,10 @@ class WireSession(asyncio.Protocol):
         if not self._transport.is_closing():
             self._transport.write(data)
 
-    def _request(self, about_acquire: bool, ident: int, key: bytes, frame: bytes) -> asyncio.Future[Answer]:
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+    def _request(self, about_acquire: bool, ident: int, key: bytes, frame: bytes) -> asyncio.Future[Response]:
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         if self.over.done():
-            future.set_exception(SessionOverError(self.last))
+            future.set_exception(SessionClosedError(self.last))
             future.exception()
             return future
         self._pending.setdefault((about_acquire, ident, key), deque()).append(future)
@@ -154,7 +154,7 @@ class WireSession(asyncio.Protocol):
 
     def acquire(
         self, key: bytes, wait: int, lease: int, *, owner: int | None = None, published: bool = False
-    ) -> asyncio.Future[Answer]:
+    ) -> asyncio.Future[Response]:
         """Send `Q` immediately, or the legacy `A` if `published` is set."""
         owner = fresh_owner() if owner is None else owner
         encode = frames.encode_acquire if published else frames.encode_q
@@ -162,19 +162,19 @@ class WireSession(asyncio.Protocol):
 
     def acquire_group(
         self, keys: list[bytes], wait: int, lease: int, limit: int = 0
-    ) -> asyncio.Future[Answer]:
+    ) -> asyncio.Future[Response]:
         """Send a new `W` request for a key set or, with `limit`, for a permit."""
         owner, now_us = fresh_owner(), time.monotonic_ns() // 1000
         frame = frames.encode_w(wait, lease, owner, keys, limit, now_us, now_us)
         return self._request(True, owner, keys[0], frame)
 
-    def release(self, token: int, key: bytes) -> asyncio.Future[Answer]:
+    def release(self, token: int, key: bytes) -> asyncio.Future[Response]:
         return self._request(False, token, key, frames.encode_release(token, key))
 
-    def extend(self, token: int, lease: int, key: bytes) -> asyncio.Future[Answer]:
+    def extend(self, token: int, lease: int, key: bytes) -> asyncio.Future[Response]:
         return self._request(False, token, key, frames.encode_extend(token, lease, key))
 
-    def cancel(self, owner: int, key: bytes) -> asyncio.Future[Answer]:
+    def cancel(self, owner: int, key: bytes) -> asyncio.Future[Response]:
         return self._request(False, owner, key, frames.encode_cancel(owner, key))
 
     async def close(self) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from tests.e2e.cluster import NodeProcess
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 
 
 async def waiters(node: NodeProcess, key: str) -> int:
-    shown = await node.ask_admin("GET", f"/v1/locks/{key}")
+    shown = await node.admin_request("GET", f"/v1/locks/{key}")
     return len(shown["waiters"])
 
 
@@ -17,4 +17,4 @@ async def until_waiting(node: NodeProcess, key: str, count: int) -> None:
     async def counted() -> bool:
         return await waiters(node, key) == count
 
-    await until_told(counted, f"{count} waiters for {key}", 30)
+    await until_async(counted, f"{count} waiters for {key}", 30)

@@ -10,7 +10,7 @@ from signal import SIGINT, SIGTERM, Signals
 import pytest
 
 from tests.e2e.cluster import Cluster, NodeProcess
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from tests.e2e.wire import WireSession
 from tests.field_reports.conftest import OpenSession
 from tests.field_reports.queueing import until_waiting
@@ -43,7 +43,7 @@ async def test_released_keys_use_no_memory(node: NodeProcess, open_session: Open
     await pairs(2 * KEYS)
     # A leak of 200 bytes per key would add 8 MB.
     assert resident_bytes(node.pid) - before < 4 * 1024 * 1024
-    status = await node.ask_admin("GET", "/v1/status")
+    status = await node.admin_request("GET", "/v1/status")
     assert status["locks"]["held"] == 0
 
 
@@ -79,7 +79,7 @@ async def test_shutdown_does_not_wait_for_clients(tmp_path: Path, signal: Signal
         await _stop_with_clients(node, signal)
         # The ports must be reusable immediately, although the node waits out the old lease before it serves.
         cluster.start()
-        await until_told(node.status, "the node listens again", 20)
+        await until_async(node.status, "the node listens again", 20)
     finally:
         cluster.end()
 

@@ -23,7 +23,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 async def test_only_leases_that_run_out_during_an_outage_expire(cluster: Cluster) -> None:
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         assert await broker.wait_ready(15)
         long = [await broker.acquire(f"long/{number}", 0, 120, 0) for number in range(30)]

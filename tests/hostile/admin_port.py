@@ -52,7 +52,7 @@ async def operator_is_served(target: Target) -> float:
     """Make a valid request and return its duration in seconds."""
     began = time.monotonic()
     async with asyncio.timeout(OPERATOR_S):
-        await target.node.ask_admin("GET", "/v1/status")
+        await target.node.admin_request("GET", "/v1/status")
     return time.monotonic() - began
 
 

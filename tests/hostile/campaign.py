@@ -9,8 +9,8 @@ import traceback
 from collections import Counter
 from typing import Any, NamedTuple
 
-from tests.e2e.cluster import told_status
-from tests.e2e.waiting import until, until_told
+from tests.e2e.cluster import wait_status
+from tests.e2e.waiting import until, until_async
 from tests.hostile import admin_port, certificates, client_port, peer_port, tls_input
 from tests.hostile.bounds import BACK_TO_NORMAL_S, LIVENESS_S, LOG_BURST, LOGGED_S, memory_of
 from tests.hostile.cases import Case, Target
@@ -104,7 +104,7 @@ async def _measure(
         start = time.monotonic()
         summary = await asyncio.gather(*(_attempt(case, target, seconds) for case in cases))
         end = time.monotonic()
-    process = (await told_status(target.node))["process"]
+    process = (await wait_status(target.node))["process"]
     await bystander.caught_up(end)
     left = await _descriptors_left(pid, before)
     expected = tuple(
@@ -165,9 +165,9 @@ async def _check_liveness(target: Target) -> str:
     try:
         async with asyncio.timeout(LIVENESS_S):
             (await target.session()).close()
-            await target.node.ask_admin("GET", "/v1/status")
+            await target.node.admin_request("GET", "/v1/status")
             if len(target.cluster.nodes) > 1:
-                await until_told(lambda: peer_port.answers(target), "the peer port answers")
+                await until_async(lambda: peer_port.answers(target), "the peer port answers")
     except (AssertionError, OSError) as error:
         return f"{error!r}"
     return ""

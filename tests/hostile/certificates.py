@@ -9,7 +9,7 @@ import ssl
 import tempfile
 from pathlib import Path
 
-from tests.e2e.cluster import told_status
+from tests.e2e.cluster import wait_status
 from tests.e2e.waiting import until
 from tests.hostile.cases import STANDALONE_TLS, THREE_TLS, Case, Target
 from tests.hostile.connections import RawTlsConnection
@@ -78,12 +78,12 @@ async def partial_rotation(target: Target, _seconds: float) -> str:
     target.node.signal(signal.SIGHUP)
     await until(lambda: log.events()["reload failed, the former settings stay"], "the reload is refused")
     (await target.session()).close()
-    assert (await told_status(target.node))["process"]["reload_fault"]
+    assert (await wait_status(target.node))["process"]["reload_fault"]
     (tls / "node.key").write_bytes(pair.key)
     target.node.signal(signal.SIGHUP)
     await until(lambda: log.events()["reloaded"], "the reload is carried out")
     (await target.session()).close()
-    assert (await told_status(target.node))["process"]["reload_fault"] is None
+    assert (await wait_status(target.node))["process"]["reload_fault"] is None
     return "a new certificate with the former key, then with its own"
 
 

@@ -7,7 +7,7 @@ import os
 import random
 import tomllib
 
-from tests.e2e.cluster import told_status
+from tests.e2e.cluster import wait_status
 from tests.hostile.cases import THREE, THREE_TLS, Case, Target
 from tests.hostile.client_port import HTTP, TLS_HELLO, close
 from tests.hostile.connections import SOURCES, RawConnection, RawTlsConnection, dial_all, dribble
@@ -52,7 +52,7 @@ async def impostor(
 ) -> Impostor:
     """Return a peer that claims this identity, by default in the target's domain."""
     if not domain:
-        domain = (await told_status(target.node))["domain"].partition(".")[2]
+        domain = (await wait_status(target.node))["domain"].partition(".")[2]
     facts = LinkIdentity("node-3", node_id, incarnation, domain, "", "", "0")
     return Impostor(facts, ReportedState(term, None, 1 << 40))
 
@@ -154,7 +154,7 @@ async def garbage(target: Target, _seconds: float) -> str:
 
 async def forged(target: Target, _seconds: float) -> str:
     """Claim each member's identity and a high term without the peer secret."""
-    before = await told_status(target.node)
+    before = await wait_status(target.node)
     members = before["raft"]["members"]
     tried = 0
     for member in [*members, members[0]]:
@@ -172,7 +172,7 @@ async def forged(target: Target, _seconds: float) -> str:
             await connection.send(encode_frame(PeerKind.HANDSHAKE, b"TKTPEER\x01" + bytes(60)))
             await connection.ended()
         tried += 1
-    after = await told_status(target.node)
+    after = await wait_status(target.node)
     assert after["raft"]["term"] == before["raft"]["term"]
     assert after["leader"] == before["leader"]
     return f"{tried} members forged, one of another domain"
@@ -199,7 +199,7 @@ async def replayed(target: Target, _seconds: float) -> str:
 
 async def invalid_messages(target: Target, _seconds: float) -> str:
     """An impossible or unreadable message from an authenticated peer closes only its link."""
-    before = await told_status(target.node)
+    before = await wait_status(target.node)
     tag, term = bytes.fromhex(before["domain"].partition(".")[2]), int(before["raft"]["term"])
     last = (1 << 64) - 1
     raft: list[messages.Message] = [
@@ -230,7 +230,7 @@ async def invalid_messages(target: Target, _seconds: float) -> str:
         await link.send(frame)
         await link.ended()
         link.close()
-    after = await told_status(target.node)
+    after = await wait_status(target.node)
     assert after["leader"] == before["leader"]
     assert after["raft"]["term"] == before["raft"]["term"]
     return f"{len(frames)} impossible or unreadable frames"
@@ -244,7 +244,7 @@ async def full_pool(target: Target, _seconds: float) -> str:
     other = target.cluster.others(target.node, leader)[0]
     other.kill()
     other.start()
-    await target.cluster.whole(REJOINED_S)
+    await target.cluster.wait_healthy(REJOINED_S)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

@@ -39,7 +39,7 @@ def campaign(tmp_path_factory: pytest.TempPathFactory) -> Campaign:
             pids = [node.pid for node in target.cluster.nodes]
             found = await run_cases(target, SHORT_S)
             assert target.node.pid in pids, "the target was restarted"
-            assert target.node.running, target.node.log_end()
+            assert target.node.running, target.node.log_tail()
             return found, "\n".join(node.log.read_text() for node in target.cluster.nodes)
 
     async def all_of_them() -> list[tuple[list[CaseResult], str]]:

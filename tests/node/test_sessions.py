@@ -70,7 +70,7 @@ def test_wrong_token_is_refused_after_a_second_and_further_input_is_ignored() ->
     cluster.world.run(SECOND)
     assert client.handshake.outcome == "auth_failed"
     assert cluster.leader.up.clients.counters["auth_failed"] == 1
-    assert cluster.leader.up.clients.opening_count == 0
+    assert cluster.leader.up.clients.unauthenticated_count == 0
 
 
 def test_authentication_timeout_is_reported() -> None:
@@ -203,7 +203,7 @@ def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, lim
 
     queue_grant(token)
     queue_grant(token - 1)
-    node.clients.overtaken_by = node.state.table.held
+    node.clients.verify_grants_against = node.state.table.held
     node.clients._replace_stale_grants(client.session)
     assert [frame[0] for frame in client.session.out] == [opcode, frames.TIMEOUT]
     assert node.clients.take_grants() == [client.session]

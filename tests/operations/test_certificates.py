@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import Cluster, Ended, NodeProcess, run_ticketing, told_status
+from tests.e2e.cluster import Cluster, CommandResult, NodeProcess, run_ticketing, wait_status
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.waiting import until, until_told
+from tests.e2e.waiting import until, until_async
 from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -61,7 +61,7 @@ def install(node: NodeProcess, pair: Pem) -> None:
     (node.folder / "tls" / "node.pem").write_bytes(pair.certificate)
 
 
-async def command(cluster: Cluster, *words: str | Path) -> Ended:
+async def command(cluster: Cluster, *words: str | Path) -> CommandResult:
     result = await asyncio.to_thread(
         run_ticketing, *words, "--config", cluster.folder / "client.toml", folder=cluster.folder
     )
@@ -69,7 +69,7 @@ async def command(cluster: Cluster, *words: str | Path) -> Ended:
     return result
 
 
-def findings(result: Ended, check: str) -> list[dict[str, Any]]:
+def findings(result: CommandResult, check: str) -> list[dict[str, Any]]:
     return [found for found in json.loads(result.out)["findings"] if found["check"] == check]
 
 
@@ -77,7 +77,7 @@ def findings(result: Ended, check: str) -> list[dict[str, Any]]:
 async def cluster(make_cluster: MakeCluster) -> Cluster:
     made = make_cluster(options=["--tls"])
     made.start()
-    await made.whole()
+    await made.wait_healthy()
     return made
 
 
@@ -119,7 +119,7 @@ async def test_peers_clients_and_operators_report_an_invalid_certificate(
         wrong = {found["subject"] for found in seen if found["verdict"] == "fail"}
         assert {bad.client, str(bad.folder / "tls" / "node.pem")} <= wrong, (name, seen)
     install(bad, make_node_certificate(cluster_ca(cluster), "node", HOSTS, ago(0)))
-    await cluster.whole()  # it reads the files as soon as they change
+    await cluster.wait_healthy()  # it reads the files as soon as they change
 
 
 async def test_expiry_is_announced(cluster: Cluster) -> None:
@@ -149,7 +149,7 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
     leader = await cluster.leader()
     session = await open_session(leader)
     held = await session.acquire(b"held", 0, 250)
-    term = (await told_status(leader))["raft"]["term"]
+    term = (await wait_status(leader))["raft"]["term"]
     # A reload rejects an expired certificate, so these must expire while they are in use.
     ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=6)
     for node in cluster.nodes:
@@ -176,7 +176,7 @@ async def test_expired_certificates_are_rotated_without_losing_a_lock(
     async def fresh() -> bool:
         return (await command(cluster, "acquire", "k", "--wait", "5", "--", "true")).status == 0
 
-    await until_told(fresh, "new connections are accepted", within_s=20)
-    status = await until_told(leader.status, "it answers", within_s=20)
+    await until_async(fresh, "new connections are accepted", within_s=20)
+    status = await until_async(leader.status, "it answers", within_s=20)
     assert status["raft"]["term"] == term
     assert (await session.release(held.token, b"held")).what == "R"

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import Cluster, NodeProcess, run_ticketing, told_status
+from tests.e2e.cluster import Cluster, NodeProcess, run_ticketing, wait_status
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from tests.operations.machines import faked_wall_clock, forget_faked_clock
 from tests.operations.needs import libfaketime
 
@@ -76,14 +76,14 @@ class FakedClocks:
             peers = status["clock"]["peers"] if status is not None else []
             return any(peer["place"] == of.place and peer["verdict"] in verdicts for peer in peers)
 
-        await until_told(has_verdict, f"{leader.place} finds {of.place} {' or '.join(verdicts)}", within_s)
+        await until_async(has_verdict, f"{leader.place} finds {of.place} {' or '.join(verdicts)}", within_s)
 
     async def gate(self, leader: NodeProcess, wanted: str, within_s: float = WITHIN_S) -> None:
         async def reached() -> bool:
             status = await leader.status()
             return status is not None and status["clock"]["gate"] == wanted
 
-        await until_told(reached, f"the gate of {leader.place} is {wanted}", within_s)
+        await until_async(reached, f"the gate of {leader.place} is {wanted}", within_s)
 
     async def poll_command(self, *words: str, status: int = 0, shows: Callable[[Any], object] = bool) -> Any:
         """Poll a command until its exit code and JSON match. A late sample makes a verdict briefly `unknown`."""
@@ -97,7 +97,7 @@ class FakedClocks:
             found = json.loads(ended.out) if ended.out else None
             return found if ended.status == status and found is not None and shows(found) else None
 
-        return await until_told(matches, f"{' '.join(words)} shows it", WITHIN_S)
+        return await until_async(matches, f"{' '.join(words)} shows it", WITHIN_S)
 
 
 @pytest.fixture
@@ -116,14 +116,14 @@ def replicas_are_equal(doctor: Any) -> bool:
 
 
 async def term_of(node: NodeProcess) -> int:
-    return int((await told_status(node))["raft"]["term"])
+    return int((await wait_status(node))["raft"]["term"])
 
 
 async def test_follower_clock_jump_is_reported_and_stops_nothing(
     clocks: FakedClocks, open_session: OpenSession
 ) -> None:
     clocks.start()
-    leader = await clocks.cluster.whole(within_s=90)
+    leader = await clocks.cluster.wait_healthy(within_s=90)
     follower = clocks.cluster.others(leader)[0]
     session = await open_session(leader)
     term = await term_of(leader)
@@ -167,7 +167,7 @@ async def test_leader_clock_jump_transfers_leadership_and_preserves_leases(
     clocks: FakedClocks, open_session: OpenSession
 ) -> None:
     clocks.start()
-    leader = await clocks.cluster.whole(within_s=90)
+    leader = await clocks.cluster.wait_healthy(within_s=90)
     for offset in OFFSETS:
         key = b"lease" + offset.encode()
         session = await open_session(leader)
@@ -199,7 +199,7 @@ def mentions(text: str, view: Any) -> bool:
 
 async def test_disagreeing_clocks_stop_only_grants(clocks: FakedClocks, open_session: OpenSession) -> None:
     clocks.start()
-    leader = await clocks.cluster.whole(within_s=90)
+    leader = await clocks.cluster.wait_healthy(within_s=90)
     ahead, behind = clocks.cluster.others(leader)
     session = await open_session(leader)
     term = await term_of(leader)
@@ -256,9 +256,9 @@ async def test_wrong_clock_rate_stops_grants_when_the_majority_needs_that_node(
     true, fast, spare = clocks.cluster.nodes
     clocks.run_at(fast, "x1.01")
     clocks.start()
-    await clocks.cluster.whole(within_s=90)
+    await clocks.cluster.wait_healthy(within_s=90)
     # If the fast node leads, it transfers leadership once its rate is measured.
-    leader = await until_told(lambda: not_led_by(clocks.cluster, fast), f"{fast.place} does not lead")
+    leader = await until_async(lambda: not_led_by(clocks.cluster, fast), f"{fast.place} does not lead")
     await clocks.wait_for_verdict(leader, fast, "rate")
     other = spare if leader is true else true
     session = await open_session(leader)

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 async def directory(make_cluster):
     cluster = make_cluster(options=["--tls"])
     cluster.start()
-    await cluster.whole()
+    await cluster.wait_healthy()
     yield cluster.folder
     for file in cluster.folder.rglob("node.toml"):
         if pid := node_pid(file.parent):

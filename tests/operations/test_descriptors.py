@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.cluster import NodeProcess, run_ticketing, told_status
+from tests.e2e.cluster import NodeProcess, run_ticketing, wait_status
 from tests.e2e.conftest import MakeCluster, OpenSession
-from tests.e2e.waiting import until, until_told
-from tests.e2e.wire import SessionOverError, WireSession
+from tests.e2e.waiting import until, until_async
+from tests.e2e.wire import SessionClosedError, WireSession
 from ticketing.server.run import DESCRIPTORS_WANTED
 from ticketing.server.service import DESCRIPTORS_RESERVED
 
@@ -47,7 +47,7 @@ async def try_connect(node: NodeProcess) -> WireSession | None:
     """Open a session, or return None if the node rejects it."""
     try:
         return await WireSession.open(node.client, node.client_token)
-    except (SessionOverError, ConnectionResetError, TimeoutError):
+    except (SessionClosedError, ConnectionResetError, TimeoutError):
         return None
 
 
@@ -58,7 +58,7 @@ async def test_descriptor_limit_is_raised_and_bounds_connections(
     (node,) = cluster.nodes
     limited(node, 256, 4096)
     node.start()
-    process = (await told_status(node))["process"]
+    process = (await wait_status(node))["process"]
     assert soft_limit(node) == 4096 < DESCRIPTORS_WANTED
     assert process["client_connections_max"] == 4096 - DESCRIPTORS_RESERVED
 
@@ -70,8 +70,8 @@ async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
     for node in cluster.nodes:
         limited(node, FEW, FEW)
     cluster.start()
-    leader = await cluster.whole()
-    before = await told_status(leader)
+    leader = await cluster.wait_healthy()
+    before = await wait_status(leader)
     assert before["process"]["client_connections_max"] == CAPACITY
     session = await open_session(leader)
     held = await session.acquire(b"held", 0, 60)
@@ -91,7 +91,7 @@ async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
         assert 0 < len(rejections) < 35, "the log is rate limited"
         assert "held_back" in rejections[-1]
 
-        status = await told_status(leader)
+        status = await wait_status(leader)
         assert status["raft"]["term"] == before["raft"]["term"]
         assert status["links"]["missing"] == []
         assert (await session.extend(held.token, 60, b"held")).what == "X"
@@ -103,7 +103,7 @@ async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
     finally:
         for one in accepted:
             await one.close()
-    fresh = await until_told(lambda: try_connect(leader), "the node accepts sessions again", within_s=5)
+    fresh = await until_async(lambda: try_connect(leader), "the node accepts sessions again", within_s=5)
     assert (await fresh.release(held.token, b"held")).what == "R"
     await fresh.close()
     # A restarted peer can still connect.
@@ -111,4 +111,4 @@ async def test_node_at_its_descriptor_limit_keeps_its_peers_and_recovers(
     other.kill()
     await until(lambda: not other.running, "it is gone")
     other.start()
-    await cluster.whole()
+    await cluster.wait_healthy()

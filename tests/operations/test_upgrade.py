@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, told_status
+from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, wait_status
 from tests.e2e.conftest import MakeCluster
-from tests.e2e.load import Kept, Load, Sessions
-from tests.e2e.waiting import until_told
+from tests.e2e.load import HeldLocks, Load, Sessions
+from tests.e2e.waiting import until_async
 from tests.operations.needs import missing
 from ticketing.node.peers.handshake import FORMAT
 
@@ -48,12 +48,12 @@ def previous(tmp_path: Path, commit: str) -> Path:
 async def transfer_leadership(cluster: Cluster, node: NodeProcess) -> None:
     leader = await cluster.leader()
     if leader is not node:
-        await leader.ask_admin("POST", "/v1/transfer", {"to": node.place, "reason": "a test"})
+        await leader.admin_request("POST", "/v1/transfer", {"to": node.place, "reason": "a test"})
 
     async def leads() -> bool:
         return await cluster.leader() is node
 
-    await until_told(leads, f"{node.place} leads")
+    await until_async(leads, f"{node.place} leads")
 
 
 def logged(node: NodeProcess, event: str) -> list[dict[str, Any]]:
@@ -72,10 +72,10 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
 ) -> None:
     cluster = make_cluster(program=previous)
     cluster.start()
-    old_leader = await cluster.whole()
+    old_leader = await cluster.wait_healthy()
     first, second = cluster.others(old_leader)
     async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, workers=4) as load:
-        kept = Kept(sessions)
+        kept = HeldLocks(sessions)
 
         async def restart(node: NodeProcess, program: Path) -> NodeProcess:
             """Stop a node gracefully and start it with another version."""
@@ -85,7 +85,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
             assert await node.ended() == 0
             node.program = program
             node.start()
-            leader = await cluster.whole()
+            leader = await cluster.wait_healthy()
             await load.more()
             await kept.still_held()
             return leader
@@ -93,7 +93,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         # An old leader admits an upgraded node.
         assert await restart(first, PROJECT) is old_leader
         assert_snapshot_sent(old_leader, first)
-        assert (await told_status(first))["links"]["formats"] == {
+        assert (await wait_status(first))["links"]["formats"] == {
             old_leader.place: link_format,
             second.place: link_format,
         }
@@ -107,7 +107,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         await restart(second, PROJECT)
         await restart(old_leader, PROJECT)
         await kept.release_all()
-    load.judge()
+    load.check_history()
     for node in cluster.nodes:
-        formats = (await told_status(node))["links"]["formats"]
+        formats = (await wait_status(node))["links"]["formats"]
         assert formats == {other.place: FORMAT for other in cluster.others(node)}

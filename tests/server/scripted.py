@@ -156,7 +156,7 @@ class ScriptedOperations:
             raise CannotError("no_transfer", f"{place} is no voter")
 
 
-class Door:
+class ScriptedServer:
     """A running service and its scripted node."""
 
     def __init__(self, service: Service, output: io.StringIO) -> None:
@@ -192,14 +192,14 @@ def settings_for(
 
 
 @contextlib.asynccontextmanager
-async def open_door(
+async def scripted_server(
     folder: Path,
     *,
     tls: TlsFiles | None = None,
     limits: ShellLimits | None = None,
     descriptors: int = 1024,
     **fields: Any,
-) -> AsyncIterator[Door]:
+) -> AsyncIterator[ScriptedServer]:
     settings = settings_for(folder, tls=tls, limits=limits or ShellLimits(drain_s=0.3), **fields)
     output = io.StringIO()
     log = Log(output, form="text")
@@ -207,12 +207,14 @@ async def open_door(
     service = Service(settings, listeners, log, ScriptedNode, descriptors=descriptors)
     service.start()
     try:
-        yield Door(service, output)
+        yield ScriptedServer(service, output)
     finally:
         service.shell.stop(0, "test over")
         await service.run()
         log.close()
 
 
-async def dial_client(server: Door, *, tls: Any = None) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def dial_client(
+    server: ScriptedServer, *, tls: Any = None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     return await asyncio.open_connection("127.0.0.1", server.client_port, ssl=tls)

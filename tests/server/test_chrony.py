@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.server.scripted import open_door
+from tests.server.scripted import scripted_server
 from ticketing.server import chrony
 
 
@@ -82,5 +82,5 @@ def test_missing_failing_or_hanging_chronyc_fails(tmp_path, monkeypatch):
 @pytest.mark.parametrize("required", [False, True])
 async def test_node_distrusts_its_clock_until_chrony_passes(tmp_path, required):
     command = chronyc(tmp_path, tracking=tracking())
-    async with open_door(tmp_path, chronyc=command, clock_require_authenticated=required) as server:
+    async with scripted_server(tmp_path, chronyc=command, clock_require_authenticated=required) as server:
         assert [(await server.node.next("clock"))[0] for _ in range(2)] == [False, not required]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.server.certificates import Authority
-from tests.server.scripted import BANNER, Door, dial_client, open_door
+from tests.server.scripted import BANNER, ScriptedServer, dial_client, scripted_server
 from ticketing.server.settings import ShellLimits, TlsFiles
 
 Run = Callable[[Any], Any]
@@ -28,7 +28,9 @@ def tls(request: pytest.FixtureRequest, authority: Authority) -> Tls:
     return authority.issue("client-port", "127.0.0.1", "localhost"), authority.client_context()
 
 
-async def admitted(server: Door, context: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Any]:
+async def admitted(
+    server: ScriptedServer, context: Any
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, Any]:
     reader, writer = await dial_client(server, tls=context)
     assert await reader.readline() == BANNER
     session = await server.node.next("opened")
@@ -45,7 +47,7 @@ async def expect_closed(reader: asyncio.StreamReader) -> None:
 
 def test_session_gets_its_banner_and_responses_in_order(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer, session = await admitted(server, tls[1])
             assert session.source == "127.0.0.1"
             for number in range(50):
@@ -59,7 +61,7 @@ def test_session_gets_its_banner_and_responses_in_order(on_loop: Run, tmp_path: 
 
 def test_large_messages_arrive_intact(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer, _session = await admitted(server, tls[1])
             blob = bytes(range(256)) * 400
             writer.write(blob)
@@ -71,7 +73,7 @@ def test_large_messages_arrive_intact(on_loop: Run, tmp_path: Path, tls: Tls) ->
 
 def test_requests_may_follow_authentication_immediately(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer = await dial_client(server, tls=tls[1])
             assert await reader.readline() == BANNER
             requests = b"".join(b"request %d\n" % number for number in range(1_200))
@@ -84,7 +86,7 @@ def test_requests_may_follow_authentication_immediately(on_loop: Run, tmp_path: 
 
 def test_final_bytes_arrive_while_the_client_keeps_sending(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer, session = await admitted(server, tls[1])
             writer.write(b"bye\n")
             await server.node.next("data")
@@ -99,7 +101,7 @@ def test_final_bytes_arrive_while_the_client_keeps_sending(on_loop: Run, tmp_pat
 
 def test_drain_timeout_closes_a_lingering_client(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0], limits=ShellLimits(drain_s=0.05)) as server:
+        async with scripted_server(tmp_path, tls=tls[0], limits=ShellLimits(drain_s=0.05)) as server:
             reader, writer, session = await admitted(server, tls[1])
             writer.write(b"bye\n")
             assert await server.node.next("ended") == (session, False)
@@ -116,7 +118,7 @@ def test_corrupt_tls_record_ends_the_session_before_the_flush(
 
     async def scenario() -> None:
         files = authority.issue("client-port", "127.0.0.1", "localhost")
-        async with open_door(tmp_path, tls=files) as server:
+        async with scripted_server(tmp_path, tls=files) as server:
             _reader, writer, session = await admitted(server, authority.client_context())
             await server.node.next("flush")
             server.node.log.clear()
@@ -132,7 +134,7 @@ def test_corrupt_tls_record_ends_the_session_before_the_flush(
 def test_wrong_token_gets_a_delayed_response_outside_the_pool(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
         limits = ShellLimits(refusal_delay_s=0.2, refusals=1)
-        async with open_door(tmp_path, tls=tls[0], limits=limits) as server:
+        async with scripted_server(tmp_path, tls=tls[0], limits=limits) as server:
             loop = asyncio.get_running_loop()
             first, first_writer = await dial_client(server, tls=tls[1])
             await first.readline()
@@ -154,7 +156,7 @@ def test_wrong_token_gets_a_delayed_response_outside_the_pool(on_loop: Run, tmp_
 
 def test_authentication_times_out(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0], limits=ShellLimits(handshake_s=0.3)) as server:
+        async with scripted_server(tmp_path, tls=tls[0], limits=ShellLimits(handshake_s=0.3)) as server:
             reader, writer = await dial_client(server, tls=tls[1])
             assert await reader.read() == BANNER + b"Eauth_timeout\n"
             writer.close()
@@ -166,7 +168,7 @@ def test_authentication_times_out(on_loop: Run, tmp_path: Path, tls: Tls) -> Non
 def test_authentication_deadline_includes_tls(on_loop: Run, tmp_path: Path, authority: Authority) -> None:
     async def scenario() -> None:
         files = authority.issue("client-port", "127.0.0.1")
-        async with open_door(tmp_path, tls=files, limits=ShellLimits(handshake_s=0.1)) as server:
+        async with scripted_server(tmp_path, tls=files, limits=ShellLimits(handshake_s=0.1)) as server:
             reader, writer = await dial_client(server)
             writer.write(b"\x16\x03\x01\x02\x00half a record")
             await expect_closed(reader)
@@ -190,7 +192,7 @@ def test_non_tls_input_is_logged_and_closed(
     on_loop: Run, tmp_path: Path, authority: Authority, sent: bytes, expected: str
 ) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=authority.issue("client-port", "127.0.0.1")) as server:
+        async with scripted_server(tmp_path, tls=authority.issue("client-port", "127.0.0.1")) as server:
             reader, writer = await dial_client(server)
             writer.write(sent)
             await expect_closed(reader)
@@ -204,7 +206,7 @@ def test_non_tls_input_is_logged_and_closed(
 def test_full_pool_evicts_the_oldest_idle_connection(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         limits = ShellLimits(unauthenticated=2, silent_s=-1.0)  # Every connection counts as idle.
-        async with open_door(tmp_path, limits=limits) as server:
+        async with scripted_server(tmp_path, limits=limits) as server:
             oldest, writer_1 = await dial_client(server)
             await oldest.readline()
             second, writer_2 = await dial_client(server)
@@ -223,7 +225,7 @@ def test_full_pool_evicts_the_oldest_idle_connection(on_loop: Run, tmp_path: Pat
 def test_full_pool_without_idle_connections_rejects_new_ones(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         limits = ShellLimits(unauthenticated=1, silent_s=60.0)
-        async with open_door(tmp_path, limits=limits) as server:
+        async with scripted_server(tmp_path, limits=limits) as server:
             first, writer_1 = await dial_client(server)
             await first.readline()
             newcomer, writer_2 = await dial_client(server)
@@ -241,7 +243,7 @@ def test_full_pool_without_idle_connections_rejects_new_ones(on_loop: Run, tmp_p
 def test_slow_consumer_is_closed(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
         limits = ShellLimits(slow_consumer_s=0.1, drain_s=0.1)
-        async with open_door(tmp_path, tls=tls[0], limits=limits) as server:
+        async with scripted_server(tmp_path, tls=tls[0], limits=limits) as server:
             _reader, writer, session = await admitted(server, tls[1])
             writer.transport.pause_reading()  # type: ignore[attr-defined]
             writer.write(b"flood\n")
@@ -254,7 +256,7 @@ def test_slow_consumer_is_closed(on_loop: Run, tmp_path: Path, tls: Tls) -> None
 
 def test_reading_resumes_when_the_write_buffer_drains(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer, _session = await admitted(server, tls[1])
             writer.write(b"flood\n")
             await reader.readexactly(1024 * 16 * 1024)
@@ -268,7 +270,7 @@ def test_reading_resumes_when_the_write_buffer_drains(on_loop: Run, tmp_path: Pa
 
 def test_reset_ends_the_session(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             _reader, writer, session = await admitted(server, None)
             sock = writer.get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -280,7 +282,7 @@ def test_reset_ends_the_session(on_loop: Run, tmp_path: Path) -> None:
 
 def test_connection_limit_rejects_new_clients_until_one_leaves(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, descriptors=16) as server:
+        async with scripted_server(tmp_path, descriptors=16) as server:
             server.shell.clients._connections_max = 1
             _first, writer_1, _session = await admitted(server, None)
             newcomer, writer_2 = await dial_client(server)
@@ -297,7 +299,7 @@ def test_connection_limit_rejects_new_clients_until_one_leaves(on_loop: Run, tmp
 
 def test_shutdown_closes_all_connections(on_loop: Run, tmp_path: Path, tls: Tls) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=tls[0]) as server:
+        async with scripted_server(tmp_path, tls=tls[0]) as server:
             reader, writer, _session = await admitted(server, tls[1])
             _silent, silent_writer = await dial_client(server)  # With TLS, it stalls in the handshake.
             port = server.client_port

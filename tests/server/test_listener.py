@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.server.scripted import BANNER, dial_client, open_door, settings_for
+from tests.server.scripted import BANNER, dial_client, scripted_server, settings_for
 from ticketing.protocol.fields import split_address
 from ticketing.server.net.listener import (
     ListenError,
@@ -135,7 +135,7 @@ def take_all_descriptors(hoard: list[int]) -> None:
 
 def test_listener_survives_descriptor_exhaustion(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             limit = resource.getrlimit(resource.RLIMIT_NOFILE)
             sock = socket.socket()
             sock.setblocking(False)
@@ -166,7 +166,7 @@ def test_listener_survives_descriptor_exhaustion(on_loop: Run, tmp_path: Path) -
 
 def test_connection_burst_is_fully_accepted(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             connections = await asyncio.gather(*(dial_client(server) for _ in range(60)))
             for reader, writer in connections:
                 assert await reader.readline() == BANNER

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.server.scripted import dial_client, open_door
-from ticketing.server.loop_stats import WINDOW_NS, IterationTime, LongestTurn
+from tests.server.scripted import dial_client, scripted_server
+from ticketing.server.loop_stats import WINDOW_NS, IterationTime, LongestIteration
 
 MS = 1_000_000
 
@@ -18,13 +18,13 @@ class Times:
 
     def __init__(self) -> None:
         self.now_ns = self.cpu_ns = 1_000
-        self.turns = LongestTurn(lambda: self.now_ns, lambda: self.cpu_ns)
+        self.iterations = LongestIteration(lambda: self.now_ns, lambda: self.cpu_ns)
 
     def iterate(self, elapsed_ns: int, cpu_ns: int) -> None:
-        self.turns.began()
+        self.iterations.began()
         self.now_ns += elapsed_ns
         self.cpu_ns += cpu_ns
-        self.turns.ended()
+        self.iterations.ended()
 
 
 def test_each_clock_keeps_its_own_maximum() -> None:
@@ -32,7 +32,7 @@ def test_each_clock_keeps_its_own_maximum() -> None:
     times.iterate(5 * MS, 2 * MS)
     times.iterate(4 * MS, 3 * MS)
     times.iterate(1 * MS, 1 * MS)
-    assert times.turns.longest == IterationTime(5 * MS, 3 * MS)
+    assert times.iterations.longest == IterationTime(5 * MS, 3 * MS)
 
 
 def test_work_between_iterations_counts_but_idle_time_does_not() -> None:
@@ -40,7 +40,7 @@ def test_work_between_iterations_counts_but_idle_time_does_not() -> None:
     times.now_ns += 900 * MS
     times.cpu_ns += 7 * MS
     times.iterate(1 * MS, 1 * MS)
-    assert times.turns.longest == IterationTime(1 * MS, 8 * MS)
+    assert times.iterations.longest == IterationTime(1 * MS, 8 * MS)
 
 
 def test_maximum_is_kept_for_one_to_two_windows() -> None:
@@ -48,15 +48,15 @@ def test_maximum_is_kept_for_one_to_two_windows() -> None:
     times.iterate(9 * MS, 9 * MS)
     times.now_ns += WINDOW_NS
     times.iterate(1 * MS, 1 * MS)
-    assert times.turns.longest == IterationTime(9 * MS, 9 * MS)
+    assert times.iterations.longest == IterationTime(9 * MS, 9 * MS)
     times.now_ns += WINDOW_NS
     times.iterate(1 * MS, 1 * MS)
-    assert times.turns.longest == IterationTime(1 * MS, 1 * MS)
+    assert times.iterations.longest == IterationTime(1 * MS, 1 * MS)
 
 
 def test_process_status_reports_the_longest_iteration(on_loop: Callable[[Any], Any], tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             reader, writer = await dial_client(server)
             await reader.readline()
             writer.write(b"in\n")
@@ -66,7 +66,7 @@ def test_process_status_reports_the_longest_iteration(on_loop: Callable[[Any], A
             status = server.service._process_status()
             assert isinstance(status["longest_turn_ms"], float)
             assert status["longest_turn_ms"] > 0
-            assert status["longest_turn_cpu_ms"] == server.shell.turns.longest.cpu_ns / MS > 0
+            assert status["longest_turn_cpu_ms"] == server.shell.iterations.longest.cpu_ns / MS > 0
             writer.close()
 
     on_loop(scenario())

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.server.certificates import Authority, make_authority
-from tests.server.scripted import Door, open_door
+from tests.server.scripted import ScriptedServer, scripted_server
 from ticketing.node.shell import Link
 from ticketing.server.settings import ShellLimits, TlsFiles
 
@@ -29,12 +29,12 @@ def tls(request: pytest.FixtureRequest, authority: Authority) -> TlsFiles | None
 @contextlib.asynccontextmanager
 async def two_servers(
     folder: Path, first: TlsFiles | None, second: TlsFiles | None
-) -> AsyncIterator[tuple[Door, Door]]:
-    async with open_door(folder / "a", tls=first) as a, open_door(folder / "b", tls=second) as b:
+) -> AsyncIterator[tuple[ScriptedServer, ScriptedServer]]:
+    async with scripted_server(folder / "a", tls=first) as a, scripted_server(folder / "b", tls=second) as b:
         yield a, b
 
 
-def peer_address(server: Door) -> str:
+def peer_address(server: ScriptedServer) -> str:
     return server.service.place.peer
 
 
@@ -85,7 +85,7 @@ def test_closed_port_is_reported_as_refused(on_loop: Run, tmp_path: Path) -> Non
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             nobody = f"127.0.0.1:{free.getsockname()[1]}"
-            async with open_door(tmp_path) as server:
+            async with scripted_server(tmp_path) as server:
                 link = server.shell.dial(nobody, "peer")
                 assert await server.node.next("down") == (link, True)
 
@@ -94,7 +94,7 @@ def test_closed_port_is_reported_as_refused(on_loop: Run, tmp_path: Path) -> Non
 
 def test_unresolvable_name_is_down_but_not_refused(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             link = server.shell.dial("no-such-host.invalid:1", "peer")
             assert await server.node.next("down") == (link, False)
             assert "does not resolve" in server.logged()
@@ -144,7 +144,7 @@ def test_slow_lookup_serves_the_next_dial(on_loop: Run, tmp_path: Path, resolver
 
 def test_shutdown_does_not_wait_for_a_lookup(on_loop: Run, tmp_path: Path, resolver: SlowResolver) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             link = server.shell.dial("localhost:1", "peer")
             assert await server.node.next("down") == (link, False)
 
@@ -219,7 +219,7 @@ def test_plain_bytes_on_a_tls_peer_port_are_closed(
     on_loop: Run, tmp_path: Path, authority: Authority
 ) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=authority.issue("peer-port", "127.0.0.1")) as server:
+        async with scripted_server(tmp_path, tls=authority.issue("peer-port", "127.0.0.1")) as server:
             host, port = peer_address(server).split(":")
             reader, writer = await asyncio.open_connection(host, int(port))
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -319,8 +319,8 @@ def test_full_link_reports_its_buffer_and_becomes_writable(
 
 def test_peer_shutdown_is_reported(on_loop: Run, tmp_path: Path, tls: TlsFiles | None) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path / "a", tls=tls) as a:
-            async with open_door(tmp_path / "b", tls=tls, limits=ShellLimits(drain_s=0.1)) as b:
+        async with scripted_server(tmp_path / "a", tls=tls) as a:
+            async with scripted_server(tmp_path / "b", tls=tls, limits=ShellLimits(drain_s=0.1)) as b:
                 link = a.shell.dial(peer_address(b), "peer")
                 await a.node.next("up")
                 await b.node.next("up")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.server.certificates import Authority
-from tests.server.scripted import Door, dial_client, open_door
+from tests.server.scripted import ScriptedServer, dial_client, scripted_server
 from ticketing.server.clients import ClientConnection
 from ticketing.server.net.read_budget import FULL_READ_BYTES, SMALL_READ_BYTES, ReadBudget
 from ticketing.server.settings import ShellLimits, TlsFiles
@@ -45,17 +45,17 @@ class FakeSource:
 class Driver:
     """Drives the budget as the shell does."""
 
-    def __init__(self, turn_bytes: int, deferred_bytes: int = 1 << 20) -> None:
+    def __init__(self, iteration_bytes: int, deferred_bytes: int = 1 << 20) -> None:
         self.got: list[tuple[str, int]] = []
-        self.intake = ReadBudget(turn_bytes, deferred_bytes)
+        self.read_budget = ReadBudget(iteration_bytes, deferred_bytes)
 
     def source(self, name: str, left: int) -> None:
-        self.intake.defer(FakeSource(name, left, self.got))
+        self.read_budget.defer(FakeSource(name, left, self.got))
 
     def iterate(self) -> list[tuple[str, int]]:
         """Start the next iteration and return what it delivers."""
         self.got.clear()
-        self.intake.next_turn()
+        self.read_budget.next_iteration()
         return self.got.copy()
 
 
@@ -66,7 +66,7 @@ def test_iteration_stays_within_its_budget() -> None:
     assert driver.iterate() == [("a", 10)]
     assert driver.iterate() == [("a", 5)]
     assert driver.iterate() == []
-    assert driver.intake.left == 10
+    assert driver.read_budget.left == 10
 
 
 def test_backlog_is_served_round_robin() -> None:
@@ -81,7 +81,7 @@ def test_backlog_is_served_round_robin() -> None:
 def test_closed_source_uses_no_budget() -> None:
     driver = Driver(10)
     gone = FakeSource("gone", 100, driver.got)
-    driver.intake.defer(gone)
+    driver.read_budget.defer(gone)
     driver.source("b", 5)
     gone.left = 0
     assert driver.iterate() == [("gone", 0), ("b", 5)]
@@ -90,11 +90,11 @@ def test_closed_source_uses_no_budget() -> None:
 def test_reads_shrink_under_a_large_backlog() -> None:
     driver = Driver(1, 3 * FULL_READ_BYTES)
     for name in "abc":
-        assert len(driver.intake.buffer) == FULL_READ_BYTES
+        assert len(driver.read_budget.buffer) == FULL_READ_BYTES
         driver.source(name, 2)
-    assert len(driver.intake.buffer) == SMALL_READ_BYTES
+    assert len(driver.read_budget.buffer) == SMALL_READ_BYTES
     driver.iterate()
-    assert len(driver.intake.buffer) == FULL_READ_BYTES
+    assert len(driver.read_budget.buffer) == FULL_READ_BYTES
 
 
 @pytest.fixture(params=["plain", "tls"])
@@ -111,8 +111,8 @@ def test_flood_arrives_complete_and_in_order(
 ) -> None:
     async def scenario() -> None:
         files, context = tls
-        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
-        async with open_door(tmp_path, tls=files, limits=limits) as server:
+        limits = ShellLimits(drain_s=0.3, iteration_bytes=ITERATION_BYTES)
+        async with scripted_server(tmp_path, tls=files, limits=limits) as server:
             sizes = record_input_sizes(server)
             reader, writer = await dial_client(server, tls=context)
             await reader.readline()
@@ -141,8 +141,8 @@ def test_input_before_eof_is_delivered_first(
 ) -> None:
     async def scenario() -> None:
         files, context = tls
-        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)
-        async with open_door(tmp_path, tls=files, limits=limits) as server:
+        limits = ShellLimits(drain_s=0.3, iteration_bytes=ITERATION_BYTES)
+        async with scripted_server(tmp_path, tls=files, limits=limits) as server:
             sizes = record_input_sizes(server, echo=False)
             reader, writer = await dial_client(server, tls=context)
             await reader.readline()
@@ -164,7 +164,9 @@ def test_deferred_input_survives_a_broken_connection(on_loop: Run, tmp_path: Pat
     """Deferred input may contain releases. The node learns of the close first, then gets it in batches."""
 
     async def scenario() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as server:
+        async with scripted_server(
+            tmp_path, limits=ShellLimits(drain_s=0.3, iteration_bytes=ITERATION_BYTES)
+        ) as server:
             reader, writer = await dial_client(server)
             await reader.readline()
             writer.write(b"in\n")
@@ -202,9 +204,9 @@ def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_pa
 
     async def scenario() -> None:
         limits = ShellLimits(
-            drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=full_reads * FULL_READ_BYTES
+            drain_s=0.3, iteration_bytes=ITERATION_BYTES, deferred_bytes=full_reads * FULL_READ_BYTES
         )
-        async with open_door(tmp_path, limits=limits) as server:
+        async with scripted_server(tmp_path, limits=limits) as server:
             connections: list[ClientConnection] = []
             writers = []
             for _ in range(count):
@@ -216,7 +218,7 @@ def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_pa
                 writers.append(writer)
             node: Any = server.node
             sizes = record_input_sizes(server, echo=False)
-            flush, intake = node.flush, connections[0].clients.intake
+            flush, read_budget = node.flush, connections[0].clients.read_budget
             sessions = [connection.session for connection in connections]
             ended: list[int] = []
 
@@ -233,8 +235,8 @@ def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_pa
                 writer.write(bytes(4 * FULL_READ_BYTES))
             while not all(connection.session is None for connection in connections):
                 await server.node.next("flush")
-                assert intake.closed_sources <= full_reads
-            assert intake.closed_sources == 0
+                assert read_budget.closed_sources <= full_reads
+            assert read_budget.closed_sources == 0
             assert count in ended[:-1], "every close is reported before the last deferred input"
             at_once = FULL_READ_BYTES * (count - full_reads)
             assert sorted(sizes)[-2] <= ITERATION_BYTES
@@ -254,8 +256,8 @@ def test_total_deferred_input_is_bounded(
     async def scenario() -> None:
         files, context = tls
         deferred_bytes = full_reads * FULL_READ_BYTES
-        limits = ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES, deferred_bytes=deferred_bytes)
-        async with open_door(tmp_path, tls=files, limits=limits) as server:
+        limits = ShellLimits(drain_s=0.3, iteration_bytes=ITERATION_BYTES, deferred_bytes=deferred_bytes)
+        async with scripted_server(tmp_path, tls=files, limits=limits) as server:
             node: Any = server.node
             flush, sizes = node.flush, [0, 0]
             connections: list[ClientConnection] = []
@@ -320,7 +322,9 @@ def test_busy_clients_do_not_starve_others(on_loop: Run, tmp_path: Path) -> None
             connection.close()
 
     async def scenario() -> None:
-        async with open_door(tmp_path, limits=ShellLimits(drain_s=0.3, turn_bytes=ITERATION_BYTES)) as server:
+        async with scripted_server(
+            tmp_path, limits=ShellLimits(drain_s=0.3, iteration_bytes=ITERATION_BYTES)
+        ) as server:
             node: Any = server.node
             flush = node.flush
 
@@ -335,7 +339,7 @@ def test_busy_clients_do_not_starve_others(on_loop: Run, tmp_path: Path) -> None
     on_loop(scenario())
 
 
-def record_input_sizes(server: Door, *, echo: bool = True) -> list[int]:
+def record_input_sizes(server: ScriptedServer, *, echo: bool = True) -> list[int]:
     """Return a live list of the bytes that the node receives in each iteration."""
     sizes = [0]
     node: Any = server.node

@@ -29,7 +29,7 @@ from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.queries import Reports
 from ticketing.node.settings import NodeSpec
 from ticketing.protocol.fields import split_address
-from ticketing.server.faults import Faults, from_our_code
+from ticketing.server.exception_handler import ExceptionHandler, is_fatal
 from ticketing.server.log import Log
 from ticketing.server.run import StartError, check_exposure, raise_descriptor_limit, run_node
 from ticketing.server.service import Listeners, Service
@@ -358,16 +358,16 @@ def test_descriptor_limit_is_reported() -> None:
 def test_only_exceptions_from_our_code_are_fatal() -> None:
     output = io.StringIO()
     ended: list[int] = []
-    faults = Faults(Log(output, form="text"), ended.append)
+    exception_handler = ExceptionHandler(Log(output, form="text"), ended.append)
     with pytest.raises(ValueError) as foreign:
         json.loads("{")
-    faults(None, {"message": "elsewhere", "exception": foreign.value})
-    faults(None, {"message": "no exception at all"})
+    exception_handler(None, {"message": "elsewhere", "exception": foreign.value})
+    exception_handler(None, {"message": "no exception at all"})
     assert ended == []
     with pytest.raises(ValueError) as ours:
         split_address("nonsense")
-    assert from_our_code(ours.value)
-    faults(None, {"message": "here", "exception": ours.value})
+    assert is_fatal(ours.value)
+    exception_handler(None, {"message": "here", "exception": ours.value})
     assert ended == [1]
     assert "nonsense" in output.getvalue()
 
@@ -375,10 +375,10 @@ def test_only_exceptions_from_our_code_are_fatal() -> None:
 def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
     with pytest.raises(AttributeError) as reading:
         Reports.members(None)
-    assert not from_our_code(reading.value)
+    assert not is_fatal(reading.value)
     with pytest.raises(AttributeError) as acting:
         Operations.transfer(None, None)
-    assert from_our_code(acting.value)
+    assert is_fatal(acting.value)
 
 
 def test_startup_imports_no_heavy_packages() -> None:

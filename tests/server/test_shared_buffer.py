@@ -130,7 +130,7 @@ class Node:
         self.iteration_input = 0
         """Bytes received in this iteration, except leftovers that bypassed the queue."""
         self.starting_iteration = False
-        self.intake: ReadBudget
+        self.read_budget: ReadBudget
         self.flush_asked = False
         self.next: str | None = None
 
@@ -168,7 +168,7 @@ class Node:
         if self.starting_iteration:
             self.iteration_input += len(data)
         else:
-            assert self.intake.closed_sources == FULL_READS, "only a full queue may be bypassed"
+            assert self.read_budget.closed_sources == FULL_READS, "only a full queue may be bypassed"
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
         assert session not in self.ended
@@ -182,7 +182,7 @@ class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
         self.node = Node()
-        limits = ShellLimits(turn_bytes=ITERATION_BYTES, deferred_bytes=FULL_READS * FULL_READ_BYTES)
+        limits = ShellLimits(iteration_bytes=ITERATION_BYTES, deferred_bytes=FULL_READS * FULL_READ_BYTES)
         self.clients = ClientConnections(
             self.loop,  # type: ignore[arg-type]
             self.node,  # type: ignore[arg-type]
@@ -191,7 +191,7 @@ class Harness:
             tls=lambda: None,
             connections_max=COUNT,
         )
-        self.node.intake = self.clients.intake
+        self.node.read_budget = self.clients.read_budget
         self.sockets = [Socket(self.loop, number) for number in range(COUNT)]
         self.sessions: list[ClientSession] = []
         for socket in self.sockets:
@@ -213,7 +213,7 @@ class Harness:
             self.node.flush_asked = False
             self.node.iteration_input = 0
             self.node.starting_iteration = True
-            self.clients.intake.next_turn()
+            self.clients.read_budget.next_iteration()
             self.node.starting_iteration = False
 
     def apply(self, what: str, who: int, size: int) -> None:
@@ -265,7 +265,7 @@ class Harness:
                 assert session.io is not connection
                 assert (connection.session is session) is connection.backlogged
         closed_sources = sum(socket.protocol._draining for socket in self.sockets)
-        assert self.clients.intake.closed_sources == closed_sources <= FULL_READS
+        assert self.clients.read_budget.closed_sources == closed_sources <= FULL_READS
         assert held <= FULL_READS * FULL_READ_BYTES + COUNT * SMALL_READ_BYTES
         assert self.node.iteration_input <= ITERATION_BYTES
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.server.scripted import dial_client, open_door
+from tests.server.scripted import dial_client, scripted_server
 from ticketing.server.shell import AsyncioShell
 
 Run = Callable[[Any], Any]
@@ -20,21 +20,21 @@ MS = 1_000_000
 
 def test_one_flush_follows_all_pending_input(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            clients = [await dial_client(door) for _ in range(8)]
+        async with scripted_server(tmp_path) as server:
+            clients = [await dial_client(server) for _ in range(8)]
             for reader, writer in clients:
                 await reader.readline()
                 writer.write(b"in\n")
             for _ in clients:
-                await door.node.next("data")
-            await door.node.next("flush")
-            door.node.log.clear()
+                await server.node.next("data")
+            await server.node.next("flush")
+            server.node.log.clear()
             for _, writer in clients:
                 # Straight into the kernel, so that one poll of the server finds all of it.
                 os.write(writer.get_extra_info("socket").fileno(), b"x\n")
             for reader, _ in clients:
                 assert await reader.readline() == b"x\n"
-            assert door.node.log == ["data"] * 8 + ["flush"]
+            assert server.node.log == ["data"] * 8 + ["flush"]
             for _, writer in clients:
                 writer.close()
 
@@ -43,8 +43,8 @@ def test_one_flush_follows_all_pending_input(on_loop: Run, tmp_path: Path) -> No
 
 def test_the_timer_ticks_when_due_and_not_before(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            shell, node = door.shell, door.node
+        async with scripted_server(tmp_path) as server:
+            shell, node = server.shell, server.node
             due_ns = shell.elapsed_ns() + 30 * MS
             node.deadline_ns = due_ns
             shell.request_flush()
@@ -55,8 +55,8 @@ def test_the_timer_ticks_when_due_and_not_before(on_loop: Run, tmp_path: Path) -
 
 def test_only_an_earlier_deadline_moves_the_timer(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            shell, node = door.shell, door.node
+        async with scripted_server(tmp_path) as server:
+            shell, node = server.shell, server.node
             begun_ns = shell.elapsed_ns()
             for ahead_ms in (60_000, 20, 90_000):
                 node.deadline_ns = begun_ns + ahead_ms * MS
@@ -70,15 +70,15 @@ def test_only_an_earlier_deadline_moves_the_timer(on_loop: Run, tmp_path: Path) 
 
 def test_sockets_are_read_before_timers_after_a_stall(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            node = door.node
-            with socket.create_connection(("127.0.0.1", door.client_port)) as client:
+        async with scripted_server(tmp_path) as server:
+            node = server.node
+            with socket.create_connection(("127.0.0.1", server.client_port)) as client:
                 await node.next("opened")
-                node.deadline_ns = door.shell.elapsed_ns() + 5 * MS
-                door.shell.request_flush()
+                node.deadline_ns = server.shell.elapsed_ns() + 5 * MS
+                server.shell.request_flush()
                 await node.next("flush")
                 node.log.clear()
-                while door.shell.elapsed_ns() < node.deadline_ns + MS:
+                while server.shell.elapsed_ns() < node.deadline_ns + MS:
                     pass  # Stall the loop beyond its deadline.
                 client.sendall(b"came in the gap\n")
                 await node.next("tick")
@@ -89,12 +89,12 @@ def test_sockets_are_read_before_timers_after_a_stall(on_loop: Run, tmp_path: Pa
 
 def test_stores_complete_in_order_before_their_callbacks(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
+        async with scripted_server(tmp_path) as server:
             stored = asyncio.Event()
             for number in range(5):
-                door.shell.store("record.json", b"%d" % number, lambda: None)
-            door.shell.remove("permit.json")
-            door.shell.store("record.json", b"last", stored.set)
+                server.shell.store("record.json", b"%d" % number, lambda: None)
+            server.shell.remove("permit.json")
+            server.shell.store("record.json", b"last", stored.set)
             assert not stored.is_set()
             await stored.wait()
             assert (tmp_path / "record.json").read_bytes() == b"last"
@@ -104,10 +104,10 @@ def test_stores_complete_in_order_before_their_callbacks(on_loop: Run, tmp_path:
 
 def test_failed_store_stops_the_node_without_a_callback(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
+        async with scripted_server(tmp_path) as server:
             completed: list[str] = []
-            door.shell.store("no-such-folder/record.json", b"x", lambda: completed.append("stored"))
-            outcome = await door.shell.outcome
+            server.shell.store("no-such-folder/record.json", b"x", lambda: completed.append("stored"))
+            outcome = await server.shell.outcome
             assert outcome.status == 1
             assert "record.json" in outcome.reason
             assert completed == []
@@ -117,20 +117,20 @@ def test_failed_store_stops_the_node_without_a_callback(on_loop: Run, tmp_path: 
 
 def test_stop_ends_callbacks_and_keeps_the_first_reason(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> AsyncioShell:
-        async with open_door(tmp_path) as door:
-            reader, writer = await dial_client(door)
+        async with scripted_server(tmp_path) as server:
+            reader, writer = await dial_client(server)
             await reader.readline()
-            door.shell.stop(12, "removed")
-            door.shell.stop(0, "asked")
-            door.shell.request_flush()
-            door.node.log.clear()
-            assert await door.shell.outcome == (12, "removed")
-            shell = door.shell
+            server.shell.stop(12, "removed")
+            server.shell.stop(0, "asked")
+            server.shell.request_flush()
+            server.node.log.clear()
+            assert await server.shell.outcome == (12, "removed")
+            shell = server.shell
         assert await reader.read() == b""
         writer.close()
-        assert "flush" not in door.node.log
-        assert "tick" not in door.node.log
-        assert door.node.data == {}, "every session was ended"
+        assert "flush" not in server.node.log
+        assert "tick" not in server.node.log
+        assert server.node.data == {}, "every session was ended"
         return shell
 
     on_loop(scenario())
@@ -138,12 +138,12 @@ def test_stop_ends_callbacks_and_keeps_the_first_reason(on_loop: Run, tmp_path: 
 
 def test_pending_output_is_sent_after_stop(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            reader, writer = await dial_client(door)
+        async with scripted_server(tmp_path) as server:
+            reader, writer = await dial_client(server)
             await reader.readline()
-            session = await door.node.next("opened")
-            door.shell.finish(session, b"Eshutting_down\n")
-            door.shell.stop(0, "asked")
+            session = await server.node.next("opened")
+            server.shell.finish(session, b"Eshutting_down\n")
+            server.shell.stop(0, "asked")
         assert await reader.read() == b"Eshutting_down\n"
         writer.close()
 
@@ -152,8 +152,8 @@ def test_pending_output_is_sent_after_stop(on_loop: Run, tmp_path: Path) -> None
 
 def test_randomness_and_clocks_are_real(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            shell = door.shell
+        async with scripted_server(tmp_path) as server:
+            shell = server.shell
             assert len(shell.random_bytes(32)) == 32
             assert shell.random_bytes(32) != shell.random_bytes(32)
             assert shell.elapsed_ns() <= shell.elapsed_ns()
@@ -165,13 +165,13 @@ def test_randomness_and_clocks_are_real(on_loop: Run, tmp_path: Path) -> None:
 @pytest.mark.parametrize("call", ["write", "finish", "refuse"])
 def test_closed_session_discards_writes(on_loop: Run, tmp_path: Path, call: str) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path) as door:
-            reader, writer = await dial_client(door)
+        async with scripted_server(tmp_path) as server:
+            reader, writer = await dial_client(server)
             await reader.readline()
-            session = await door.node.next("opened")
+            session = await server.node.next("opened")
             writer.close()
-            await door.node.next("ended")
-            getattr(door.shell, call)(session, b"too late")
-            door.shell.admitted(session)
+            await server.node.next("ended")
+            getattr(server.shell, call)(session, b"too late")
+            server.shell.admitted(session)
 
     on_loop(scenario())

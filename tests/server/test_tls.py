@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from tests.config.test_certificate_check import HOST, write_tls_files
 from tests.server.certificates import Authority, make_authority
-from tests.server.scripted import open_door
+from tests.server.scripted import scripted_server
 from ticketing.certificates import names_match_host
 from ticketing.server.net.tls import (
     CHUNK_BYTES,
@@ -153,7 +153,7 @@ def test_non_tls_input_is_described(start: bytes, message: str | None) -> None:
 )
 async def test_reload_applies_the_shared_certificate_check(tmp_path, case, accepted):
     ca, certificate, key = write_tls_files(tmp_path, "plain")
-    async with open_door(
+    async with scripted_server(
         tmp_path, host=HOST, tls=TlsFiles(ca=ca, certificate=certificate, key=key)
     ) as server:
         before = server.service.loaded()
@@ -168,7 +168,7 @@ def test_expiring_certificate_is_logged_without_stopping_the_node(
 ) -> None:
     async def scenario() -> None:
         files = authority.issue("tls-alarm", "127.0.0.1", ends_in=datetime.timedelta(days=days))
-        async with open_door(tmp_path, tls=files) as server:
+        async with scripted_server(tmp_path, tls=files) as server:
             await server.service.reload()  # A reload ends with a certificate check.
             assert ("certificate" in server.logged()) is (message is not None)
             assert message is None or message in server.logged()
@@ -198,7 +198,7 @@ def test_reload_keeps_a_valid_certificate_over_an_invalid_one(
     on_loop: Run, tmp_path: Path, authority: Authority, error: str
 ) -> None:
     async def scenario() -> None:
-        async with open_door(tmp_path, tls=authority.issue("tls-reload", "127.0.0.1")) as server:
+        async with scripted_server(tmp_path, tls=authority.issue("tls-reload", "127.0.0.1")) as server:
             previous = server.shell.tls
             issue_invalid(authority, tmp_path, error)
             message = await server.service.reload()
@@ -218,7 +218,7 @@ def test_reload_may_replace_one_invalid_certificate_with_another(
 ) -> None:
     async def scenario() -> None:
         files = authority.issue("tls-reload", "127.0.0.1", ends_in=ONE_DAY_AGO)
-        async with open_door(tmp_path, tls=files) as server:
+        async with scripted_server(tmp_path, tls=files) as server:
             previous = server.shell.tls
             authority.issue("tls-reload", "elsewhere.example")
             assert await server.service.reload() is None

@@ -5,13 +5,13 @@ import struct
 
 import pytest
 
-from tests.server.scripted import BANNER, open_door
+from tests.server.scripted import BANNER, scripted_server
 
 
 @pytest.mark.parametrize("ending", ["reset", "aborted by the node", "half-closed", "not reading"])
 def test_write_reports_only_certain_failure(on_loop, tmp_path, ending):
     async def scenario():
-        async with open_door(tmp_path) as server:
+        async with scripted_server(tmp_path) as server:
             with socket.create_connection(("127.0.0.1", server.client_port), timeout=5) as client:
                 session = await server.node.next("opened")
                 assert client.recv(100) == BANNER

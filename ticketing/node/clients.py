@@ -68,16 +68,16 @@ class Clients:
         self.stopping = False
         self.leader_address: str | None = address if settings.standalone else None
         """The client address of the serving leader, if known. A standalone node starts with its own."""
-        self.moved_to: str | None = None
+        self.redirect_address: str | None = None
         """The leader's client address for `M` redirects, even if it is not serving yet."""
         self.dirty: list[ClientSession] = []
         self._opening: dict[ClientSession, None] = {}
         self._ready: dict[ClientSession, None] = {}
-        self.desk_of_lead: LockManager | None = None
+        self.term_manager: LockManager | None = None
         """The current term's lock manager, even while it may not respond. It must learn of every closed session."""
         self.mute = False
         """A majority has yet to confirm this leader, so responses stay in `session.out`."""
-        self.overtaken_by: HeldKeys | None = None
+        self.verify_grants_against: HeldKeys | None = None
         """Set when pending responses may be stale. A grant is sent only if this index still shows it as held."""
         self._by_source: dict[str, _Source] = {}
         self._held: deque[tuple[ClientSession, Request, int]] = deque()
@@ -113,7 +113,7 @@ class Clients:
         return len(self._ready)
 
     @property
-    def opening_count(self) -> int:
+    def unauthenticated_count(self) -> int:
         """Connections that have not authenticated yet."""
         return len(self._opening)
 
@@ -259,15 +259,15 @@ class Clients:
         if session.ended:
             return
         session.ended = True
-        if session.handshake is None and self.desk_of_lead is not None:
-            self.desk_of_lead.session_ended(session, self._shell.elapsed_ns(), by_timeout=by_timeout)
+        if session.handshake is None and self.term_manager is not None:
+            self.term_manager.session_ended(session, self._shell.elapsed_ns(), by_timeout=by_timeout)
         session.out.clear()
 
     def _finish(self, session: ClientSession, last: bytes) -> None:
         session.ended = True
         self._shell.finish(session, last)
 
-    def domain_is(self, domain: str | None) -> None:
+    def set_domain(self, domain: str | None) -> None:
         """Change the domain. Close sessions whose banner named another, because their tickets are not valid here."""
         self._domain = domain
         self.active = domain is not None
@@ -377,7 +377,7 @@ class Clients:
         if session.ended:
             return
         self.counters["moved"] += 1
-        leader = self.moved_to
+        leader = self.redirect_address
         self.end(
             session, frames.encode_moved(leader) if leader is not None else frames.encode_error("no_leader")
         )
@@ -463,7 +463,7 @@ class Clients:
         """
         write = self._shell.write
         dirty = self.dirty  # Shared with the lock manager, so never rebind it.
-        revise = self.overtaken_by is not None
+        revise = self.verify_grants_against is not None
         for session in dirty:
             session.queued = False
             if revise:
@@ -476,7 +476,7 @@ class Clients:
                 session.written_ns = now_ns
             out.clear()
         dirty.clear()
-        self.overtaken_by = None
+        self.verify_grants_against = None
 
     def take_grants(self) -> list[ClientSession]:
         """Remove grants from the pending output, and return their sessions.
@@ -493,7 +493,7 @@ class Clients:
 
     def _replace_stale_grants(self, session: ClientSession) -> None:
         """Replace a pending grant with a timeout (`T`) if its fencing token no longer holds the key."""
-        holds = self.overtaken_by
+        holds = self.verify_grants_against
         if holds is None:
             return
         out = session.out

@@ -139,7 +139,7 @@ class Iteration:
             applying_passes += bool(output.committed)
             if applying_passes > 1:
                 # A later pass may have ended a grant whose response is still buffered.
-                self._clients.overtaken_by = member.state.table.held
+                self._clients.verify_grants_against = member.state.table.held
             if raft.applied_index < raft.commit_index:
                 # Apply a large backlog one slice per iteration.
                 self.committed_left = True

@@ -222,7 +222,7 @@ class Node:
         self.clock.delta_ns = state.domain.delta_ns
         self.quarantine.update(member, now_ns)
         self.journal.joined(member)
-        self.clients.domain_is(state.domain.label)
+        self.clients.set_domain(state.domain.label)
         self._members_changed(member)
         return member
 
@@ -234,9 +234,9 @@ class Node:
             self.leadership.step_down(member, self.iteration.seen_ns)
             self.journal.left(member)
             self._discard_state(member)
-            self.local.member = self.clients.moved_to = None
+            self.local.member = self.clients.redirect_address = None
             self.clients.announce(None)
-            self.clients.domain_is(None)
+            self.clients.set_domain(None)
             self.snapshots.stop_receiving()
         if initial.quarantine_s:
             self.quarantine.report(initial.domain_id, self.shell.elapsed_ns())

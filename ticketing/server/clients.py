@@ -89,19 +89,19 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         """The authentication deadline, and later the deadline for a full write buffer."""
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002, D102
-        return self.clients.intake.buffer
+        return self.clients.read_budget.buffer
 
     def buffer_updated(self, nbytes: int) -> None:  # noqa: D102
-        data = bytes(self.clients.intake.buffer[:nbytes])
+        data = bytes(self.clients.read_budget.buffer[:nbytes])
         if self.admitted and self._tls is None and self.state is OPEN:
             self._submit(data)
         else:
             self.data_received(data)
 
     def _submit(self, data: bytes) -> None:
-        intake = self.clients.intake
-        if len(data) <= intake.left and not self._deferred:
-            intake.left -= len(data)
+        read_budget = self.clients.read_budget
+        if len(data) <= read_budget.left and not self._deferred:
+            read_budget.left -= len(data)
             assert self.session is not None
             self.node.session_data(self.session, data)
         elif self._deferred:
@@ -110,7 +110,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             self._deferred = data
             assert self.transport is not None
             self.transport.pause_reading()
-            intake.defer(self)
+            read_budget.defer(self)
 
     @property
     def backlogged(self) -> bool:  # noqa: D102
@@ -128,7 +128,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             if not self._deferred:
                 self._draining = False
                 self.session = None
-                self.clients.intake.closed_sources -= 1
+                self.clients.read_budget.closed_sources -= 1
             return len(piece)
         if not self._deferred and not self._write_blocked and self.state is State.OPEN:
             assert self.transport is not None
@@ -146,7 +146,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
 
     # --- before authentication
 
-    def shaking(self, data: bytes) -> None:  # noqa: D102
+    def handshake_received(self, data: bytes) -> None:  # noqa: D102
         if self._first_record is None:
             self.advance(data)
             return
@@ -321,13 +321,13 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             return
         # Deferred input may contain releases. Many connections can break together, so it keeps its position in
         # the budget queue while the queue has capacity.
-        intake = self.clients.intake
-        if intake.closed_sources < intake.full_reads:
-            intake.closed_sources += 1
+        read_budget = self.clients.read_budget
+        if read_budget.closed_sources < read_budget.full_reads:
+            read_budget.closed_sources += 1
             self._draining = True
             self.session, self._deferred = session, rest
         else:
-            intake.left -= len(rest)
+            read_budget.left -= len(rest)
             self.node.session_rest(session, rest)
 
     def _cancel_timer(self) -> None:
@@ -371,11 +371,11 @@ class ClientConnections:
         self.limits = limits
         self.log = log
         self.admission = Admission(limits)
-        self.intake = ReadBudget(limits.turn_bytes, limits.deferred_bytes)
+        self.read_budget = ReadBudget(limits.iteration_bytes, limits.deferred_bytes)
         self.opening: ClientConnection | None = None
         """The connection whose `Node.session_opened` is running."""
         self.refusals: dict[ClientConnection, None] = {}
-        self.turned_away = 0
+        self.rejected = 0
         """Connections rejected or evicted before authentication."""
         self._tls = tls
         self._connections: dict[ClientConnection, None] = {}
@@ -394,10 +394,10 @@ class ClientConnections:
         self._acceptor = Acceptor(
             self.loop,
             sockets,
-            per_turn=self.limits.accepts_per_iteration,
+            per_iteration=self.limits.accepts_per_iteration,
             accepted=self._accepted,
-            room=lambda: self._connections_max - len(self._connections),
-            turned_away=self._note_rejected,
+            capacity=lambda: self._connections_max - len(self._connections),
+            rejected=self._note_rejected,
         )
         self._acceptor.start()
 
@@ -461,7 +461,7 @@ class ClientConnections:
         connection.abort()
 
     def _note_rejected(self, reason: str, *, remote: str = "") -> None:
-        self.turned_away += 1
+        self.rejected += 1
         self.log(
             "warning",
             "client turned away",

@@ -19,7 +19,7 @@ class IterationTime(NamedTuple):
     """Thread CPU time since the previous iteration ended, so it includes work outside the node."""
 
 
-class LongestTurn:
+class LongestIteration:
     """Tracks the longest iteration of the last 10 to 20 seconds."""
 
     __slots__ = ("_began_ns", "_clock", "_cpu_clock", "_cpu_ns", "_current", "_previous", "_window_ends_ns")

@@ -77,7 +77,7 @@ class PeerConnection(Connection):
         if not self.link.inbound:
             self.advance(b"")  # The TLS client sends first.
 
-    def shaking(self, data: bytes) -> None:  # noqa: D102
+    def handshake_received(self, data: bytes) -> None:  # noqa: D102
         self.peers.handshakes.add(self, data)
 
     def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
@@ -146,7 +146,7 @@ class PeerLinks:
     def __len__(self) -> int:
         return len(self._connections)
 
-    def next_turn(self) -> None:
+    def next_iteration(self) -> None:
         """Resume paused snapshot connections after a flush."""
         if self.paused:
             for connection in self.paused:
@@ -248,10 +248,10 @@ class PeerLinks:
         self._acceptor = Acceptor(
             self.loop,
             sockets,
-            per_turn=self.limits.accepts_per_iteration,
+            per_iteration=self.limits.accepts_per_iteration,
             accepted=self._accepted,
-            room=lambda: INBOUND_MAX - len(self._links),
-            turned_away=self._note_rejected,
+            capacity=lambda: INBOUND_MAX - len(self._links),
+            rejected=self._note_rejected,
         )
         self._acceptor.start()
 

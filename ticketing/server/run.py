@@ -26,7 +26,7 @@ from ticketing.inputs.addresses import is_loopback
 from ticketing.native import is_compiled
 from ticketing.node.node import Node
 from ticketing.protocol.fields import split_address
-from ticketing.server.faults import Faults
+from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
 from ticketing.server.net.listener import ListenError
 from ticketing.server.net.tls import TlsFilesError
@@ -96,7 +96,7 @@ def run_node(
         log("error", "cannot start", reason=str(error))
         return CONFIGURATION
     except Exception as error:
-        Faults(log).report(error, "the node did not start")
+        ExceptionHandler(log).report(error, "the node did not start")
         return FAILURE
     finally:
         if listeners is not None:
@@ -109,13 +109,13 @@ def run_node(
 async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> int:
     loop = asyncio.get_running_loop()
     service = make_service()
-    loop.set_exception_handler(Faults(service.log))
+    loop.set_exception_handler(ExceptionHandler(service.log))
     diagnosing = loop.create_task(_log_diagnosis(service))
     try:
         _handle_signals(loop, service)
         service.start()
         _configure_gc()
-        addresses = service.ready_facts()
+        addresses = service.listening_info()
         service.log(
             "info",
             "ready",

@@ -16,7 +16,7 @@ from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.protocol.fields import split_address
 from ticketing.server import chrony
-from ticketing.server.faults import Faults
+from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets, signatures
 from ticketing.server.log import Log
 from ticketing.server.net.listener import (
@@ -158,7 +158,7 @@ class Service:
             )
             self._spawn(chrony.poll(check, self._clock_source))
 
-    def ready_facts(self) -> dict[str, object]:
+    def listening_info(self) -> dict[str, object]:
         """Return the bound addresses and the PID, for the parent process."""
         place = self.place
         return {
@@ -309,10 +309,10 @@ class Service:
         self.admin = server = server_class(
             self.node,
             self.log,
-            Faults(self.log),
+            ExceptionHandler(self.log),
             tokens=lambda: self.settings.admin_tokens,
             loaded=self.loaded,
-            process_facts=self._process_status,
+            process_status=self._process_status,
             reload=self.reload,
             metrics_open=self.settings.metrics_open,
         )
@@ -327,13 +327,13 @@ class Service:
 
     def _process_status(self) -> dict[str, object]:
         clients = self.shell.clients
-        longest = self.shell.turns.longest
+        longest = self.shell.iterations.longest
         return {
             "pid": os.getpid(),
             "client_connections": len(clients),
             "client_connections_max": self._clients_max,
             "clients_at_the_door": len(clients.admission),
-            "clients_turned_away": clients.turned_away,
+            "clients_turned_away": clients.rejected,
             "peer_connections": len(self.shell.peers),
             "loop_busy": round(min(self.loop_busy, 1.0), 3),
             "longest_turn_ms": longest.elapsed_ns / 1_000_000,

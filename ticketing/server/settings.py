@@ -37,7 +37,7 @@ class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
     refusals: int = 64
     """Connections that may be waiting for the delayed response to a wrong token."""
     refusal_delay_s: float = REFUSAL_DELAY_S
-    turn_bytes: int = 64 * 1024
+    iteration_bytes: int = 64 * 1024
     """Client input processed per loop iteration: about 1,400 requests, or a few milliseconds."""
     deferred_bytes: int = 32 * 1024 * 1024
     """Client input deferred to later iterations. Above this limit, reads shrink to 1 KiB."""

@@ -17,7 +17,7 @@ from ticketing.node.state_files import LEASES, LeaseBound
 from ticketing.server import state_dir
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.log import Log
-from ticketing.server.loop_stats import LongestTurn
+from ticketing.server.loop_stats import LongestIteration
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.peers import PeerLinks
@@ -63,7 +63,7 @@ class AsyncioShell:
         self._log = log
         self._disk = ThreadPoolExecutor(1, "disk")
         """One thread, so that files change in request order."""
-        self.turns = LongestTurn()
+        self.iterations = LongestIteration()
         self._flush_requested = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = NEVER_NS
@@ -96,7 +96,7 @@ class AsyncioShell:
         """Schedule a flush after the callbacks for everything that the loop has already read."""
         if not self._flush_requested:
             self._flush_requested = True
-            self.turns.began()
+            self.iterations.began()
             self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
@@ -105,9 +105,9 @@ class AsyncioShell:
             return
         self._node.flush()
         self._arm()
-        self.turns.ended()
-        self.peers.next_turn()
-        self.clients.intake.next_turn()
+        self.iterations.ended()
+        self.peers.next_iteration()
+        self.clients.read_budget.next_iteration()
 
     def _arm(self) -> None:
         due_ns = self._node.next_deadline_ns()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, facts
+from tests.cli.fake_admin import FakeAdmin, Reply, Request, error, node_status
 from tests.config.test_certificate_check import HOST, INVALID, VALID, write_tls_files
 from ticketing.admin.client import Reply as NodeReply
 from ticketing.admin.client import diagnose_replies
@@ -62,7 +62,7 @@ def test_all_flag_and_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
 
 def test_failures_and_warnings_are_reported(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     Path("admin.toml").chmod(0o644)
-    fake_admin.statuses(facts(1), facts(2), None)
+    fake_admin.statuses(node_status(1), node_status(2), None)
     code, out, err = run_cli("doctor")
     assert code == 9
     assert "(mode 0644)" in out
@@ -156,8 +156,8 @@ def test_node_errors_become_findings() -> None:
         "reload_fault": "node.toml:3: is wrong",
         "client_connections_max": 800,
     }
-    second = facts(2, process=process, links={"missing": ["node-3"]}, version="0.0.9")
-    assert bad(checks.statuses(replies(facts(1), second, facts(3)))) == [
+    second = node_status(2, process=process, links={"missing": ["node-3"]}, version="0.0.9")
+    assert bad(checks.statuses(replies(node_status(1), second, node_status(3)))) == [
         ("certificates", "node-2", "fail"),
         ("config", "node-2", "fail"),
         ("limits", "node-2", "warn"),
@@ -168,15 +168,17 @@ def test_node_errors_become_findings() -> None:
 
 def test_moved_node_is_not_missing() -> None:
     raft = {"term": "7", "redundancy": 1, "members": [{"place": "node-3", "linked": True}]}
-    moved = facts(2, links={"missing": ["node-3"]}, raft=raft)
-    assert bad(checks.statuses(replies(facts(1), moved, facts(3)))) == []
+    moved = node_status(2, links={"missing": ["node-3"]}, raft=raft)
+    assert bad(checks.statuses(replies(node_status(1), moved, node_status(3)))) == []
 
 
 def test_clock_offsets() -> None:
-    leader = facts(1)
+    leader = node_status(1)
     leader["clock"]["peers"][0]["verdict"] = "outside"
-    assert bad(checks.clocks(replies(leader, facts(2), facts(3)), NOW_MS)) == [("clocks", "leader", "fail")]
-    found = list(checks.clocks(replies(facts(1), facts(2), facts(3)), NOW_MS + 9000))
+    assert bad(checks.clocks(replies(leader, node_status(2), node_status(3)), NOW_MS)) == [
+        ("clocks", "leader", "fail")
+    ]
+    found = list(checks.clocks(replies(node_status(1), node_status(2), node_status(3)), NOW_MS + 9000))
     assert bad(found) == [("clocks", "this machine", "warn")]
     assert "+9.0 s" in found[-1].detail
 
@@ -282,11 +284,11 @@ class TestReplicas:
     def test_later_index_is_requested_under_load(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
         asked_for: list[int] = []
 
-        def busy(asked: Asked) -> Reply:
+        def busy(request: Request) -> Reply:
             """Each node is a little further than the one before, unless it can wait for the index."""
-            at = int(asked.query["at"])
+            at = int(request.query["at"])
             asked_for.append(at)
-            now = 1000 + 10 * int(asked.place[-1])
+            now = 1000 + 10 * int(request.place[-1])
             return {"index": str(max(at, now)), "checksum": "00112233445566ff", "held": 2}
 
         fake_admin.on("GET", "/v1/checksum", busy)
@@ -307,14 +309,14 @@ class TestReplicas:
         assert "cannot be compared: node-1" in found["detail"]
 
     def test_single_member_is_not_compared(self, fake_admin: FakeAdmin, run_cli: RunCli) -> None:
-        fake_admin.statuses(facts(1), facts(2, raft=None), facts(3, raft=None))
+        fake_admin.statuses(node_status(1), node_status(2, raft=None), node_status(3, raft=None))
         out = run_cli("doctor", "-o", "json")[1]
         assert "state" not in {row["check"] for row in json.loads(out)["findings"]}
 
 
 def test_legacy_clients_cause_warnings():
-    leader = facts(1, sessions={"legacy": 2}, counters={"legacy_refused": 1})
-    assert bad(checks.statuses(replies(leader, facts(2), facts(3)))) == [
+    leader = node_status(1, sessions={"legacy": 2}, counters={"legacy_refused": 1})
+    assert bad(checks.statuses(replies(leader, node_status(2), node_status(3)))) == [
         ("versions", "node-1", "warn"),
         ("nodes", "cluster", "warn"),
     ]

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import FakeAdmin, facts
+from tests.cli.fake_admin import FakeAdmin, node_status
 
 EXPECTED = """\
 clocks OK (gate open)  limit 250 ms  leader node-1
@@ -22,7 +22,7 @@ node-3 time source: not checked
 
 
 def skewed_leader() -> dict[str, Any]:
-    leader = facts(1)
+    leader = node_status(1)
     leader["clock"]["gate"] = "closed"
     leader["clock"]["steps"] = 2
     leader["clock"]["last_step_ms"] = -700.0
@@ -41,7 +41,7 @@ def test_every_measurement_is_shown(fake_admin: FakeAdmin, run_cli: RunCli) -> N
 
 
 def test_closed_gate_names_the_wrong_clock(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
-    fake_admin.statuses(skewed_leader(), facts(2), facts(3))
+    fake_admin.statuses(skewed_leader(), node_status(2), node_status(3))
     code, out, err = run_cli("clock")
     assert code == 0
     assert "-700.0 ms" in out
@@ -51,7 +51,7 @@ def test_closed_gate_names_the_wrong_clock(fake_admin: FakeAdmin, run_cli: RunCl
 
 
 def test_unreachable_node_gets_a_row(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
-    fake_admin.statuses(facts(1), facts(2), None)
+    fake_admin.statuses(node_status(1), node_status(2), None)
     code, out, err = run_cli("clock")
     assert code == 0
     assert any(line.startswith("node-3") and "unreachable" in line for line in out.splitlines())
@@ -59,7 +59,7 @@ def test_unreachable_node_gets_a_row(fake_admin: FakeAdmin, run_cli: RunCli) -> 
 
 
 def test_exit_code_is_7_without_a_leader(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
-    fake_admin.statuses(facts(1, leads=0), facts(2, leads=0), facts(3, leads=0))
+    fake_admin.statuses(node_status(1, leads=0), node_status(2, leads=0), node_status(3, leads=0))
     assert run_cli("clock")[0] == 7
     fake_admin.statuses(None, None, None)
     assert run_cli("clock")[0] == 7
@@ -67,5 +67,5 @@ def test_exit_code_is_7_without_a_leader(fake_admin: FakeAdmin, run_cli: RunCli)
 
 def test_time_source_is_shown_in_full_even_without_peers(fake_admin, run_cli):
     source = "chrony: stratum 2, within 0.3 ms, authenticated (NTS)"
-    fake_admin.statuses(facts(1, clock={"gate": "open", "source": source, "peers": []}))
+    fake_admin.statuses(node_status(1, clock={"gate": "open", "source": source, "peers": []}))
     assert f"node-1 time source: {source}" in run_cli("clock")[1].splitlines()

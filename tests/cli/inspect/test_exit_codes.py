@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cli.fake_admin import Reply, error, facts, lock, member
+from tests.cli.fake_admin import Reply, error, lock, member, node_status
 from tests.cli.inspect.test_form import forms, waiting
 from tests.cli.scenarios import Scenarios
 
@@ -142,9 +142,9 @@ def _(s):
 @scenario("status", 9)
 @scenario("clock", 9)
 def _(s):
-    leader = facts(1)
+    leader = node_status(1)
     leader["clock"]["gate"] = "closed"
-    s.admin.statuses(leader, facts(2), facts(3))
+    s.admin.statuses(leader, node_status(2), node_status(3))
     return ["--check"]
 
 

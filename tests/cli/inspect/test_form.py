@@ -5,14 +5,14 @@ import json
 import pytest
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import DOMAIN, Asked, FakeAdmin, Reply, error, facts
+from tests.cli.fake_admin import DOMAIN, FakeAdmin, Reply, Request, error, node_status
 from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
 
 NEW = "1983295816089600.00112233445566ff"
 
 
 def waiting(number: int, **more: object) -> dict[str, object]:
-    own = facts(number, leads=0, domain=None, role="waiting", raft=None, locks=None)
+    own = node_status(number, leads=0, domain=None, role="waiting", raft=None, locks=None)
     own["membership"] = {"state": "", "waiting_for": ["node-3: is not connected"]}
     return own | more
 
@@ -20,14 +20,16 @@ def waiting(number: int, **more: object) -> dict[str, object]:
 def forms(fake_admin: FakeAdmin, *, serves_in_s: float) -> None:
     left = [7]
 
-    def status(asked: Asked) -> Reply:
+    def status(request: Request) -> Reply:
         left[0] -= 1
-        number = int(asked.place[-1])
+        number = int(request.place[-1])
         if left[0] > 0:
             return waiting(number)
-        return facts(number, domain=NEW, serving=not serves_in_s and number == 1, serves_in_s=serves_in_s)
+        return node_status(
+            number, domain=NEW, serving=not serves_in_s and number == 1, serves_in_s=serves_in_s
+        )
 
-    def begin(_asked: Asked) -> Reply:
+    def begin(_request: Request) -> Reply:
         for n in (1, 2, 3):
             fake_admin.on("GET", "/v1/status", status, f"node-{n}")
         return {"accepted": True}
@@ -58,7 +60,7 @@ def test_first_flag_serves_at_once(fake_admin: FakeAdmin, run_cli: RunCli) -> No
 
 def test_form_needs_confirmation(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     forms(fake_admin, serves_in_s=0)
-    fake_admin.statuses(waiting(1), facts(2, leads=0), waiting(3))
+    fake_admin.statuses(waiting(1), node_status(2, leads=0), waiting(3))
     code, _, err = run_cli("form")
     assert code == 2
     assert DOMAIN in err
@@ -107,11 +109,11 @@ def test_question_shows_the_longest_wait_and_assumes_the_maximum_for_older_nodes
 @pytest.mark.parametrize("standalone", [False, True])
 def test_only_a_confirmed_first_flag_ends_the_countdown(fake_admin, run_cli, standalone):
     def end_wait(_request):
-        fake_admin.statuses(None, facts(2, leads=2))
+        fake_admin.statuses(None, node_status(2, leads=2))
         return {"accepted": True}
 
     counting = {"leads": 2, "serving": False, "serves_in_s": 41.5, "standalone": standalone}
-    fake_admin.statuses(None, facts(2, **counting), facts(3, **counting))
+    fake_admin.statuses(None, node_status(2, **counting), node_status(3, **counting))
     fake_admin.on("POST", "/v1/form", end_wait)
     code, _, err = run_cli("form", "--yes")
     assert (code, "42 s" in err) == (1, True)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, lock
+from tests.cli.fake_admin import FakeAdmin, Reply, Request, error, lock
 
 TOKEN = 1883295816089600
 LIST = """\
@@ -37,7 +37,7 @@ def test_json_list_keeps_unknown_keys(fake_admin: FakeAdmin, run_cli: RunCli) ->
     code, out, err = run_cli("locks", "list", "stock/", "-o", "json")
     assert (code, err, out.count("\n")) == (0, "", 1)
     assert json.loads(out) == {"locks": [lock("stock/1", future_key=1)], "more": False}
-    assert fake_admin.asked[-1].query["prefix"] == "stock/"
+    assert fake_admin.requests[-1].query["prefix"] == "stock/"
 
 
 def test_empty_list_succeeds(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -45,9 +45,9 @@ def test_empty_list_succeeds(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     assert run_cli("locks", "list") == (0, "", "no locks found\n")
 
 
-def pages(asked: Asked) -> Reply:
-    first = int(asked.query.get("after", "key-0").removeprefix("key-")) + 1
-    last = min(first + int(asked.query["limit"]) - 1, 2500)
+def pages(request: Request) -> Reply:
+    first = int(request.query.get("after", "key-0").removeprefix("key-")) + 1
+    last = min(first + int(request.query["limit"]) - 1, 2500)
     found = [lock(f"key-{n}") for n in range(first, last + 1)]
     return {"locks": found, "next": f"key-{last}" if last < 2500 else None}
 
@@ -68,7 +68,7 @@ def test_pages_are_joined_up_to_the_limit(
 def test_sort_order_is_sent_to_the_node(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     fake_admin.on("GET", "/v1/locks", {"locks": [lock("k")], "next": None})
     assert run_cli("locks", "list", "--sort", "lease", "--limit", "5")[0] == 0
-    assert fake_admin.asked[-1].query == {"order": "lease_left", "limit": "5"}
+    assert fake_admin.requests[-1].query == {"order": "lease_left", "limit": "5"}
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_usage_errors_send_no_request(
     code, out, err = run_cli("locks", *words)
     assert (code, out) == (2, "")
     assert message in err
-    assert fake_admin.asked == []
+    assert fake_admin.requests == []
 
 
 DETAIL = """\
@@ -155,13 +155,13 @@ def test_redirect_to_the_leader_is_followed(fake_admin: FakeAdmin, run_cli: RunC
     fake_admin.on("GET", "/v1/locks/k", detail(), "node-3")
     fake_admin.on("GET", "/v1/locks/k", redirect(fake_admin, "node-3"), "node-1")
     assert run_cli("locks", "show", "k")[0] == 0
-    assert [asked.place for asked in fake_admin.asked] == ["node-1", "node-3"]
+    assert [request.place for request in fake_admin.requests] == ["node-1", "node-3"]
 
 
 def test_request_is_retried_during_an_election(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     left = [3]
 
-    def electing(_asked: Asked) -> Reply:
+    def electing(_request: Request) -> Reply:
         left[0] -= 1
         return error(503, "no_leader", "no leader is known here") if left[0] > 0 else detail()
 
@@ -174,7 +174,7 @@ def test_redirect_to_an_untrusted_address_is_not_followed(fake_admin, run_cli, m
     fake_admin.on("GET", "/v1/locks/k", redirect(fake_admin, "node-3"), "node-1")
     fake_admin.on("GET", "/v1/locks/k", detail(), "node-2")
     assert run_cli("locks", "show", "k")[0] == 0
-    assert [asked.place for asked in fake_admin.asked] == ["node-1", "node-2"]
+    assert [request.place for request in fake_admin.requests] == ["node-1", "node-2"]
 
 
 def test_revoke_sends_token_reason_and_operator(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -253,7 +253,7 @@ def test_permanent_error_is_not_retried(fake_admin: FakeAdmin, run_cli: RunCli) 
     code, _, err = run_cli("locks", "list")
     assert code == 1
     assert "invalid prefix" in err
-    assert len(fake_admin.asked) == 1
+    assert len(fake_admin.requests) == 1
 
 
 def test_nfc_and_nfd_keys_look_different(fake_admin, run_cli):

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import DOMAIN, FakeAdmin, facts, member
+from tests.cli.fake_admin import DOMAIN, FakeAdmin, member, node_status
 
 LIST = f"""\
 domain {DOMAIN}  failures tolerated 1
@@ -51,7 +51,7 @@ def test_list_combines_members_and_statuses(fake_admin: FakeAdmin, run_cli: RunC
 def test_without_a_leader_the_list_is_printed_and_the_exit_code_is_7(
     fake_admin: FakeAdmin, run_cli: RunCli
 ) -> None:
-    fake_admin.statuses(facts(1, leads=0, role="candidate"), facts(2, leads=0), None)
+    fake_admin.statuses(node_status(1, leads=0, role="candidate"), node_status(2, leads=0), None)
     code, out, err = run_cli("node", "list")
     assert code == 7
     assert plain(out)[3][:3] == ["node-3", "-", "unreachable"]

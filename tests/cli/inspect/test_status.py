@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.admin.statuses import outsider
-from tests.cli.fake_admin import DOMAIN, facts, member
+from tests.cli.fake_admin import DOMAIN, member, node_status
 
 EXPECTED = f"""\
 domain {DOMAIN}  leader node-1  term 7  failures tolerated 1
@@ -18,7 +18,7 @@ node-3  follower  3   7     40      -    +1.5 ms ± 0.2  3             0.1.0
 
 
 def test_legacy_sessions_are_shown_and_pass_the_check(fake_admin, run_cli):
-    fake_admin.statuses(facts(1, sessions={"open": 3, "legacy": 2}))
+    fake_admin.statuses(node_status(1, sessions={"open": 3, "legacy": 2}))
     code, out, err = run_cli("status", "--check")
     assert (code, out) == (0, EXPECTED)
     assert err.startswith("note:")
@@ -28,15 +28,15 @@ def test_legacy_sessions_are_shown_and_pass_the_check(fake_admin, run_cli):
     ("third", "finding"),
     [
         (None, "unreachable"),
-        (facts(3, process={"loaded": {"client_tokens": ["bb"]}}), "credentials_differ"),
-        (facts(3, membership={"nodes": list("abcde")}), "size_mismatch"),
-        (facts(3, process={"reload_fault": "no such file"}), "reload_failed"),
+        (node_status(3, process={"loaded": {"client_tokens": ["bb"]}}), "credentials_differ"),
+        (node_status(3, membership={"nodes": list("abcde")}), "size_mismatch"),
+        (node_status(3, process={"reload_fault": "no such file"}), "reload_failed"),
     ],
 )
 def test_findings_fail_only_the_check(fake_admin, run_cli, third, finding):
-    leader = facts(1, process={"loaded": {"client_tokens": ["aa"]}})
+    leader = node_status(1, process={"loaded": {"client_tokens": ["aa"]}})
     leader["raft"]["members"] = [member(n) for n in (1, 2, 3)]
-    fake_admin.statuses(leader, facts(2), third)
+    fake_admin.statuses(leader, node_status(2), third)
     assert run_cli("status")[0] == 0
     code, out, _ = run_cli("status", "--check", "-o", "json")
     assert (code, [found["code"] for found in json.loads(out)["findings"]]) == (9, [finding])
@@ -64,5 +64,7 @@ def test_malformed_responses_crash_no_command(fake_admin, run_cli, command, valu
     fields = ("locks", "lock", "waiters", "waiting", "members", "changes", "can_stop", "reason")
     for path in ("/v1/locks", "/v1/locks/k", "/v1/members", "/v1/can-stop"):
         fake_admin.on("GET", path, dict.fromkeys(fields, value))
-    fake_admin.statuses(facts(1), dict.fromkeys(facts(2), value) | {"place": "node-2", "serving": False})
+    fake_admin.statuses(
+        node_status(1), dict.fromkeys(node_status(2), value) | {"place": "node-2", "serving": False}
+    )
     assert "unexpected" not in run_cli(*command.split())[2]

@@ -4,7 +4,7 @@ import json
 import sys
 from pathlib import Path
 
-from tests.cli.fake_admin import facts, lock
+from tests.cli.fake_admin import lock, node_status
 from ticketing.cli.locking.explain import describe_holder
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 
@@ -37,7 +37,7 @@ def test_the_lookup_is_skipped_without_the_right_file_or_packages(fake_admin, mo
 
 
 def test_acquire_shows_the_diagnosis(fake_admin, run_cli):
-    fake_admin.statuses(*(facts(n, leads=0, role="waiting", domain=None, raft=None) for n in (1, 2, 3)))
+    fake_admin.statuses(*(node_status(n, leads=0, role="waiting", domain=None, raft=None) for n in (1, 2, 3)))
     diagnosis = json.loads(run_cli("status", "--json")[1])["diagnosis"]
     code, out, err = run_cli("acquire", "k", "--wait", "0", "--json")
     assert (code, diagnosis["state"]) == (7, "majority_lost")

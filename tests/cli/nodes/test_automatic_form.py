@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from tests.cli.fake_admin import facts
+from tests.cli.fake_admin import node_status
 from ticketing.admin.client import Reply
 from ticketing.cli.local import startup
 from ticketing.cli.local.nodes import LocalNodes
@@ -20,7 +20,9 @@ PROCESS = {"pid": os.getpid()}
 def statuses(cluster):
     """Three restarted nodes. This process stands in for them and holds their state locks."""
     locks = [StateLock(cluster.path / f"node-{n}/state") for n in (1, 2, 3)]
-    yield {n: facts(n, leads=0, role="waiting", domain=None, raft=None, process=PROCESS) for n in (1, 2, 3)}
+    yield {
+        n: node_status(n, leads=0, role="waiting", domain=None, raft=None, process=PROCESS) for n in (1, 2, 3)
+    }
     for lock in locks:
         lock.release()
 
@@ -68,7 +70,9 @@ def test_not_during_a_replacement(cluster, statuses):
 
 @pytest.mark.parametrize("leader", [1, 0], ids=["serving", "electing"])
 def test_not_beside_a_majority(cluster, statuses, leader):
-    assert not form_requests(cluster, statuses | {n: facts(n, leads=leader, process=PROCESS) for n in (1, 2)})
+    assert not form_requests(
+        cluster, statuses | {n: node_status(n, leads=leader, process=PROCESS) for n in (1, 2)}
+    )
 
 
 def test_not_while_the_nodes_are_forming_one(cluster, statuses):

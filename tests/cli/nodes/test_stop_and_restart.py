@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import RunCli
-from tests.cli.fake_admin import Asked, FakeAdmin, Reply, error, facts
+from tests.cli.fake_admin import FakeAdmin, Reply, Request, error, node_status
 
 
 def skip_exit_wait(monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -107,13 +107,13 @@ node-3  yes       -
 """
 
 
-def can_stop_reply(asked: Asked) -> Reply:
+def can_stop_reply(request: Request) -> Reply:
     answers: dict[str, dict[str, Any]] = {
         "node-1": {"can_stop": True, "reason": None, "redundancy_after": 0},
         "node-2": {"can_stop": False, "reason": "node-3 is not heard from", "redundancy_after": -1},
         "node-3": {"can_stop": True, "reason": None, "redundancy_after": None},
     }
-    return answers[asked.query["place"]]
+    return answers[request.query["place"]]
 
 
 def test_can_stop_reports_each_node(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
@@ -125,8 +125,8 @@ def test_can_stop_reports_each_node(fake_admin: FakeAdmin, run_cli: RunCli) -> N
 
 
 def transfers_to(fake_admin: FakeAdmin, to: int) -> Any:
-    def transfer(_asked: Asked) -> Reply:
-        fake_admin.statuses(*(facts(n, leads=to) for n in (1, 2, 3)))
+    def transfer(_request: Request) -> Reply:
+        fake_admin.statuses(*(node_status(n, leads=to) for n in (1, 2, 3)))
         return {"accepted": True}
 
     return transfer
@@ -146,7 +146,7 @@ def test_transfer_fails_without_a_candidate_or_leader(fake_admin: FakeAdmin, run
     code, _, err = run_cli("node", "transfer-leader")
     assert code == 1
     assert "no other voter is fit" in err
-    fake_admin.statuses(facts(1, leads=0), facts(2, leads=0), facts(3, leads=0))
+    fake_admin.statuses(node_status(1, leads=0), node_status(2, leads=0), node_status(3, leads=0))
     assert run_cli("node", "transfer-leader")[0] == 7
 
 
@@ -163,7 +163,7 @@ class RestartingNodes:
         fake_admin.on("POST", "/v1/transfer", self._transfer)
         fake_admin.on("GET", "/v1/can-stop", {"can_stop": True, "reason": None})
 
-    def _transfer(self, _asked: Asked) -> Reply:
+    def _transfer(self, _request: Request) -> Reply:
         self.order.append("transfer")
         self.leader = 2
         self._publish()
@@ -178,7 +178,7 @@ class RestartingNodes:
     def _publish(self) -> None:
         self.fake_admin.statuses(
             *(
-                facts(n, leads=self.leader, node_id=str(self.ids[n]), incarnation=str(self.ids[n]))
+                node_status(n, leads=self.leader, node_id=str(self.ids[n]), incarnation=str(self.ids[n]))
                 for n in (1, 2, 3)
             )
         )
@@ -203,9 +203,11 @@ def test_supervised_restart_requests_the_restart_exit_code(
     (leave,) = [command.body for command in fake_admin.commands() if command.path == "/v1/leave"]
     assert leave["again"] is True
 
-    def older_node(asked: Asked) -> Reply:
+    def older_node(request: Request) -> Reply:
         """Refuse unknown fields."""
-        return error(400, "bad_request", "unknown field: again") if "again" in asked.body else {"leave": True}
+        return (
+            error(400, "bad_request", "unknown field: again") if "again" in request.body else {"leave": True}
+        )
 
     fake_admin.on("POST", "/v1/leave", older_node)
     code, _, err = run_cli("node", "restart", "--node", "3", "--supervised")
@@ -243,9 +245,9 @@ def test_rolling_restart_ends_if_a_node_does_not_rejoin(
 
 @pytest.mark.parametrize("then", ["nobody", "another"])
 def test_stop_detects_an_exit_or_a_new_process(fake_admin: FakeAdmin, run_cli: RunCli, then: str) -> None:
-    def leave(_asked: Asked) -> Reply:
+    def leave(_request: Request) -> Reply:
         if then == "another":
-            fake_admin.on("GET", "/v1/status", facts(2, incarnation="999"), "node-2")
+            fake_admin.on("GET", "/v1/status", node_status(2, incarnation="999"), "node-2")
         else:
             # The server cannot shut down from inside a request.
             threading.Timer(0.05, fake_admin.stop, ("node-2",)).start()

@@ -47,7 +47,7 @@ async def until_queued(cluster: Cluster, key: str, waiters: int) -> None:
     """Wait until the leader has this many waiters for the key."""
     leader = await cluster.leader()
     deadline = now() + 15
-    while len((shown := await leader.ask_admin("GET", f"/v1/locks/{key}"))["waiters"]) < waiters:
+    while len((shown := await leader.admin_request("GET", f"/v1/locks/{key}"))["waiters"]) < waiters:
         assert now() < deadline, shown
         await asyncio.sleep(0.02)
 
@@ -255,7 +255,7 @@ async def the_client_leaves_a_paused_leader(ctx: Context) -> None:
         assert other.token > ticket.token
         await release_with_failover(other)
         leader.resume()
-        await cluster.whole(60)
+        await cluster.wait_healthy(60)
         assert await ticket.extended()
         await release_with_failover(ticket)
 
@@ -293,7 +293,7 @@ async def drops_and_leader_kills_leave_no_key_held(ctx: Context) -> None:
             leader.kill()
             await cluster.leader(cluster.others(leader))
             leader.start()
-            await cluster.whole(60)
+            await cluster.wait_healthy(60)
         over = True
         await asyncio.gather(*callers)
         checker = await connected(ctx, cluster)

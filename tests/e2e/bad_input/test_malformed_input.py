@@ -10,10 +10,10 @@ from struct import pack
 
 import pytest
 
-from tests.e2e.cluster import Cluster, NodeProcess, told_status
+from tests.e2e.cluster import Cluster, NodeProcess, wait_status
 from tests.e2e.conftest import OpenSession
-from tests.e2e.waiting import until_told
-from tests.e2e.wire import SessionOverError, WireSession, bytes_until_closed, fresh_owner
+from tests.e2e.waiting import until_async
+from tests.e2e.wire import SessionClosedError, WireSession, bytes_until_closed, fresh_owner
 from ticketing.protocol import frames
 
 TLS_HELLO = bytes.fromhex("16030100c8010000c40303") + bytes(range(200))
@@ -147,7 +147,7 @@ async def test_wrong_token_is_delayed_without_blocking_others(
     assert (await session.acquire(b"meanwhile", 5, 5)).what == "G"
     assert not any(task.done() for task in refused)
     for end in await asyncio.gather(*refused, return_exceptions=True):
-        assert isinstance(end, SessionOverError), end
+        assert isinstance(end, SessionClosedError), end
         assert end.last == "Eauth_failed"
     assert time.monotonic() - began >= 1
 
@@ -183,12 +183,12 @@ async def test_noise_on_the_peer_port_closes_only_its_connection(
         pack(">I", 2**31),
         b"",
     ]
-    before = await told_status(leader)
+    before = await wait_status(leader)
     async with asyncio.timeout(15):
         await asyncio.gather(
             *(bytes_until_closed(node.peer, noise, 14) for node in serving.nodes for noise in noises),
         )
-    after = await told_status(await serving.leader())
+    after = await wait_status(await serving.leader())
     for key in ("place", "node_id", "incarnation", "domain"):
         assert after[key] == before[key]
     assert after["raft"]["term"] == before["raft"]["term"]
@@ -206,4 +206,4 @@ async def test_admin_api_rejects_invalid_requests(leader: NodeProcess) -> None:
     assert live.startswith(b"HTTP/1.1 200 "), live
     noise = await bytes_until_closed(leader.admin, random.Random(9).randbytes(5_000) + b"\r\n\r\n")
     assert noise.startswith(b"HTTP/1.") or not noise, noise
-    assert await until_told(leader.status, "the admin API responds")
+    assert await until_async(leader.status, "the admin API responds")

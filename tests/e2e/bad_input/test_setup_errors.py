@@ -13,15 +13,15 @@ import pytest
 
 from tests.e2e.cluster import (
     Cluster,
-    Ended,
+    CommandResult,
     NodeProcess,
     occupied,
     port_is_free,
     run_ticketing,
-    told_status,
+    wait_status,
 )
 from tests.e2e.conftest import MakeCluster
-from tests.e2e.waiting import until, until_told
+from tests.e2e.waiting import until, until_async
 from ticketing.server.state_dir import running_pid
 
 FAILURE = 1
@@ -30,7 +30,7 @@ UNREACHABLE = 7
 REFUSED = 8
 
 
-def assert_error(result: Ended, *wanted: str) -> None:
+def assert_error(result: CommandResult, *wanted: str) -> None:
     """Assert an error message that contains `wanted` and no traceback."""
     assert "Traceback" not in result.error
     assert result.out == ""
@@ -183,14 +183,14 @@ async def test_wrong_peer_secret_is_refused_and_logged_on_both_sides(make_cluste
             status is not None and status["links"]["missing"] == [misconfigured.place] for status in statuses
         )
 
-    await until_told(others_miss_it, "only the misconfigured node has no links")
-    status = await told_status(others[0])
+    await until_async(others_miss_it, "only the misconfigured node has no links")
+    status = await wait_status(others[0])
     assert status["role"] == "waiting"
     assert any(misconfigured.place in text for text in status["membership"]["waiting_for"]), status[
         "membership"
     ]
-    await until(lambda: "secret" in others[0].log_end(), "the log says why")
-    assert "secret" in misconfigured.log_end()
+    await until(lambda: "secret" in others[0].log_tail(), "the log says why")
+    assert "secret" in misconfigured.log_tail()
     assert secret not in others[0].log.read_text() + misconfigured.log.read_text()
 
 
@@ -211,7 +211,7 @@ async def test_different_configuration_blocks_bootstrap_and_is_named(
             for text in status["membership"]["waiting_for"]
         )
 
-    await until_told(named, "node-1 names the node that differs")
+    await until_async(named, "node-1 names the node that differs")
 
 
 @pytest.mark.parametrize(

@@ -14,4 +14,4 @@ async def test_both_spellings_authenticate_before_and_after_a_reload(make_cluste
             session = await WireSession.open(node.client, token)
             assert session.leader == node.client
             await session.close()
-        await node.ask_admin("POST", "/v1/reload", {})
+        await node.admin_request("POST", "/v1/reload", {})

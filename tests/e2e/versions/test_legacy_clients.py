@@ -3,7 +3,7 @@
 import asyncio
 import struct
 
-from tests.e2e.waiting import until_told
+from tests.e2e.waiting import until_async
 from ticketing.protocol import frames
 
 NPM_ACQUIRE = b"A" + struct.pack(">HH", 0, 200) + b"concert/seat-17\n"
@@ -22,7 +22,7 @@ async def test_legacy_sessions_are_counted_and_refused_after_a_reload(make_clust
     node.config.write_text(
         node.config.read_text().replace("\n[node]\n", "\n[node]\nrefuse_legacy_clients = true\n")
     )
-    await node.ask_admin("POST", "/v1/reload", {})
+    await node.admin_request("POST", "/v1/reload", {})
     legacy.send(frames.encode_release(grants[0].token, b"a") + frames.encode_acquire(0, 200, 7, b"c"))
     npm.send(NPM_ACQUIRE)
     assert await asyncio.wait_for(asyncio.gather(legacy.over, npm.over), 10) == ["Elegacy_refused"] * 2
@@ -32,6 +32,6 @@ async def test_legacy_sessions_are_counted_and_refused_after_a_reload(make_clust
     async def none_open():
         return (await node.status())["sessions"]["legacy"] == 0
 
-    await until_told(none_open, "the legacy session has closed")
+    await until_async(none_open, "the legacy session has closed")
     counters = (await node.status())["counters"]
     assert (counters["legacy_sessions"], counters["legacy_refused"]) == (1, 2)

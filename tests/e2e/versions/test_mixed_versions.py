@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.e2e.cluster import PROJECT, checkout, environment, told_status
-from tests.e2e.waiting import until_told
+from tests.e2e.cluster import PROJECT, checkout, environment, wait_status
+from tests.e2e.waiting import until_async
 from tests.operations.needs import missing
 from ticketing import TicketBroker
 
@@ -49,13 +49,13 @@ async def wait_for_support(session, supported):
             await session.release(reply.token, b"probe-1")
         return reply.what == ("G" if supported else "U")
 
-    await until_told(matches, f"key sets are {'granted' if supported else 'refused'}", 30)
+    await until_async(matches, f"key sets are {'granted' if supported else 'refused'}", 30)
 
 
 async def make_leader(cluster, node):
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     if leader is not node:
-        await leader.ask_admin("POST", "/v1/transfer", {"to": node.place})
+        await leader.admin_request("POST", "/v1/transfer", {"to": node.place})
     await cluster.leader([node])
 
 
@@ -64,14 +64,14 @@ async def test_upgrade_enables_groups_and_rollback_waits_for_their_release(
 ):
     cluster = make_cluster(program=released)
     cluster.start()
-    last = await cluster.whole()
+    last = await cluster.wait_healthy()
     first, second = cluster.others(last)
     at_old = await open_session(last)
     assert not at_old.banner.scheduling
     kept = await at_old.acquire(b"kept", 5, 250)
     for node in (first, second):
         await restart(node, PROJECT)
-        await cluster.whole()
+        await cluster.wait_healthy()
 
     # One old voter is enough to refuse the new entry kind. A plain W still works.
     await make_leader(cluster, first)
@@ -80,7 +80,7 @@ async def test_upgrade_enables_groups_and_rollback_waits_for_their_release(
     assert (await session.acquire_group([b"pool"], 5, 250, limit=2)).what == "U"
     assert (await session.acquire_group([b"plain"], 5, 250)).what == "G"
     await restart(last, PROJECT)
-    await cluster.whole()
+    await cluster.wait_healthy()
     await wait_for_support(session, True)
     groups = [
         await session.acquire_group([b"a", b"b"], 5, 250),
@@ -93,12 +93,12 @@ async def test_upgrade_enables_groups_and_rollback_waits_for_their_release(
     await wait_for_support(session, False)
     for grant in groups:
         await asyncio.sleep(1)  # Long enough for a wrong admission.
-        assert (await told_status(last))["role"] == "waiting"
+        assert (await wait_status(last))["role"] == "waiting"
         assert (await session.release(grant.token, grant.key)).what == "R"
     await make_leader(cluster, last)
     for node in (first, second):
         await restart(node, released)
-        await cluster.whole()
+        await cluster.wait_healthy()
     async with (
         TicketBroker(cluster.addresses, token=cluster.token) as broker,
         broker.lock("b", wait=10) as ticket,
@@ -109,7 +109,7 @@ async def test_upgrade_enables_groups_and_rollback_waits_for_their_release(
 
 
 async def test_old_clients_are_excluded_by_sets_and_semaphores(cluster, open_session, released):
-    leader = await cluster.whole()
+    leader = await cluster.wait_healthy()
     session = await open_session(leader)
     await wait_for_support(session, True)
     key_set = await session.acquire_group([b"a", b"b"], 5, 250)
@@ -117,7 +117,7 @@ async def test_old_clients_are_excluded_by_sets_and_semaphores(cluster, open_ses
     assert [(await session.acquire(key, 0, 5, published=True)).what for key in (b"b", b"pool")] == ["T", "B"]
 
     async def has_a_waiter():
-        return (await told_status(leader))["locks"]["waiting"]
+        return (await wait_status(leader))["locks"]["waiting"]
 
     command = [sys.executable, "-c", OLD_CLIENT, released, cluster.token, *cluster.addresses]
     env = environment(PYTHONPATH=str(released))
@@ -125,7 +125,7 @@ async def test_old_clients_are_excluded_by_sets_and_semaphores(cluster, open_ses
         client = tasks.create_task(
             asyncio.to_thread(subprocess.check_output, command, cwd=released, env=env, text=True, timeout=60)
         )
-        await until_told(has_a_waiter, "the old client waits", 30)
+        await until_async(has_a_waiter, "the old client waits", 30)
         await session.release(key_set.token, b"a")
     *errors, token = client.result().split()
     assert errors == ["timeout", "busy"]

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import Cluster, environment, told_status
+from tests.e2e.cluster import Cluster, environment, wait_status
 from tests.e2e.conftest import MakeCluster
 from tests.operations.needs import missing
 from tests.own_network import shared_network
@@ -81,7 +81,7 @@ async def run_job(published: Path, cluster: Cluster, pairs: int) -> dict[str, An
 
 
 async def term(cluster: Cluster) -> int:
-    return int((await told_status(await cluster.leader()))["raft"]["term"])
+    return int((await wait_status(await cluster.leader()))["raft"]["term"])
 
 
 def check(report: dict[str, Any], pairs: int) -> None:
@@ -98,7 +98,7 @@ def check(report: dict[str, Any], pairs: int) -> None:
 
 
 async def test_published_client_works_on_three_nodes(published: Path, cluster: Cluster) -> None:
-    await cluster.whole()
+    await cluster.wait_healthy()
     report = await run_job(published, cluster, 10_000)
     check(report, 10_000)
 

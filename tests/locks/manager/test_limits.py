@@ -225,8 +225,10 @@ def test_cancels_share_one_bounded_command() -> None:
 
 def test_one_slice_handles_as_many_requests_as_one_iteration_can_read() -> None:
     """Otherwise a client could make cancels and barrier replies pile up without limit."""
-    assert ShellLimits().turn_bytes <= CANCELS_PER_BATCH * len(frames.encode_cancel(OWNER, b"k"))
-    assert ShellLimits().turn_bytes <= manager.BARRIER_REPLIES_PER_SLICE * len(frames.encode_release(1, b"k"))
+    assert ShellLimits().iteration_bytes <= CANCELS_PER_BATCH * len(frames.encode_cancel(OWNER, b"k"))
+    assert ShellLimits().iteration_bytes <= manager.BARRIER_REPLIES_PER_SLICE * len(
+        frames.encode_release(1, b"k")
+    )
 
 
 def test_backlogged_extensions_share_one_command() -> None:

@@ -17,7 +17,7 @@ from aiohttp import web
 from tests.server.admin import raw_http
 from tests.server.admin.raw_http import TOKEN
 from tests.server.certificates import Authority
-from tests.server.scripted import Door, open_door
+from tests.server.scripted import ScriptedServer, scripted_server
 from ticketing.server.admin import app as app_module
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import messages
@@ -33,14 +33,20 @@ def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def request(
-    server: Door, method: str, path: str, body: object = None, *, token: str | None = TOKEN, tls: Any = None
+    server: ScriptedServer,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    token: str | None = TOKEN,
+    tls: Any = None,
 ) -> tuple[int, Any]:
     return await raw_http.request(server.service.place.admin, method, path, body, token=token, tls=tls)
 
 
 def admin_server(tmp_path: Path, **fields: Any) -> Any:
     fields.setdefault("admin_tokens", (TOKEN,))
-    return open_door(tmp_path, listen_admin="127.0.0.1:0", **fields)
+    return scripted_server(tmp_path, listen_admin="127.0.0.1:0", **fields)
 
 
 def test_health_routes_need_no_token(on_loop: Run, tmp_path: Path) -> None:

@@ -161,5 +161,7 @@ class EventSource:
                 self._events.add(kind, what="counts", counts=increased)
         if self._changed("stalls", stalls):
             self._events.add("overload", what="loop", gaps=stalls)
-        if self._changed("sessions", (clients.ready_count, clients.opening_count)):
-            self._events.add("session", open=clients.ready_count, unauthenticated=clients.opening_count)
+        if self._changed("sessions", (clients.ready_count, clients.unauthenticated_count)):
+            self._events.add(
+                "session", open=clients.ready_count, unauthenticated=clients.unauthenticated_count
+            )

@@ -78,7 +78,9 @@ class StatusReporter:
             # A standalone node announces itself before it serves.
             "leader_serves": serving or (not settings.standalone and clients.leader_address is not None),
             "addresses": {"client": spec.client, "peer": spec.peer or None, "admin": spec.admin or None},
-            "sessions": models.Sessions(clients.ready_count, clients.opening_count, clients.legacy_count),
+            "sessions": models.Sessions(
+                clients.ready_count, clients.unauthenticated_count, clients.legacy_count
+            ),
             "links": {"missing": peers.missing(), "formats": peers.formats(), **peers.counters},
             "counters": clients.counters | lock_counters,
             "clock": self.clock(),

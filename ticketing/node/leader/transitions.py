@@ -95,10 +95,10 @@ class Leadership:
         mute = leader is not None and not raft.confirmed
         if mute or clients.mute:
             # Another node may have led in the meantime, so recheck buffered grants before sending them.
-            clients.overtaken_by = state.table.held
+            clients.verify_grants_against = state.table.held
         clients.mute = mute
         address = _leader_address(member)
-        clients.moved_to = address if raft.leader != raft.me else None
+        clients.redirect_address = address if raft.leader != raft.me else None
         if self._local.settings.standalone:
             ready = not quarantined  # Clients have no other node to try, and this one defers their requests.
         clients.announce(address if ready else None)
@@ -108,7 +108,7 @@ class Leadership:
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
         settings, clients = self._local.settings, self._clients
         self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.dirty)
-        clients.desk_of_lead = self.leader.lock_manager
+        clients.term_manager = self.leader.lock_manager
         clients.hold()
         groups = self.leader.lock_manager.groups
         if not settings.standalone:
@@ -140,10 +140,10 @@ class Leadership:
         self.leader = self.coordinator = None
         unconfirmed = clients.take_grants() if clients.mute else []
         clients.mute = False
-        clients.moved_to = _leader_address(member)
+        clients.redirect_address = _leader_address(member)
         clients.announce(None)
         manager.step_down(now_ns, STEP_DOWN_SLICE)
-        clients.desk_of_lead = None
+        clients.term_manager = None
         clients.stand_down()
         self.closing.append((manager, [*unconfirmed]))
         self._close_finished()

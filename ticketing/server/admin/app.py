@@ -33,7 +33,7 @@ from ticketing.server.admin.messages import (
 )
 from ticketing.server.admin.metrics import MetricsPage
 from ticketing.server.admin.stream import EventStream
-from ticketing.server.faults import Faults
+from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import REFUSAL_DELAY_S
@@ -65,20 +65,20 @@ class AdminServer:
         self,
         node: NodeApi,
         log: Log,
-        faults: Faults,
+        exception_handler: ExceptionHandler,
         *,
         tokens: Callable[[], Sequence[str]],
         loaded: Callable[[], Mapping[str, object]],
-        process_facts: Callable[[], dict[str, object]],
+        process_status: Callable[[], dict[str, object]],
         reload: Callable[[], Awaitable[str | None]],
         metrics_open: bool = False,
     ) -> None:
         self._node = node
         self._log = log
-        self._faults = faults
+        self._exception_handler = exception_handler
         self._tokens = tokens
         self._loaded = loaded
-        self._process_status = process_facts
+        self._process_status = process_status
         self._reload = reload
         self._open = _OPEN | {"/metrics"} if metrics_open else _OPEN
         self._commands = CommandRunner(log)
@@ -94,7 +94,7 @@ class AdminServer:
         app.router.add_post("/v1/reload", self._reload_all)
         LockRoutes(node, self._commands).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
-        MetricsPage(node, process_facts).add_to(app.router)
+        MetricsPage(node, process_status).add_to(app.router)
         self._stream.add_to(app.router)
         self._runner = web.AppRunner(
             app,
@@ -142,7 +142,7 @@ class AdminServer:
             code = _CODES.get(error.status, "bad_request")
             return error_response(ApiError(error.status, code, error.reason or ""))
         except Exception as error:
-            self._faults.report(error, f"admin API: {request.method} {request.path}")
+            self._exception_handler.report(error, f"admin API: {request.method} {request.path}")
             return error_response(ApiError(500, "internal", "internal error; see the node's log"))
 
     async def _authorize(self, request: web.Request) -> None:

@@ -102,7 +102,7 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:  # noqa: D102
         self.data_received(bytes(self.connections.read_buffer[:nbytes]))
 
-    def shaking(self, data: bytes) -> None:  # noqa: D102
+    def handshake_received(self, data: bytes) -> None:  # noqa: D102
         self.connections.handshakes.add(self, data)
 
     def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
@@ -255,10 +255,10 @@ class AdminConnections:
         self._acceptor = Acceptor(
             self.loop,
             sockets,
-            per_turn=ACCEPTS_PER_ITERATION,
+            per_iteration=ACCEPTS_PER_ITERATION,
             accepted=self._accepted,
-            room=lambda: CONNECTIONS_MAX,
-            turned_away=self._log_rejection,
+            capacity=lambda: CONNECTIONS_MAX,
+            rejected=self._log_rejection,
         )
         self._acceptor.start()
 

@@ -138,7 +138,7 @@ class Connection(asyncio.BaseProtocol):
             else:
                 self._decrypt(data)
         elif state is State.HANDSHAKING:
-            self.shaking(data)
+            self.handshake_received(data)
 
     def eof_received(self) -> None:  # noqa: D102
         # The transport closes itself once its buffer is empty. The timer bounds that wait.
@@ -240,7 +240,7 @@ class Connection(asyncio.BaseProtocol):
     def connected(self) -> None:
         """Handle an established TCP connection, before TLS starts."""
 
-    def shaking(self, data: bytes) -> None:
+    def handshake_received(self, data: bytes) -> None:
         """Handle input during the TLS handshake."""
         self.advance(data)
 

@@ -124,7 +124,7 @@ def close_all(sockets: list[socket.socket]) -> None:
 class Acceptor:
     """The accept loop of one or more listening sockets.
 
-    `room` returns how many more connections fit. Excess connections are accepted and closed, one batch per pause,
+    `capacity` returns how many more connections fit. Excess connections are accepted and closed, one batch per pause,
     so that their clients try another node.
     """
 
@@ -133,17 +133,17 @@ class Acceptor:
         loop: asyncio.AbstractEventLoop,
         sockets: list[socket.socket],
         *,
-        per_turn: int,
+        per_iteration: int,
         accepted: Accepted,
-        room: Callable[[], int],
-        turned_away: Callable[[str], None],
+        capacity: Callable[[], int],
+        rejected: Callable[[str], None],
     ) -> None:
         self._loop = loop
         self._sockets = sockets
-        self._per_turn = per_turn
+        self._per_turn = per_iteration
         self._accepted = accepted
-        self._room = room
-        self._turned_away = turned_away
+        self._capacity = capacity
+        self._rejected = rejected
         self._reserve = _spare_descriptor()
         self._timer: asyncio.TimerHandle | None = None
         self._held = False
@@ -211,9 +211,9 @@ class Acceptor:
                     full = True
                     break
                 continue  # The connection failed before it was accepted; see accept(2).
-            if self._room() <= 0:
+            if self._capacity() <= 0:
                 sock.close()
-                self._turned_away("no descriptors left for more connections")
+                self._rejected("no descriptors left for more connections")
                 full = True
                 continue
             self._accepted(sock, source_of(address[0]), join_address(address[0], address[1]))
@@ -229,7 +229,7 @@ class Acceptor:
         with contextlib.suppress(OSError):
             listener.accept()[0].close()
         self._reserve = _spare_descriptor()
-        self._turned_away("out of descriptors")
+        self._rejected("out of descriptors")
 
 
 def _spare_descriptor() -> int | None:

@@ -46,8 +46,8 @@ class ReadBudget:
         "left",
     )
 
-    def __init__(self, turn_bytes: int, deferred_bytes: int) -> None:
-        self._iteration_bytes = turn_bytes
+    def __init__(self, iteration_bytes: int, deferred_bytes: int) -> None:
+        self._iteration_bytes = iteration_bytes
         self.full_reads = max(1, deferred_bytes // FULL_READ_BYTES)
         """How many connections may defer a full read. It also caps `closed_sources`, which no connection limit
         counts.
@@ -58,7 +58,7 @@ class ReadBudget:
         self._small_buffer = self._full_buffer[:SMALL_READ_BYTES]
         self.buffer = self._full_buffer
         """The read buffer that all connections share. Each read is copied out before the next one."""
-        self.left = turn_bytes
+        self.left = iteration_bytes
         """The remaining budget. Whenever some is spent, a flush is pending to restore it. Input of closed
         connections can make it negative.
         """
@@ -73,7 +73,7 @@ class ReadBudget:
             if len(self._backlog) >= self.full_reads:
                 self.buffer = self._small_buffer
 
-    def next_turn(self) -> None:
+    def next_iteration(self) -> None:
         """Restore the budget after a flush. Deferred input goes first, or busy clients could starve it."""
         self.left = self._iteration_bytes
         backlog = self._backlog

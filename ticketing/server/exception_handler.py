@@ -15,7 +15,7 @@ _READ_ONLY = frozenset(("ticketing.node.admin.queries", "ticketing.node.admin.st
 """Modules that only read state. A bug in them spoils one response but cannot corrupt the node."""
 
 
-class Faults:
+class ExceptionHandler:
     """The event loop's exception handler.
 
     After an exception in the node's own code its state cannot be trusted, so the process exits at once without a
@@ -34,13 +34,13 @@ class Faults:
         """Log an unexpected exception, and exit if it came from the node's own code."""
         text = "" if error is None else "".join(traceback.format_exception(error))
         self._log("error", "internal fault", message=f"Bug (internal fault): {message}", traceback=text)
-        if error is not None and from_our_code(error):
+        if error is not None and is_fatal(error):
             self._log("error", "stopped", status=EXIT_STATUS, reason=f"internal fault: {error!r}")
             self._log.close()
             self._die(EXIT_STATUS)
 
 
-def from_our_code(error: BaseException) -> bool:
+def is_fatal(error: BaseException) -> bool:
     """Return whether the traceback passes through this package, apart from the admin API and its queries."""
     entry = error.__traceback__
     while entry is not None:
