@@ -186,3 +186,15 @@ async def invalid_sets_and_limits_are_refused_before_sending(ctx: Context) -> No
         assert_invalid(await broker.lock("pool", limit=limit).failure(), "limit")
     assert await broker.lock("a", "b c").kind() == "invalid_input"
     assert not server.log
+
+
+@scenario("client-library")
+async def a_clock_sample_follows_the_handshake_and_each_keep_alive(ctx: Context) -> None:
+    server = await ctx.server(scheduling=True, keeps_alive=False)
+    await ctx.ready_broker(server)
+    samples = server.sessions[0].clock_samples
+    await server.until(lambda: len(samples) == 1, "the first sample")
+    server.broadcast(wire.KEEP_ALIVE)
+    await server.until(lambda: len(samples) == 2, "the second sample")
+    assert {(frame.wait, frame.lease, frame.key, frame.age_s) for frame in samples} == {(0, 0, b"-", 0)}
+    assert samples[0].raw < samples[1].raw

@@ -27,7 +27,7 @@ impl Dispatcher {
     /// `env.now` must be later than every queued call, or a wait of 255 s could round up to 256.
     pub(super) fn write(&mut self, env: &mut Env, id: SessionId, out: &mut Vec<u8>) {
         let Some(session) = env.pool.sessions.get_mut(&id) else { return };
-        session.take_handshake_output(out);
+        session.write_control(out, env.now);
         let mut frames = 0;
         while frames < BATCH {
             let Some(session) = env.pool.sessions.get_mut(&id).filter(|session| session.open) else { return };

@@ -177,6 +177,8 @@ pub(crate) struct Session {
     /// When to check deadlines next.
     wake_at: Nanos,
     served: bool,
+    /// Send a clock sample with the next write. Samples from quiet moments let the node rank delayed repeats.
+    sample_due: bool,
 }
 
 impl Session {
@@ -212,6 +214,7 @@ impl Session {
             deposed_deadline: NEVER,
             wake_at: now + HANDSHAKE_TIMEOUT,
             served: false,
+            sample_due: true,
         }
     }
 
@@ -251,6 +254,7 @@ impl Session {
         }
         self.last_received = now;
         if self.open {
+            self.sample_due |= data == [frames::NEWLINE];
             self.decoder.feed(data);
         } else {
             self.read_handshake(data, now);
@@ -456,9 +460,12 @@ impl Session {
 
     // --- writing
 
-    /// Appends unwritten handshake and hello bytes to `out`.
-    pub(crate) fn take_handshake_output(&mut self, out: &mut Vec<u8>) {
+    /// Appends the handshake response, hello and clock sample, if due, to `out`.
+    pub(crate) fn write_control(&mut self, out: &mut Vec<u8>, now: Nanos) {
         out.append(&mut self.out);
+        if self.scheduling() && std::mem::take(&mut self.sample_due) {
+            frames::encode_w(out, 0, 0, 0, 0, [now / 1000; 2], b"-");
+        }
     }
 
     /// Encodes an acquire. From `now` onward it may have been sent.
