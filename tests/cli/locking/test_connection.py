@@ -74,3 +74,10 @@ def test_silent_address_gets_time_even_with_wait_0(fake_admin: FakeAdmin, run_cl
         code, _, err = run_cli("acquire", "k", "--wait", "0", "--addr", f"{refusing()},{host}:{port}")
     assert code == 7
     assert "3 s" in err
+
+
+async def test_token_refused_between_two_polls_is_not_an_outage():
+    broker = mock.Mock(wait_ready=mock.AsyncMock(side_effect=[False, TicketError("auth", "refused")]))
+    broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind="auth")}
+    with pytest.raises(TicketError, match="refused"):
+        await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest(("k",), 0, 30, 0))

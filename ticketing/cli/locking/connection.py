@@ -91,9 +91,13 @@ async def wait_for_leader(
     started_s, within_s = time.monotonic(), CONNECT_S if within_s is None else within_s
     while not await broker.wait_ready(_POLL_S):
         waited_s = time.monotonic() - started_s
-        if waited_s >= within_s and (
-            waited_s >= CONNECT_S or broker.connection_errors().keys() >= set(access.addrs)
-        ):
+        # A refusal can be listed before `wait_ready` raises it, and must not be reported as an outage.
+        down = {
+            addr
+            for addr, error in broker.connection_errors().items()
+            if error.kind not in ("auth", "protocol")
+        }
+        if waited_s >= within_s and (waited_s >= CONNECT_S or down >= set(access.addrs)):
             raise _unreachable(broker, access)
         if waited_s >= CONNECT_S and not quiet:
             quiet = True
