@@ -13,6 +13,7 @@ from tests.cli.fake_admin import FakeAdmin
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, TicketError
+from ticketing.client.net.pool import AUTH_FAILED
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.inputs.client_file import Access
 
@@ -78,6 +79,6 @@ def test_silent_address_gets_time_even_with_wait_0(fake_admin: FakeAdmin, run_cl
 
 async def test_token_refused_between_two_polls_is_not_an_outage():
     broker = mock.Mock(wait_ready=mock.AsyncMock(side_effect=[False, TicketError("auth", "refused")]))
-    broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind="auth")}
+    broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind=AUTH_FAILED)}
     with pytest.raises(TicketError, match="refused"):
         await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest(("k",), 0, 30, 0))

@@ -95,7 +95,7 @@ async def wait_for_leader(
         down = {
             addr
             for addr, error in broker.connection_errors().items()
-            if error.kind not in ("auth", "protocol")
+            if error.kind not in ("auth_failed", "protocol")
         }
         if waited_s >= within_s and (waited_s >= CONNECT_S or down >= set(access.addrs)):
             raise _unreachable(broker, access)
