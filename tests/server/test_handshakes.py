@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+
+import pytest
 
 from ticketing.server.net.connection import Connection
 from ticketing.server.net.handshakes import ITERATION_CPU_S, Handshakes
+from ticketing.server.net.tls import TlsContexts, TlsStream
 
 
 class Transport(asyncio.Transport):
@@ -60,3 +64,32 @@ async def test_long_step_runs_alone_in_its_iteration() -> None:
     assert port.steps == [b"1"]
     await asyncio.sleep(0)
     assert port.steps == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("inbound", [True, False])
+def test_queued_step_is_skipped_when_shutdown_cancels_the_attach(on_loop, authority, inbound):
+    context = TlsContexts(authority.issue("cancelled", "127.0.0.1")).peer_inbound
+    losses = []
+
+    class CancelledOnceConnected(Connection):
+        def connected(self):
+            self.task.cancel()
+
+        def lost(self, exc):
+            losses.append(exc)
+
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        connection = CancelledOnceConnected(loop, TlsStream(context), high=1, low=0, drain_s=1)
+        with (
+            socket.create_server(("127.0.0.1", 0)) as listener,
+            socket.create_connection(listener.getsockname()),
+            listener.accept()[0] as accepted,
+        ):
+            connection.task = loop.create_task(connection.attach(accepted.dup(), inbound=inbound))
+            await asyncio.wait([connection.task])
+            connection.resume_handshake(b"\x16")
+            await asyncio.sleep(0)
+
+    on_loop(scenario())
+    assert losses == [None]

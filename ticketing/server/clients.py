@@ -444,16 +444,9 @@ class ClientConnections:
         )
         self._connections[connection] = None
         pool_entry.owner = connection
-        task = self.loop.create_task(self._attach(connection, sock))
+        task = self.loop.create_task(connection.attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
-
-    async def _attach(self, connection: ClientConnection, sock: socket.socket) -> None:
-        try:
-            await self.loop.connect_accepted_socket(lambda: connection, sock)
-        except OSError:
-            sock.close()
-            connection.abort()
 
     def _evict(self, pool_entry: PendingConnection) -> None:
         connection: ClientConnection = pool_entry.owner

@@ -223,14 +223,7 @@ class PeerLinks:
         connection = PeerConnection(self, link, tls)
         link.connection = connection
         self._connections[connection] = None
-        try:
-            if link.inbound:
-                await self.loop.connect_accepted_socket(lambda: connection, sock)
-            else:
-                await self.loop.create_connection(lambda: connection, sock=sock)
-        except OSError:
-            sock.close()
-            connection.abort()
+        await connection.attach(sock, inbound=link.inbound)
 
     def _dial_timed_out(self, link: PeerLink) -> None:
         link.timer = None

@@ -291,7 +291,7 @@ class AdminConnections:
             return
         connection = AdminConnection(self, remote, self._tls())
         self._connections[connection] = network
-        task = self.loop.create_task(self._attach(connection, sock))
+        task = self.loop.create_task(connection.attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
@@ -303,13 +303,6 @@ class AdminConnections:
         candidates = {each: source for each, source in self._connections.items() if not each.authorized}
         counts = Counter((network, *candidates.values()))
         return max(candidates, key=lambda each: counts[candidates[each]], default=None)
-
-    async def _attach(self, connection: AdminConnection, sock: socket.socket) -> None:
-        try:
-            await self.loop.connect_accepted_socket(lambda: connection, sock)
-        except OSError:
-            sock.close()
-            connection.abort()
 
     def _log_rejection(self, reason: str, *, remote: str = "") -> None:
         self.log("warning", "admin connection turned away", reason=reason, remote=remote)

@@ -58,6 +58,22 @@ class Connection(asyncio.BaseProtocol):
 
     # --- called by the owner
 
+    async def attach(self, sock: socket.socket, *, inbound: bool = True) -> None:
+        """Hand a connected socket to the loop. If that fails or is cancelled, `lost` follows."""
+        try:
+            if inbound:
+                await self._loop.connect_accepted_socket(lambda: self, sock)
+            else:
+                await self._loop.create_connection(lambda: self, sock=sock)
+        except OSError:
+            sock.close()
+            self.abort()
+        except asyncio.CancelledError:
+            # uvloop closes the transport without `connection_lost`, even after `connection_made`.
+            self.abort()
+            self._loop.call_soon(self._end, None)
+            raise
+
     def write(self, data: bytes) -> None:
         """Write to the transport, or discard the data if the connection is not open."""
         if self.state is OPEN:
