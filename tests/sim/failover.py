@@ -13,6 +13,8 @@ def change_leader_under_a_queue(scenario) -> None:
     clients = [scenario.new_lock_client() for _ in range(3)]
     # The fault phase may have left dead links and stale clock samples.
     world.run(world.now + 4 * S)
+    if not _all_nodes_vote(scenario):
+        return  # A late stop is in progress, so losing the leader too could lose the majority.
     limit = rng.choice((0, 0, 1))
 
     def call(**options) -> Call:
@@ -50,6 +52,14 @@ def change_leader_under_a_queue(scenario) -> None:
     if 0 in tokens or tokens != sorted(tokens):
         order = [(one.outcome, one.token and one.token - holder.token) for one in (holder, *waiters)]
         raise Violation("queue order across leaders", f"{how}: {order}")
+
+
+def _all_nodes_vote(scenario) -> bool:
+    leader = scenario.leader()
+    if leader is None or leader.node.raft.configuration.joint:
+        return False
+    alive = {one.node.raft.me for one in scenario.running() if one.node.raft and not one.stopping}
+    return alive.issuperset(leader.node.raft.configuration.voters)
 
 
 def _serves_instead(leader, old) -> bool:
