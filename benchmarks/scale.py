@@ -134,7 +134,7 @@ async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int,
 
 
 async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) -> list[str]:
-    addresses = [node.place.client for node in cluster.nodes]
+    addresses = [node.spec.client for node in cluster.nodes]
     token = cluster.cluster.client_token
     background = BackgroundLoad(addresses, token, size)
 

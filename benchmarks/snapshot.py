@@ -73,7 +73,7 @@ class LoadedCluster:
     def __init__(self, cluster: DevCluster, count: int) -> None:
         self.cluster = cluster
         self.count = count
-        self.addresses = [node.place.client for node in cluster.nodes]
+        self.addresses = [node.spec.client for node in cluster.nodes]
         self.token = cluster.cluster.client_token
         self.session: RawSession
 
@@ -88,14 +88,14 @@ class LoadedCluster:
 
     def follower(self) -> DevNode:
         """Return any follower."""
-        return next(node for node in self.cluster.nodes if node.place.client != self.session.ready.result())
+        return next(node for node in self.cluster.nodes if node.spec.client != self.session.ready.result())
 
     async def until(self, node: DevNode, ready: Callable[[dict[str, Any]], bool]) -> float:
         """Return the seconds until the node's status satisfies `ready`."""
         began = time.perf_counter()
         async with asyncio.timeout(WITHIN_S):
             while True:
-                facts = (await asyncio.to_thread(self.cluster.statuses)).get(node.place.name)
+                facts = (await asyncio.to_thread(self.cluster.statuses)).get(node.name)
                 if facts is not None and ready(facts):
                     return time.perf_counter() - began
                 await asyncio.sleep(POLL_S)

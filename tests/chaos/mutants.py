@@ -35,9 +35,9 @@ OWN = (
         "end-too-late",
         "ticketing/client/acquire.py",
         "by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000\n"
-        "    by_answer = read_ns + lease_ns * 998 // 1000",
+        "    by_response = read_ns + lease_ns * 998 // 1000",
         "by_request = sent_ns + (lease_ns + waited_ms * MS) * 15 // 10\n"
-        "    by_answer = read_ns + lease_ns * 15 // 10",
+        "    by_response = read_ns + lease_ns * 15 // 10",
         "the library overestimates its lease by 50 %",
         "one holder",
     ),

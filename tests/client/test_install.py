@@ -84,7 +84,8 @@ def test_the_client_is_the_standard_library_alone() -> None:
 def test_every_import_is_a_declared_dependency() -> None:
     needed: set[str] = set()
     for path in (PROJECT / "ticketing").rglob("*.py"):
-        needed |= imported(path)
+        # Only pytest loads the plugin.
+        needed |= imported(path) - ({"pytest"} if path.match("testing/plugin.py") else set())
     assert needed - DRIVERS - WITH_AIOHTTP <= modules(SETTINGS["dependencies"])
     assert EXTRAS["server"] == []
     assert "ticketing-server[test]" in EXTRAS["dev"]

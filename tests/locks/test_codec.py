@@ -27,7 +27,7 @@ COMMANDS = st.one_of(
     CHANGES,
     st.builds(Extend, key=KEYS, expect=TOKENS, lease=LEASES),
     st.builds(Cancel, owners=st.lists(NUMBERS, max_size=20).map(tuple)),
-    st.builds(Revoke, command_id=TEXTS, turn=CHANGES, who=TEXTS, why=TEXTS),
+    st.builds(Revoke, command_id=TEXTS, change=CHANGES, who=TEXTS, why=TEXTS),
 )
 
 CHANGE = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
@@ -63,7 +63,7 @@ def test_size_of_is_an_upper_bound(commands: list[LockCommand], times: int) -> N
             "y" * 400,
         ),
     ],
-    ids=["turn", "extend", "cancel", "revoke"],
+    ids=["change", "extend", "cancel", "revoke"],
 )
 def test_size_of_holds_for_the_largest_values(command: LockCommand) -> None:
     assert len(encode_commands([command] * 100)) <= ENTRY_OVERHEAD_MAX + 100 * size_of(command)

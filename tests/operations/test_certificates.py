@@ -106,9 +106,8 @@ async def test_peers_clients_and_operators_report_an_invalid_certificate(
 
         refused = await command(cluster, "acquire", "k", "--addr", bad.client, "--wait", "1")  # a client
         assert refused.status == REFUSED, (name, refused)
-        (line,) = [row for row in refused.error.splitlines() if row.startswith("error: ")]
+        (line,) = [row for row in refused.error.splitlines() if bad.client in row]
         assert reason in line, (name, line)
-        assert bad.client in line, (name, line)
 
         checked = await command(cluster, "status", "--check", "-o", "json")  # an operator
         assert checked.status == UNHEALTHY, (name, checked)

@@ -4,10 +4,11 @@ import pytest
 
 from tests.raft.random_run import RandomRun
 
-SEEDS = 300
+QUICK = range(0, 60, 20)
+SLOW = [pytest.param(first, marks=pytest.mark.slow) for first in range(60, 300, 20)]
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, 20))
+@pytest.mark.parametrize("first", [*QUICK, *SLOW])
 def test_commits_survive_faults_and_the_cluster_recovers(first: int) -> None:
     for seed in range(first, first + 20):
         try:

@@ -50,7 +50,7 @@ class TemporaryNode:
     @property
     def address(self) -> str:
         """The client address, as `host:port`."""
-        return self._running().nodes[0].place.client
+        return self._running().nodes[0].spec.client
 
     @property
     def token(self) -> str:

@@ -13,7 +13,7 @@ from ticketing.fencing import StaleTokenError
 
 __all__ = ["postgres"]
 
-OWNERS = {10: ("a", "c1"), 11: ("a", "c2"), 12: ("b", "c1")}
+OWNERS = {(10, "a"): "c1", (11, "a"): "c2", (12, "b"): "c1"}
 GOOD = [Write("a", 10, "c1", 1), Write("b", 12, "c1", 1), Write("a", 10, "c1", 2), Write("a", 11, "c2", 3)]
 
 
@@ -32,8 +32,8 @@ def test_sequential_writes_are_valid() -> None:
     [
         ([*GOOD, Write("a", 10, "c1", 4)], "backwards"),
         ([*GOOD, Write("a", 11, "c2", 3)], "was lost"),
-        ([*GOOD, Write("b", 12, "c2", 2)], "not granted"),
-        ([*GOOD, Write("b", 13, "c1", 2)], "not granted"),
+        ([*GOOD, Write("b", 12, "c2", 2)], "used a grant that went to"),
+        ([*GOOD, Write("b", 13, "c1", 2)], "used a grant that went to"),
     ],
 )
 def test_each_breach_is_found(writes: list[Write], found: str) -> None:

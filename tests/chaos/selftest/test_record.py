@@ -35,7 +35,7 @@ class Events:
     ) -> None:
         """One acquire that is granted."""
         self.say(asked, "asked", n, key=key, wait=10, lease=5, epoch=epoch)
-        self.say(granted, "granted", n, key=key, token=token, until=_ns(until), epoch=epoch)
+        self.say(granted, "granted", n, key=key, token=token, until=_ns(until), epoch=epoch, resources=(key,))
 
     def releases(self, n: int, at: float, held: bool | None, took: float = 0.1) -> None:
         self.say(at, "releasing", n)
@@ -79,7 +79,7 @@ def test_sequential_holds_are_valid(one: Events, other: Events) -> None:
     found.history.check()
     assert found.errors == []
     assert found.outcomes == {"acquire: granted": 2, "release: done": 2}
-    assert found.owners == {100: ("seat", "c1-1"), 101: ("seat", "c2-1")}
+    assert found.owners == {(100, "seat"): "c1-1", (101, "seat"): "c2-1"}
     assert found.grants_ns == [_ns(2), _ns(3.2)]
 
 

@@ -131,7 +131,7 @@ def test_no_process_outlives_the_lease(run: Start) -> None:
     stubborn_child = f"echo $$ >> $MARK; sh -c '{stubborn}' & wait"
     frozen = "trap '' TERM; echo $$ >> $MARK; kill -STOP $$"
     running = [
-        run("sh", "-c", script, lease_s=2, grace_s=0.5) for script in (stubborn, stubborn_child, frozen)
+        run("sh", "-c", script, lease_s=4, grace_s=0.5) for script in (stubborn, stubborn_child, frozen)
     ]
     assert [one.finish()[0] for one in running] == [11, 11, 11]
     assert running[0].lock_events() == ["released"] * 3

@@ -33,7 +33,7 @@ class DevNode(NodeProcess):
 
     def __init__(self, spec: NodeSpec, cluster: Path) -> None:
         super().__init__(spec.name, cluster / spec.name / NODE_FILE)
-        self.place = spec
+        self.spec = spec
 
 
 class DevCluster:
@@ -69,7 +69,7 @@ class DevCluster:
     def access(self) -> AdminAccess:
         """Return the admin addresses and token."""
         return AdminAccess(
-            tuple((node.name, node.place.admin) for node in self.nodes), self.cluster.admin_token
+            tuple((node.name, node.spec.admin) for node in self.nodes), self.cluster.admin_token
         )
 
     def statuses(self) -> dict[str, dict[str, Any]]:
@@ -94,9 +94,9 @@ class DevCluster:
                 {
                     "place": node.name,
                     "node_id": found[node.name]["node_id"],
-                    "client": node.place.client,
-                    "peer": node.place.peer or None,
-                    "admin": node.place.admin,
+                    "client": node.spec.client,
+                    "peer": node.spec.peer or None,
+                    "admin": node.spec.admin,
                     "pid": node.pid,
                 }
                 for node in self.nodes
