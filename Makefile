@@ -99,6 +99,7 @@ bench-compiled: compiled
 
 mutants: $(STAMP)
 	$(BIN)/python -m tests.chaos.mutants --check
+	$(BIN)/python -m tests.conformance.mutants --check
 	$(BIN)/python -m tests.mutants
 
 # Injects faults into a real cluster in network namespaces. Needs root; see docs/internals/chaos.md.

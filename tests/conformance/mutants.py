@@ -223,8 +223,13 @@ def failing_scenarios(mutant, root):
 
 
 def main():
-    """Run the named mutants, or all of them. Return 1 if any survives."""
+    """Run the named mutants, or all of them. Return 1 if any survives. `--check` only applies them."""
     by_name = {mutant.name: mutant for mutant in MUTANTS}
+    assert len(by_name) == len(MUTANTS), "two mutants have the same name"
+    if sys.argv[1:] == ["--check"]:
+        for mutant in MUTANTS:
+            compile(mutant.mutated_source(), mutant.file, "exec")
+        return 0
     if unknown := set(sys.argv[1:]) - set(by_name):
         sys.exit(f"unknown mutants: {', '.join(sorted(unknown))}; choose from {', '.join(by_name)}")
     survivors = 0
