@@ -88,7 +88,7 @@ class Process:
         self.wall_ns = time.time_ns
         self.random_bytes = os.urandom
         self.world = world
-        self.place = place
+        self.spec = place
         self.inbox: deque[tuple[str, Callable[[Node], object]]] = deque()
         self.deadline_ns = 0
         self._flush = False
@@ -149,7 +149,7 @@ class Process:
     def dial(self, address: str, purpose: str) -> Wire:
         own = Wire(self, address, inbound=False, purpose=purpose)
         target = self.world.processes[address]
-        other = Wire(target, self.place.peer, inbound=True, purpose="")
+        other = Wire(target, self.spec.peer, inbound=True, purpose="")
         own.other, other.other = other, own
         target.inbox.append(("link", lambda node: node.link_up(other)))
         self.inbox.append(("link", lambda node: node.link_up(own)))

@@ -85,7 +85,7 @@ class Machine:
     def __init__(self, world: World, settings: NodeSettings, number: int) -> None:
         self.world = world
         self.settings = settings
-        self.place = next(place for place in settings.places if place.name == settings.place)
+        self.spec = next(place for place in settings.places if place.name == settings.place)
         self.rng = Random(number)
         self.disk: dict[str, bytes] = {}
         self.lease_bound: tuple[LeaseBound, int, bytes | None] | None = None
@@ -131,7 +131,7 @@ class Machine:
         self.paused = False
         self._flush = False
         self.node = node = InspectedNode(self.settings, self)
-        self.world.machines[self.place.peer] = self
+        self.world.machines[self.spec.peer] = self
         self.call(node.start)
         return node
 
@@ -144,7 +144,7 @@ class Machine:
         """Kill the process and close its connections."""
         self.node = None
         self._inbox.clear()
-        self.world.machines.pop(self.place.peer, None)
+        self.world.machines.pop(self.spec.peer, None)
         for link in list(self.links):
             self.hang_up(link)
         for client in list(self.clients.values()):
@@ -252,7 +252,7 @@ class Machine:
             self.links.pop(link, None)
             self.call(lambda: self.up.link_down(link, refused=True))
         elif not target.cut:
-            other = FakeLink(target, self.place.peer, inbound=True, purpose="")
+            other = FakeLink(target, self.spec.peer, inbound=True, purpose="")
             target.links[other] = None
             link.other, other.other = other, link
             target.call(lambda: target.up.link_up(other) if other.open else None)
@@ -268,7 +268,7 @@ class Machine:
         target = end.machine
         if not end.open or self.cut or target.cut:
             return
-        if target.drops(self.place.name, frame[KIND_AT], frame[KIND_AT + 1 :]):
+        if target.drops(self.spec.name, frame[KIND_AT], frame[KIND_AT + 1 :]):
             return
         target.call(lambda: target.up.link_data(end, frame) if end.open else None)
 
@@ -484,7 +484,7 @@ class Cluster:
                 return False
             lead = self.leader.up.lead
             assert lead is not None
-            address = self.leader.place.client
+            address = self.leader.spec.client
             living = [machine for machine in self.machines if machine.node is not None and not machine.cut]
             return lead.lock_manager.gate_open and all(
                 machine.up.clients.leader_address == address for machine in living if not machine.paused

@@ -36,7 +36,7 @@ def test_a_free_key_is_granted_and_handed_to_the_head_of_its_queue() -> None:
 def test_a_standalone_node_serves() -> None:
     cluster = formed(1)
     client = cluster.connect(cluster.leader)
-    assert client.handshake.leader == cluster.leader.place.client
+    assert client.handshake.leader == cluster.leader.spec.client
     cluster.world.run(5 * SECOND)
     assert cluster.request(client, frames.encode_acquire(0, 10, OWNER + 1, b"k"), b"A")[2] == OWNER + 1
 
@@ -47,7 +47,7 @@ def test_standalone_node_defers_requests_until_it_serves() -> None:
     machine = cluster.machines[0]
     client = machine.connect()
     client.machine.world.until(lambda: client.ready)
-    assert client.handshake.leader == machine.place.client
+    assert client.handshake.leader == machine.spec.client
     client.send(frames.encode_q(0, 10, OWNER + 1, b"k"))
     cluster.world.until(lambda: client.replies_with(frames.GRANTED_WAITED))
     assert client.opcodes() == "G"

@@ -30,10 +30,10 @@ def test_the_first_line_names_the_leader_and_the_banner_the_node() -> None:
     cluster = formed()
     for machine in cluster.machines:
         client = cluster.connect(machine)
-        assert client.handshake.leader == cluster.leader.place.client
+        assert client.handshake.leader == cluster.leader.spec.client
         banner = client.handshake.banner
         assert banner is not None
-        assert banner.node_address == machine.place.client
+        assert banner.node_address == machine.spec.client
         assert machine.up.state is not None
         assert banner.domain == machine.up.state.domain.label
 
@@ -176,7 +176,7 @@ def test_follower_rejects_acquires_and_names_the_leader() -> None:
     client.send(frames.encode_q(9, 9, OWNER + 1, b"k") + frames.encode_acquire(9, 9, OWNER + 2, b"k"))
     cluster.world.run(50 * MS)
     assert client.opcodes() == "VLBL"
-    assert client.replies_with(frames.LEADER)[0][4].decode() == cluster.leader.place.client
+    assert client.replies_with(frames.LEADER)[0][4].decode() == cluster.leader.spec.client
     assert not client.closed
 
 
@@ -233,7 +233,7 @@ def test_follower_redirects_release_extend_and_cancel() -> None:
         client.send(request + frames.encode_q(9, 9, OWNER + 2, b"k"))
         cluster.world.run(50 * MS)
         assert client.opcodes() == "M"
-        assert client.replies_with(frames.MOVED)[0][4].decode() == cluster.leader.place.client
+        assert client.replies_with(frames.MOVED)[0][4].decode() == cluster.leader.spec.client
         assert client.closed
 
 
@@ -246,8 +246,8 @@ def test_new_leader_is_announced_once_it_serves() -> None:
     cluster.world.until(lambda: before.up.lead is None)
     cluster.settle()
     cluster.world.run(20 * MS)
-    address = cluster.leader.place.client
-    assert address != before.place.client
+    address = cluster.leader.spec.client
+    assert address != before.spec.client
     for client in clients:
         assert [reply[4].decode() for reply in client.replies_with(frames.LEADER)] == [address]
 
@@ -281,7 +281,7 @@ def test_new_leader_defers_requests_until_its_first_entry_is_applied() -> None:
     leader = cluster.leader
     target = cluster.followers[0]
     client = cluster.connect(target)
-    assert leader.up.transfer(target.place.name) is None
+    assert leader.up.transfer(target.spec.name) is None
     leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
@@ -301,7 +301,7 @@ def test_deferred_release_outlives_its_session(ending: str) -> None:
     target = cluster.followers[0]
     client = cluster.connect(target)
     token = cluster.request(cluster.connect(leader), frames.encode_q(9, 200, OWNER + 1, b"k"), b"G")[1]
-    assert leader.up.transfer(target.place.name) is None
+    assert leader.up.transfer(target.spec.name) is None
     leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
@@ -363,7 +363,7 @@ def test_new_leader_defers_leftover_input() -> None:
     tokens = [
         cluster.request(asking, frames.encode_q(9, 200, OWNER + n, b"k%d" % n), b"G")[1] for n in range(3)
     ]
-    assert leader.up.transfer(target.place.name) is None
+    assert leader.up.transfer(target.spec.name) is None
     leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
@@ -399,7 +399,7 @@ def test_requests_over_the_deferral_limit_are_rejected() -> None:
     leader = cluster.leader
     target = cluster.followers[0]
     client = cluster.connect(target)
-    assert leader.up.transfer(target.place.name) is None
+    assert leader.up.transfer(target.spec.name) is None
     leader.end_iteration()
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1

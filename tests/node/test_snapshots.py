@@ -83,7 +83,7 @@ def test_snapshot_to_the_wrong_process_is_retried() -> None:
     dial = leader.dial
 
     def misled(address: str, purpose: str) -> FakeLink:
-        return dial(other.place.peer if wrong and purpose == "snapshot" else address, purpose)
+        return dial(other.spec.peer if wrong and purpose == "snapshot" else address, purpose)
 
     leader.dial = misled  # type: ignore[method-assign]
     follower.start()
@@ -124,7 +124,7 @@ def make_both_lag(cluster: Cluster, *, first: Machine, second: Machine) -> None:
     hold(cluster, range(300), lease=250)
     leader.buffered = lambda link: 1 << 30 if link.purpose == "snapshot" else 0  # type: ignore[method-assign]
     first.cut = False
-    cluster.world.until(lambda: sent_to(leader) == first.place.name)
+    cluster.world.until(lambda: sent_to(leader) == first.spec.name)
     second.cut = False
     cluster.world.until(lambda: leader.up.peers.is_up(second.up.incarnation))
 
@@ -134,9 +134,9 @@ def test_snapshot_to_a_silent_member_yields() -> None:
     leader, (first, second, *_) = cluster.leader, cluster.followers
     make_both_lag(cluster, first=first, second=second)
     cluster.world.run(2 * SECOND)
-    assert sent_to(leader) == first.place.name
+    assert sent_to(leader) == first.spec.name
     first.cut = True
-    cluster.world.until(lambda: sent_to(leader) == second.place.name, 4 * SECOND)
+    cluster.world.until(lambda: sent_to(leader) == second.spec.name, 4 * SECOND)
 
 
 def test_pausing_member_keeps_its_snapshot_if_none_waits(
@@ -148,7 +148,7 @@ def test_pausing_member_keeps_its_snapshot_if_none_waits(
     follower.kill()
     hold(cluster, range(300), lease=250)
     follower.start()
-    cluster.world.until(lambda: sent_to(leader) == follower.place.name)
+    cluster.world.until(lambda: sent_to(leader) == follower.spec.name)
     while not follower.logged("snapshot installed"):
         cluster.world.run(2 * SECOND)
         follower.pause()
@@ -198,14 +198,14 @@ def test_learner_yields_to_a_needed_voter(
     lagging.cut = True
     hold(cluster, range(300), lease=250)
     dead.start()
-    cluster.world.until(lambda: sent_to(leader) == dead.place.name)
+    cluster.world.until(lambda: sent_to(leader) == dead.spec.name)
     lagging.cut = False
     cluster.world.until(lambda: leader.up.peers.is_up(lagging.up.incarnation))
     cluster.world.run(2 * SECOND)
-    assert sent_to(leader) == dead.place.name, "a majority is up to date without the lagging voter"
+    assert sent_to(leader) == dead.spec.name, "a majority is up to date without the lagging voter"
     leader.up.local.settings = msgspec.structs.replace(leader.up.settings, snapshot_bytes_per_s=64 << 20)
     dying.kill()
-    cluster.world.until(lambda: sent_to(leader) == lagging.place.name, 4 * SECOND)
+    cluster.world.until(lambda: sent_to(leader) == lagging.spec.name, 4 * SECOND)
     client = cluster.connect(leader)
     cluster.request(client, frames.encode_q(5, 10, OWNER + 999, b"new"), b"G")
     assert living.node is not None
@@ -219,7 +219,7 @@ def stop_during_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> tuple[Cluster, Ma
     lagging.cut = True
     hold(cluster, range(300), lease=250)
     lagging.cut = False
-    cluster.world.until(lambda: sent_to(leader) == lagging.place.name)
+    cluster.world.until(lambda: sent_to(leader) == lagging.spec.name)
     leaving.call(leaving.up.begin_stop)
     cluster.world.run(2 * SECOND)
     return cluster, leaving, lagging
@@ -230,7 +230,7 @@ def test_delayed_stop_keeps_its_queue_position(
 ) -> None:
     """The first voter will stop anyway, so the second must not. Once both wait, the delay ends."""
     cluster, leaving, lagging = stop_during_a_snapshot(monkeypatch)
-    assert not cluster.leader.up.operations.can_stop(lagging.place.name)["can_stop"]
+    assert not cluster.leader.up.operations.can_stop(lagging.spec.name)["can_stop"]
     lagging.call(lagging.up.begin_stop)
     cluster.world.run(SECOND)
     assert lagging.stopped is None
@@ -244,20 +244,20 @@ def test_stop_waits_for_a_needed_voters_snapshot(
     cluster, leaving, lagging = stop_during_a_snapshot(monkeypatch)
     leader = cluster.leader
     hold(cluster, range(300, 303))
-    assert f"{lagging.place.name} needs a snapshot" in leaving.up.shutdown.waiting_for
+    assert f"{lagging.spec.name} needs a snapshot" in leaving.up.shutdown.waiting_for
     cluster.world.until(lambda: leaving.stopped is not None, 20 * SECOND)
     assert lagging.logged("snapshot installed")
-    assert leader.logged(f"leave to stop given to {leaving.place.name}")
+    assert leader.logged(f"leave to stop given to {leaving.spec.name}")
 
 
 def test_lost_installed_message_does_not_block_the_next_snapshot() -> None:
     cluster = formed(5, raft=SMALL_LOG)
     leader, (first, second, *_) = cluster.leader, cluster.followers
-    leader.drops = lambda place, kind, _payload: place == first.place.name and kind == PeerKind.SNAPSHOT
+    leader.drops = lambda place, kind, _payload: place == first.spec.name and kind == PeerKind.SNAPSHOT
     make_both_lag(cluster, first=first, second=second)
     del leader.buffered
     cluster.world.until(lambda: first.logged("snapshot installed"))
-    cluster.world.until(lambda: sent_to(leader) == second.place.name, SECOND)
+    cluster.world.until(lambda: sent_to(leader) == second.spec.name, SECOND)
 
 
 def test_grants_during_a_slow_snapshot_are_replicated() -> None:
@@ -313,7 +313,7 @@ def test_snapshot_of_another_domain_is_refused() -> None:
 
 def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> None:
     """Send an empty snapshot on a new link."""
-    link = sender.dial(to.place.peer, "snapshot")
+    link = sender.dial(to.spec.peer, "snapshot")
     node = sender.up
     node.iteration.begin()
     link.logic = LinkState(None, sender.world.now_ns)

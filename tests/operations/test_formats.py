@@ -218,7 +218,7 @@ def test_dial_me_is_not_sent_on_format_1(monkeypatch: pytest.MonkeyPatch) -> Non
         if kind == PeerKind.MEMBERSHIP:
             message = membership_messages.decode_membership(payload)
             assert message == membership_messages.DialMe(
-                leader.place.name, leader.up.incarnation, leader.place.peer
+                leader.spec.name, leader.up.incarnation, leader.spec.peer
             )
             asked.append(incarnation)
         return True

@@ -169,7 +169,7 @@ class ScriptedServer:
 
     @property
     def client_port(self) -> int:
-        return int(self.service.place.client.rpartition(":")[2])
+        return int(self.service.spec.client.rpartition(":")[2])
 
     def logged(self) -> str:
         self.log.flush()

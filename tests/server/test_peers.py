@@ -35,7 +35,7 @@ async def two_servers(
 
 
 def peer_address(server: ScriptedServer) -> str:
-    return server.service.place.peer
+    return server.service.spec.peer
 
 
 def test_a_link_carries_frames_both_ways_in_order(on_loop: Run, tmp_path: Path, tls: TlsFiles | None) -> None:

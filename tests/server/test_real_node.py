@@ -93,8 +93,8 @@ def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> 
         node = NodeSettings(place="node-1", places=(place,), standalone=True, client_tokens=(TOKEN,))
         settings = ServerSettings(node=node, listen_client="127.0.0.1:0", state_dir=tmp_path)
         async with running(settings) as service:
-            address = service.place.client.encode()
-            client, banner = await Client.dial(service.place.client)
+            address = service.spec.client.encode()
+            client, banner = await Client.dial(service.spec.client)
             assert b"+n=" + address in banner
             await client.led_by(address)
             client.acquire(b"seat", wait=5, lease=30)
@@ -119,7 +119,7 @@ def test_three_nodes_form_a_domain_over_mutual_tls_and_one_serves(
                 await stack.enter_async_context(running(settings))
                 for settings in cluster(tmp_path, authority)
             ]
-            addresses = [service.place.client for service in services]
+            addresses = [service.spec.client for service in services]
             token = await first_grant(addresses, authority.client_context())
             assert token >= 1 << 20
             for service in services:

@@ -103,10 +103,10 @@ class Service:
         A reload calls `load` in a thread. It returns the current settings, or raises if they are invalid.
         """
         own = settings.node
-        self.place = listeners.bound_addresses(next(place for place in own.places if place.name == own.place))
-        places = tuple(self.place if place.name == own.place else place for place in own.places)
+        self.spec = listeners.bound_addresses(next(spec for spec in own.places if spec.name == own.place))
+        places = tuple(self.spec if spec.name == own.place else spec for spec in own.places)
         self.settings = msgspec.structs.replace(settings, node=msgspec.structs.replace(own, places=places))
-        addresses = (self.place.peer, self.place.client, self.place.admin)
+        addresses = (self.spec.peer, self.spec.client, self.spec.admin)
         self._hosts = [split_address(address, allow_zero_port=True)[0] for address in addresses if address]
         """The hosts that the node's certificate must cover, starting with the one that peers dial."""
         self.log = log
@@ -160,7 +160,7 @@ class Service:
 
     def listening_info(self) -> dict[str, object]:
         """Return the bound addresses and the PID, for the parent process."""
-        place = self.place
+        place = self.spec
         return {
             "place": place.name,
             "client": place.client,

@@ -19,7 +19,7 @@ def request_all(cluster: Cluster, index: int) -> Results:
     def request(machine: Machine) -> None:
         machine.call(
             lambda: machine.up.operations.checksum(
-                index, lambda found: results.__setitem__(machine.place.name, found)
+                index, lambda found: results.__setitem__(machine.spec.name, found)
             )
         )
 
@@ -93,7 +93,7 @@ def test_diverged_state_has_a_different_checksum() -> None:
     cluster.world.until(lambda: len(results) == 3)
     assert len({found.applied_index for found in results.values() if found is not None}) == 1
     sums = {place: found.checksum for place, found in results.items() if found is not None}
-    assert sums.pop(odd.place.name) not in sums.values()
+    assert sums.pop(odd.spec.name) not in sums.values()
     assert len(set(sums.values())) == 1
 
 

@@ -104,8 +104,8 @@ class TestReplace:
     def test_process_with_the_command_replaces_a_live_voter(self) -> None:
         cluster = formed()
         leader, old = cluster.leader, cluster.followers[0]
-        change = replace(cluster, old.place.name)["change"]
-        assert (change["place"], change["state"], change["command_id"]) == (old.place.name, "announced", "r1")
+        change = replace(cluster, old.spec.name)["change"]
+        assert (change["place"], change["state"], change["command_id"]) == (old.spec.name, "announced", "r1")
         assert leader.up.reports.members()["changes"] == [change]
         fresh = self.newcomer(cluster, old, "r1")
         cluster.world.until(lambda: old.stopped is not None)
@@ -116,16 +116,16 @@ class TestReplace:
         assert {member["node_id"] for member in voters} == {"4", *(n for n in "123" if n != self.number(old))}
         assert fresh.disk.get("replace.json") is None
         (line,) = audits(leader, "replacement announced")
-        assert (line["who"], line["why"], line["of"]) == ("ana", "new host", old.place.name)
+        assert (line["who"], line["why"], line["of"]) == ("ana", "new host", old.spec.name)
 
     @staticmethod
     def number(machine: Machine) -> str:
-        return str("abc".index(machine.place.name) + 1)
+        return str("abc".index(machine.spec.name) + 1)
 
     @staticmethod
     def newcomer(cluster: Cluster, old: Machine, command_id: str) -> Machine:
         """Start a replacement process on another host."""
-        place = old.place._replace(client="n:5225", peer="n:6225", admin="n:7225")
+        place = old.spec._replace(client="n:5225", peer="n:6225", admin="n:7225")
         places = tuple(place if known.name == place.name else known for known in old.settings.places)
         settings = msgspec.structs.replace(
             old.settings,
@@ -142,9 +142,9 @@ class TestReplace:
     def test_undone_command_is_refused(self) -> None:
         cluster = formed()
         old = cluster.followers[0]
-        replace(cluster, old.place.name)
+        replace(cluster, old.spec.name)
         leader = cluster.leader
-        assert leader.up.operations.undo(old.place.name, command_id="", who="ana", why="no") == {
+        assert leader.up.operations.undo(old.spec.name, command_id="", who="ana", why="no") == {
             "undone": True
         }
         leader.end_iteration()
@@ -156,16 +156,16 @@ class TestReplace:
         assert fresh.stopped[0] == 12
         assert old.stopped is None
         with pytest.raises(CannotError, match="undone"):
-            replace(cluster, old.place.name)
+            replace(cluster, old.spec.name)
 
     def test_undo_by_id_works_under_another_leader(self) -> None:
         cluster = formed()
         old = cluster.followers[0]
         leader = cluster.leader
         with pytest.raises(CannotError) as refused:
-            leader.up.operations.undo(old.place.name, command_id="", who="", why="")
+            leader.up.operations.undo(old.spec.name, command_id="", who="", why="")
         assert refused.value.code == "no_undo"
-        assert leader.up.operations.undo(old.place.name, command_id="r9", who="", why="") == {"undone": True}
+        assert leader.up.operations.undo(old.spec.name, command_id="r9", who="", why="") == {"undone": True}
         leader.end_iteration()
         cluster.world.run(200 * MS)
         assert leader.up.state is not None
@@ -176,10 +176,10 @@ class TestReplace:
         lost, other = cluster.followers
         lost.kill()
         cluster.world.run(3 * SECOND)
-        with pytest.raises(CannotError, match=f"{lost.place.name} is not responding") as refused:
-            replace(cluster, other.place.name)
+        with pytest.raises(CannotError, match=f"{lost.spec.name} is not responding") as refused:
+            replace(cluster, other.spec.name)
         assert refused.value.code == "no_replace"
-        assert replace(cluster, lost.place.name)["change"]["state"] == "announced"
+        assert replace(cluster, lost.spec.name)["change"]["state"] == "announced"
 
     def test_unknown_node_and_used_addresses_are_refused(self) -> None:
         cluster = formed()
@@ -187,8 +187,8 @@ class TestReplace:
         with pytest.raises(CannotError) as refused:
             replace(cluster, "z")
         assert refused.value.code == "not_found"
-        with pytest.raises(CannotError, match=f"^{second.place.name} uses"):
-            replace(cluster, first.place.name, addresses=(second.place.client,))
+        with pytest.raises(CannotError, match=f"^{second.spec.name} uses"):
+            replace(cluster, first.spec.name, addresses=(second.spec.client,))
 
     def test_needs_the_leader(self) -> None:
         cluster = formed()
@@ -210,7 +210,7 @@ class TestStopping:
         cluster.world.run(2 * SECOND)
         operations = cluster.leader.up.operations
         for machine in cluster.machines * 2:
-            assert operations.can_stop(machine.place.name) == {
+            assert operations.can_stop(machine.spec.name) == {
                 "can_stop": True,
                 "reason": None,
                 "redundancy_after": 0,
@@ -224,7 +224,7 @@ class TestStopping:
         cluster.world.run(3 * SECOND)
         operations = cluster.leader.up.operations
         for machine in (other, cluster.leader):
-            answer = operations.can_stop(machine.place.name)
+            answer = operations.can_stop(machine.spec.name)
             assert answer["can_stop"] is False
             assert "1 of 3 voters" in answer["reason"]
             assert answer["redundancy_after"] == -1
@@ -320,5 +320,5 @@ def test_transfer_goes_to_the_named_node() -> None:
         leader.up.operations.transfer("z")
     leader.end_iteration()
     assert refused.value.code == "no_transfer"
-    leader.call(lambda: leader.up.operations.transfer(target.place.name))
+    leader.call(lambda: leader.up.operations.transfer(target.spec.name))
     cluster.world.until(lambda: cluster.serving() == [target])

@@ -78,7 +78,7 @@ def test_every_node_reports_a_new_leader() -> None:
     new = cluster.leader
     for machine, mark in marks.items():
         last = events_of(machine, "leader", mark)[-1]
-        assert last["leader"]["place"] == new.place.name
+        assert last["leader"]["place"] == new.spec.name
         assert last["serving"] is (machine is new)
         assert machine.up.event_source.leader_changes == 2
 

@@ -147,7 +147,7 @@ def test_follower_redirects_leader_queries() -> None:
             query()
         assert refused.value.code == "not_leader"
         assert refused.value.node is not None
-        assert refused.value.node["admin"] == cluster.leader.place.admin
+        assert refused.value.node["admin"] == cluster.leader.spec.admin
 
 
 def test_queries_fail_without_a_leader_or_membership() -> None:
@@ -185,7 +185,7 @@ def test_members_include_running_changes() -> None:
 
     cluster.world.until(learning)
     (change,) = seen
-    assert change["place"] == lost.place.name
+    assert change["place"] == lost.spec.name
     assert change["learner"]["node_id"] == "4"
     assert change["operator"] is False
 
@@ -197,7 +197,7 @@ def test_clock_report_includes_peer_verdicts() -> None:
     response = follower.up.reports.clock()
     assert response["gate"] == "open"
     own, *others = response["nodes"]
-    assert own["place"] == follower.place.name
+    assert own["place"] == follower.spec.name
     assert len(own["peers"]) == 2
     assert [(node["inside"], node["peers"]) for node in others] == [(True, None)] * 2
 

@@ -104,7 +104,7 @@ def test_only_the_recorded_domain_completes_bootstrap() -> None:
     cluster.world.until(lambda: first.up.raft is not None)
     cluster.world.run(50 * MS)
     assert second.up.raft is None
-    peer = next(peer for peer in second.up.peers.reachable() if peer.place == first.place.name)
+    peer = next(peer for peer in second.up.peers.reachable() if peer.place == first.spec.name)
     message = messages.encode(messages.StaleTerm(3))
     second.call(lambda: second.up.router._raft_message(peer, b"another." + message, cluster.world.now_ns))
     cluster.world.run(0)

@@ -43,10 +43,10 @@ def restart_at(cluster: Cluster, machine: Machine, peer: str, **others: str) -> 
     """Restart a node with different peer addresses in its configuration."""
     machine.kill()
     cluster.world.run(2 * SECOND)
-    others[machine.place.name] = peer
+    others[machine.spec.name] = peer
     places = [place._replace(peer=others.get(place.name, place.peer)) for place in machine.settings.places]
     machine.settings = msgspec.structs.replace(machine.settings, places=tuple(places))
-    machine.place = next(place for place in places if place.name == machine.place.name)
+    machine.spec = next(place for place in places if place.name == machine.spec.name)
     machine.start()
 
 
@@ -54,7 +54,7 @@ def test_process_with_two_addresses_keeps_one_link(dialled: Dialled) -> None:
     """The node's configuration spells its address differently from the other configurations."""
     cluster = formed()
     machine = cluster.followers[0]
-    former = machine.place.peer
+    former = machine.spec.peer
     restart_at(cluster, machine, "10.0.0.2:6225")
     cluster.world.machines[former] = machine
     cluster.world.until(lambda: voter(machine))
@@ -70,7 +70,7 @@ def test_losing_a_second_address_does_not_mean_exit(before_ms: float) -> None:
     """The working link breaks just as the other address starts to refuse connections."""
     cluster = formed()
     leader, machine = cluster.leader, cluster.followers[0]
-    former = machine.place.peer
+    former = machine.spec.peer
     restart_at(cluster, machine, "10.0.0.2:6225")
     cluster.world.machines[former] = machine
     cluster.world.until(lambda: voter(machine))
@@ -96,11 +96,11 @@ def test_losing_a_second_address_does_not_mean_exit(before_ms: float) -> None:
 def test_old_address_pointing_at_the_new_host_causes_few_dials(dialled: Dialled) -> None:
     cluster = formed()
     follower = cluster.followers[0]
-    new = moved(cluster, follower.place.name, "new")
+    new = moved(cluster, follower.spec.name, "new")
     new.start()
     cluster.world.until(lambda: follower.stopped is not None)
     cluster.world.run(5 * SECOND)
-    cluster.world.machines[follower.place.peer] = new
+    cluster.world.machines[follower.spec.peer] = new
     dialled()
     cluster.world.run(10 * SECOND)
     assert dialled() < 10
@@ -110,8 +110,8 @@ def test_claim_for_a_live_nodes_address_is_ignored() -> None:
     """The rejoining process has two nodes' addresses swapped in its configuration."""
     cluster = formed()
     leader, (healthy, wrong) = cluster.leader, cluster.followers
-    address = healthy.place.peer
-    restart_at(cluster, wrong, address, **{healthy.place.name: "nowhere:6225"})
+    address = healthy.spec.peer
+    restart_at(cluster, wrong, address, **{healthy.spec.name: "nowhere:6225"})
     cluster.world.machines[address] = healthy
     for _ in range(100):
         cluster.world.run(SECOND // 10)
@@ -122,12 +122,12 @@ def test_claim_for_a_live_nodes_address_is_ignored() -> None:
 def test_owner_of_an_address_overrides_an_earlier_claim() -> None:
     cluster = formed(5)
     leader, (gone, wrong, *_) = cluster.leader, cluster.followers
-    address = gone.place.peer
+    address = gone.spec.peer
     gone.kill()
-    restart_at(cluster, wrong, address, **{gone.place.name: "nowhere:6225"})
+    restart_at(cluster, wrong, address, **{gone.spec.name: "nowhere:6225"})
     del cluster.world.machines[address]
     cluster.world.run(3 * SECOND)
-    assert leader.up.addresses.learned_targets() == {address: wrong.place.name}
+    assert leader.up.addresses.learned_targets() == {address: wrong.spec.name}
     gone.start()
     cluster.world.until(lambda: voter(gone))
     assert leader.up.peers.is_up(gone.up.incarnation)
@@ -144,12 +144,12 @@ def test_claim_lasts_while_a_link_depends_on_it(monkeypatch: pytest.MonkeyPatch,
     leader, (moving, asleep) = cluster.leader, cluster.followers
     if reused:
         known = asleep.settings.places
-        former = [p._replace(peer="new:6225") if p.name == leader.place.name else p for p in known]
+        former = [p._replace(peer="new:6225") if p.name == leader.spec.name else p for p in known]
         asleep.up.local.settings = msgspec.structs.replace(asleep.settings, places=tuple(former))
         asleep.call(asleep.up.addresses.set_targets)
     asleep.cut = True
     hold(cluster, range(300), lease=250)
-    new = moved(cluster, moving.place.name, "new")
+    new = moved(cluster, moving.spec.name, "new")
     new.start()
     cluster.world.until(lambda: moving.stopped is not None)
     new.up.local.settings = msgspec.structs.replace(new.settings, snapshot_bytes_per_s=1_000)

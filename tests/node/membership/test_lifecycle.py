@@ -62,7 +62,7 @@ def test_response_buffered_during_a_stall_does_not_prove_liveness() -> None:
     leader.resume()
     cluster.world.run(5 * SECOND)
     assert not exited(leaving)
-    assert not leader.logged(f"leave to stop given to {leaving.place.name}")
+    assert not leader.logged(f"leave to stop given to {leaving.spec.name}")
 
 
 def test_stopping_leader_transfers_gets_approval_and_exits_0() -> None:
@@ -154,7 +154,7 @@ def test_late_approval_expires() -> None:
     late: list[bytes] = []
 
     def delayed(place: str, kind: int, payload: bytes) -> bool:
-        if place == stays.place.name and kind == PeerKind.LEAVE:
+        if place == stays.spec.name and kind == PeerKind.LEAVE:
             late.append(payload)
         return bool(late)
 
@@ -166,13 +166,13 @@ def test_late_approval_expires() -> None:
     third.start()
     cluster.world.until(lambda: voter(third))
     cluster.world.run(2 * SECOND)
-    link = next(link for link in leader.links if link.inbound and link.logic.peer.place == stays.place.name)
+    link = next(link for link in leader.links if link.inbound and link.logic.peer.place == stays.spec.name)
     leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.LEAVE, late[-1])))
     cluster.world.run(SECOND)
-    assert leader.logged(f"leave to stop given to {stays.place.name}") == 1
-    assert not leader.up.operations.can_stop(third.place.name)["can_stop"]
+    assert leader.logged(f"leave to stop given to {stays.spec.name}") == 1
+    assert not leader.up.operations.can_stop(third.spec.name)["can_stop"]
     cluster.world.run(STAYED_NS)
-    assert leader.up.operations.can_stop(third.place.name)["can_stop"]
+    assert leader.up.operations.can_stop(third.spec.name)["can_stop"]
     third.kill()
     cluster.world.run(2 * SECOND)
     send_sigterm(cluster, stays)
@@ -282,12 +282,12 @@ def test_joining_process_records_the_domain_first(times: int) -> None:
     assert leader.up.state is not None
     domain = leader.up.state.domain
     taken = JoinAccepted(
-        follower.up.incarnation, follower.place.name, 4, domain.domain_id, domain.first_token, 0
+        follower.up.incarnation, follower.spec.name, 4, domain.domain_id, domain.first_token, 0
     )
     link = next(
         link
         for link in follower.links
-        if link.inbound and link.logic.peer is not None and link.logic.peer.place == leader.place.name
+        if link.inbound and link.logic.peer is not None and link.logic.peer.place == leader.spec.name
     )
     frame = encode_frame(PeerKind.MEMBERSHIP, encode(taken))
     follower.call(lambda: follower.up.link_data(link, frame * times))
@@ -336,7 +336,7 @@ def test_closed_gate_blocks_grants_but_not_releases() -> None:
 
 def replacement_of(cluster: Cluster, old: Machine) -> Machine:
     """Return an operator's replacement for `old`, at new addresses."""
-    name = old.place.name
+    name = old.spec.name
     places = tuple(
         NodeSpec(name, f"{name}2:5225", f"{name}2:6225", f"{name}2:7225") if place.name == name else place
         for place in old.settings.places
@@ -411,7 +411,7 @@ def test_uncommitted_promotion_keeps_the_operator_command() -> None:
     new.start()
     cluster.world.until(lambda: leader.up.raft is not None and leader.up.raft.configuration.joint)
     old.drops = other.drops = lambda place, kind, _payload: (
-        place == leader.place.name and kind == PeerKind.RAFT
+        place == leader.spec.name and kind == PeerKind.RAFT
     )
     cluster.world.until(lambda: new.up.raft is not None and new.up.raft.configuration.joint)
     leader.kill()
@@ -479,7 +479,7 @@ def reelect_during_replacement(cluster: Cluster, old: Machine, new: Machine) -> 
     cluster.world.until(lambda: cluster.serving() not in ([], [old]))
     leader = cluster.leader
     cluster.world.until(lambda: leader.up.raft is not None and leader.up.raft.configuration.learners)
-    leader.call(lambda: leader.up.transfer(old.place.name))
+    leader.call(lambda: leader.up.transfer(old.spec.name))
     cluster.world.until(lambda: cluster.serving() == [old])
 
 
@@ -499,7 +499,7 @@ def test_optional_stop_takes_no_approval_from_a_stopping_leader() -> None:
     """The leader counts itself as alive when all others want to stop, but it will stop anyway."""
     cluster = formed()
     former, leader = cluster.leader, cluster.followers[0]
-    former.call(lambda: former.up.transfer(leader.place.name))
+    former.call(lambda: former.up.transfer(leader.spec.name))
     cluster.world.until(lambda: cluster.serving() == [leader])
     results: list[tuple[bool, str]] = []
     for follower in cluster.followers:

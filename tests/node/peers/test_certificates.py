@@ -40,7 +40,7 @@ def has_inbound_link(at: Machine, place: str) -> bool:
 
 def moved(cluster: Cluster, place: str, host: str, number: int = 77) -> Machine:
     """Create a replacement for a node on another host, as `node replace --host` does."""
-    home = next(machine for machine in cluster.machines if machine.place.name == place)
+    home = next(machine for machine in cluster.machines if machine.spec.name == place)
     addresses = {
         name: getattr(home.place, name).replace(place, host, 1) for name in ("client", "peer", "admin")
     }
@@ -57,7 +57,7 @@ def test_certificate_of_another_node_is_refused_and_both_ends_log_it(certify: Ce
     cluster = Cluster()
     a, b, c = cluster.machines
     for machine in (a, b, c):
-        certify(machine, (machine.place.name,))
+        certify(machine, (machine.spec.name,))
     certify(c, ("b",))  # stolen from b, or copied there by mistake
     cluster.start()
     cluster.world.run(5 * SECOND)
@@ -75,7 +75,7 @@ def test_certificate_of_another_node_is_refused_and_both_ends_log_it(certify: Ce
 def test_node_moves_with_a_certificate_that_also_names_its_old_host(certify: Certify) -> None:
     cluster = formed()
     follower = cluster.followers[0]
-    place = follower.place.name
+    place = follower.spec.name
     new = moved(cluster, place, "new")
     certify(new, ("new", place))
     new.start()
@@ -99,13 +99,13 @@ def test_node_moves_to_a_host_that_another_node_has_left() -> None:
     """The other nodes' configuration files still have the original addresses of both."""
     cluster = formed()
     leader, (first, second) = cluster.leader, cluster.followers
-    host = first.place.name
+    host = first.spec.name
     spare = moved(cluster, host, "spare")
     spare.start()
     cluster.world.until(lambda: first.stopped is not None)
     first.kill()
     cluster.settle()
-    new = moved(cluster, second.place.name, host, 78)
+    new = moved(cluster, second.spec.name, host, 78)
     places = (spare.place if known.name == host else known for known in new.settings.places)
     new.settings = msgspec.structs.replace(new.settings, places=tuple(places))
     new.start()
@@ -114,7 +114,7 @@ def test_node_moves_to_a_host_that_another_node_has_left() -> None:
         lambda: new.up.raft is not None and new.up.raft.configuration.is_voter(new.up.raft.me)
     )
     assert leader is cluster.leader
-    assert new.place.peer == first.place.peer
+    assert new.spec.peer == first.spec.peer
 
 
 def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
@@ -124,9 +124,9 @@ def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     monkeypatch.setattr(Replacement, "_other_voter_missing", lambda *_: None)
     cluster = formed()
     teller, (moving, asleep) = cluster.leader, cluster.followers
-    place = moving.place.name
+    place = moving.spec.name
     for machine in cluster.machines:
-        certify(machine, (machine.place.name,))
+        certify(machine, (machine.spec.name,))
     asleep.pause()
     asleep.cut = True
     new = moved(cluster, place, "new")
@@ -137,13 +137,13 @@ def test_voter_that_missed_a_move_can_still_elect_the_moved_node(
     asleep.cut = False
     asleep.resume()
     cluster.world.until(lambda: new.up.lead is not None and new.up.lead.serving)
-    assert asleep.up.router.addresses_of(place) == [moving.place.peer, new.place.peer]
+    assert asleep.up.router.addresses_of(place) == [moving.spec.peer, new.spec.peer]
 
 
 def test_dial_back_address_must_match_the_certificate(certify: Certify) -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    place, incarnation = follower.place.name, follower.up.incarnation
+    place, incarnation = follower.spec.name, follower.up.incarnation
     certify(follower, (place,))
     link = next(link for link in leader.links if link.inbound and link.logic.peer.place == place)
 
@@ -164,7 +164,7 @@ def test_node_cannot_move_by_its_own_claim(certify: Certify) -> None:
     """A self-reported address proves nothing, because every node's certificate names some host."""
     cluster = formed()
     follower = cluster.followers[0]
-    new = moved(cluster, follower.place.name, "new")
+    new = moved(cluster, follower.spec.name, "new")
     certify(new, ("new",))
     new.start()
     cluster.world.run(10 * SECOND)
@@ -176,7 +176,7 @@ def test_node_cannot_move_by_its_own_claim(certify: Certify) -> None:
 def test_join_address_must_match_the_certificate(certify: Certify) -> None:
     cluster = formed()
     follower = cluster.followers[0]
-    place = follower.place.name
+    place = follower.spec.name
     new = moved(cluster, place, "new")
     certify(new, (place,))
     new.start()
@@ -191,9 +191,9 @@ def test_moved_leader_is_found_by_a_process_with_its_old_address(
     """A node with outdated configuration restarts while the moved node is the leader."""
     cluster = formed()
     moving, other = cluster.followers
-    place = moving.place.name
+    place = moving.spec.name
     for machine in cluster.machines:
-        certify(machine, (machine.place.name,))
+        certify(machine, (machine.spec.name,))
     new = moved(cluster, place, "new")
     certify(new, ("new", place))
     new.start()
@@ -217,11 +217,11 @@ def test_leader_hint_expires_once_the_members_are_known(certify: Certify) -> Non
     """Otherwise a host that the node has since left could impersonate it."""
     cluster = formed()
     leader, (teller, other) = cluster.leader, cluster.followers
-    place = leader.place.name
+    place = leader.spec.name
     other.kill()
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
-    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
+    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.spec.name)
     told = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", place, "passing:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
@@ -242,14 +242,14 @@ def test_hinted_leader_must_authenticate_like_any_peer(
 ) -> None:
     cluster = formed()
     leader, (teller, other) = cluster.leader, cluster.followers
-    stray = moved(cluster, leader.place.name, "stray")
+    stray = moved(cluster, leader.spec.name, "stray")
     stray.settings = msgspec.structs.replace(stray.settings, peer_secrets=(b"another secret",))
     stray.start()
     other.kill()
     process = other.start()
     cluster.world.until(lambda: len(process.peers.reachable()) == 2)
-    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.place.name)
-    lie = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", leader.place.name, "stray:6225")
+    peer = next(peer for peer in process.peers.reachable() if peer.place == teller.spec.name)
+    lie = JoinResponse(process.incarnation, Verdict.NOT_LEADING, "", leader.spec.name, "stray:6225")
     link = FakeLink(other, "", inbound=True, purpose="peer")
     other.call(
         lambda: process.router.peer_message(

@@ -25,7 +25,7 @@ def inbound_of(machine: Machine, place: str) -> FakeLink:
 def test_several_frames_that_cannot_be_read_close_the_link_once() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    link = inbound_of(leader, follower.place.name)
+    link = inbound_of(leader, follower.spec.name)
     bad = encode_frame(PeerKind.RAFT, b"\xc1") + encode_frame(PeerKind.MEMBERSHIP, b"\xc1")
     leader.call(lambda: leader.up.link_data(link, bad + bad))
     cluster.world.run(SECOND)
@@ -37,7 +37,7 @@ def test_several_frames_that_cannot_be_read_close_the_link_once() -> None:
 def test_unknown_frame_kind_is_ignored() -> None:
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    link = inbound_of(leader, follower.place.name)
+    link = inbound_of(leader, follower.spec.name)
     leader.call(lambda: leader.up.link_data(link, encode_frame(77, b"?")))
     cluster.world.run(100 * MS)
     assert link.open
@@ -57,7 +57,7 @@ def test_newer_link_replaces_the_older_one() -> None:
     """Unread messages on the older link must not arrive after those on the newer one."""
     cluster = formed()
     leader, follower = cluster.leader, cluster.followers[0]
-    old = inbound_of(leader, follower.place.name)
+    old = inbound_of(leader, follower.spec.name)
     own = next(link for link in follower.links if link is old.other)
     own.other = None  # its FIN does not arrive
     follower.up.iteration.begin()
@@ -65,7 +65,7 @@ def test_newer_link_replaces_the_older_one() -> None:
     follower.end_iteration()
     cluster.world.run(SECOND)
     assert not old.open
-    assert inbound_of(leader, follower.place.name).open
+    assert inbound_of(leader, follower.spec.name).open
 
 
 def test_raft_message_from_another_domain_is_ignored() -> None:
@@ -73,7 +73,7 @@ def test_raft_message_from_another_domain_is_ignored() -> None:
     leader, follower = cluster.leader, cluster.followers[0]
     raft = leader.up.raft
     assert raft is not None
-    link = inbound_of(leader, follower.place.name)
+    link = inbound_of(leader, follower.spec.name)
     term = raft.term
     message = messages.encode(messages.StaleTerm(term + 50))
     leader.call(lambda: leader.up.link_data(link, encode_frame(PeerKind.RAFT, b"another." + message)))
@@ -124,7 +124,7 @@ def test_impossible_message_closes_only_its_link() -> None:
         messages.StaleTerm((1 << 64) - 1),
     ]
     for number, lie in enumerate(lies, 1):
-        link = inbound_of(leader, follower.place.name)
+        link = inbound_of(leader, follower.spec.name)
         frame = encode_frame(PeerKind.RAFT, tag + messages.encode(lie))
         leader.call(lambda link=link, frame=frame: leader.up.link_data(link, frame))  # type: ignore[misc]
         cluster.world.run(SECOND)
@@ -144,13 +144,13 @@ def test_unauthenticated_connections_keep_no_peer_out() -> None:
     for link in unauthenticated:
         leader.links[link] = None
         leader.call(lambda link=link: leader.up.link_up(link))  # type: ignore[misc]
-    own = next(link for link in follower.links if link is inbound_of(leader, follower.place.name).other)
+    own = next(link for link in follower.links if link is inbound_of(leader, follower.spec.name).other)
     follower.up.iteration.begin()
     follower.up.peers.close(own, cluster.world.now_ns)
     follower.end_iteration()
     cluster.world.run(SECOND)
     assert leader.logged("too many peer links") == 0
-    assert inbound_of(leader, follower.place.name).open
+    assert inbound_of(leader, follower.spec.name).open
 
 
 def test_unauthenticated_connections_are_bounded() -> None:

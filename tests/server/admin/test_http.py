@@ -41,7 +41,7 @@ async def request(
     token: str | None = TOKEN,
     tls: Any = None,
 ) -> tuple[int, Any]:
-    return await raw_http.request(server.service.place.admin, method, path, body, token=token, tls=tls)
+    return await raw_http.request(server.service.spec.admin, method, path, body, token=token, tls=tls)
 
 
 def admin_server(tmp_path: Path, **fields: Any) -> Any:
@@ -228,7 +228,7 @@ def test_closed_connection_leaves_no_reference_cycle(on_loop: Run, tmp_path: Pat
             await request(server, "GET", "/livez")
             assert server.service.admin is not None
             held = server.service.admin._connections._connections
-            port = int(server.service.place.admin.rpartition(":")[2])
+            port = int(server.service.spec.admin.rpartition(":")[2])
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(sent.encode())
             if sent.endswith("\r\n\r\nab"):
@@ -263,7 +263,7 @@ def test_idle_connections_do_not_lock_an_operator_out(
     async def scenario() -> None:
         async with admin_server(tmp_path) as server:
             await request(server, "GET", "/livez")
-            port = int(server.service.place.admin.rpartition(":")[2])
+            port = int(server.service.spec.admin.rpartition(":")[2])
             silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(6)]
             assert await request(server, "GET", "/livez") == (200, {"live": True})
             assert await silent[0][0].read() == b""
@@ -282,7 +282,7 @@ def test_flood_evicts_only_its_own_connections(
     async def scenario() -> None:
         async with admin_server(tmp_path) as server:
             await request(server, "GET", "/livez")
-            port = int(server.service.place.admin.rpartition(":")[2])
+            port = int(server.service.spec.admin.rpartition(":")[2])
             reader, operator = await asyncio.open_connection("127.0.0.1", port)
             others = [
                 await asyncio.open_connection("127.0.0.1", port, local_addr=("127.0.0.2", 0))
@@ -315,7 +315,7 @@ def test_little_invalid_input_reaches_the_parser(
         async with admin_server(tmp_path) as server:
             await request(server, "GET", "/livez")
             given.clear()
-            port = int(server.service.place.admin.rpartition(":")[2])
+            port = int(server.service.spec.admin.rpartition(":")[2])
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"\0" * 1_000_000)
             assert b" 400 " in await reader.readline()
@@ -346,7 +346,7 @@ def test_incomplete_body_times_out(
 
     async def scenario() -> None:
         async with admin_server(tmp_path) as server:
-            port = int(server.service.place.admin.rpartition(":")[2])
+            port = int(server.service.spec.admin.rpartition(":")[2])
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(f"POST /v1/transfer HTTP/1.1\r\nHost: x\r\n{BEARER}{sent}".encode())
             response = await reader.read()
@@ -468,7 +468,7 @@ def test_concurrent_commands_with_one_id_run_once(on_loop: Run, tmp_path: Path) 
 def test_rejected_command_is_audited(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with admin_server(tmp_path) as server:
-            where = server.service.place.admin
+            where = server.service.spec.admin
             body = {"to": "node-9", "reason": "rolling upgrade", "id": "i1"}
             status, _ = await raw_http.request(
                 where, "POST", "/v1/transfer", body, headers="Ticketing-Operator: ops@host\r\n"

@@ -42,7 +42,7 @@ class Standalone:
         self.service = service
         self.client = client
         self.output = output
-        self.admin = service.place.admin
+        self.admin = service.spec.admin
 
     async def get(self, path: str) -> Any:
         status, response = await request(self.admin, "GET", path)
@@ -79,8 +79,8 @@ async def standalone(
     service.start()
     try:
         tls = None if context is None else context()
-        client, _ = await Client.dial(service.place.client, tls)
-        await client.led_by(service.place.client.encode())
+        client, _ = await Client.dial(service.spec.client, tls)
+        await client.led_by(service.spec.client.encode())
         while not service.node.status()["serving"]:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         yield Standalone(service, client, output)
