@@ -10,6 +10,8 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, NamedTuple
 
+from ticketing.units import MS
+
 KINDS = ("leader", "gate", "member", "overload", "session", "lock", "audit")
 EVENTS_MAX = 2_048
 
@@ -38,7 +40,7 @@ class EventLog:
         """Append an event and notify the listeners."""
         assert kind in KINDS, kind
         self.newest += 1
-        time_ms = self._wall_ns() // 1_000_000
+        time_ms = self._wall_ns() // MS
         self._events.append({"number": self.newest, "time_ms": time_ms, "kind": kind, **fields})
         for notify in list(self._listeners):
             notify()

@@ -20,6 +20,7 @@ from ticketing.config.directory.create import Cluster, plan_cluster, write_clust
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
+from ticketing.units import MS
 
 app = new_app()
 
@@ -75,7 +76,7 @@ def init(
         tls=tls,
         first_token=whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX),
         permit=permit,
-        now_ms=time.time_ns() // 1_000_000,
+        now_ms=time.time_ns() // MS,
     )
     if ssh_user and not (host and re.fullmatch(r"\w[\w.-]*", ssh_user)):
         raise usage_error("--ssh-user takes a login name, such as root, and needs --host")

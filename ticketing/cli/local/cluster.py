@@ -24,6 +24,7 @@ from ticketing.config.directory.create import Cluster, make_cluster, write_clust
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.node.settings import NodeSpec
 from ticketing.server.state_dir import running_pid
+from ticketing.units import MS
 
 HOST = "127.0.0.1"
 
@@ -139,7 +140,7 @@ def _plan(client_ports: Sequence[int]) -> Cluster:
                 admin=f"{HOST}:{admin}",
             )
         )
-    return make_cluster(specs, tls=False, permit=not standalone, now_ms=time.time_ns() // 1_000_000)
+    return make_cluster(specs, tls=False, permit=not standalone, now_ms=time.time_ns() // MS)
 
 
 def free_ports(count: int, avoid: Sequence[int] = ()) -> Iterator[int]:
