@@ -91,6 +91,15 @@ def test_ctrl_c_leaves_the_queue(ticketing: Ticketing, cluster: DevCluster) -> N
     assert ticketing.run("acquire", key, "--wait", "0")[0] == 0
 
 
+def test_interrupted_acquire_prints_json(ticketing: Ticketing, cluster: DevCluster) -> None:
+    assert ticketing.run("acquire", "interrupted", "--wait", "0")[0] == 0
+    waiting = ticketing.start("acquire", "interrupted", "--wait", "60", "--json")
+    until(lambda: any((s.get("locks") or {}).get("waiting") for s in cluster.statuses().values()))
+    waiting.terminate()
+    error = json.loads(waiting.communicate(timeout=TIMEOUT_S)[0])["error"]
+    assert (waiting.returncode, error["exit_code"], error["code"]) == (143, 143, "interrupted")
+
+
 def test_lock_is_released_if_the_disk_is_full(ticketing: Ticketing) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(

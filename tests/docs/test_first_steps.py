@@ -75,3 +75,20 @@ def test_help_and_usage_errors(user):
 def test_the_wheel_contains_the_deployment_templates(user):
     user.type("ticketing init --host node-1 --host node-2 --host node-3; ticketing deploy compose")
     assert "node-3" in (user.home / "ticketing-cluster/deploy/compose/compose.yaml").read_text()
+
+
+def test_the_default_address_reaches_any_leader_of_a_dev_cluster(user):
+    output = user.type("""
+ticketing dev --no-auth --client-port 5225 --json >dev.json &
+trap "kill $!; wait" EXIT
+until [ -s dev.json ]; do kill -0 $!; sleep 0.1; done
+config=$(python -c 'import json; print(json.load(open("dev.json"))["config"])')
+for node in 1 2 3; do
+  ticketing node transfer-leader --to $node --config "$config"
+  python -c '
+from saro_ticketing import TicketBroker
+with TicketBroker.connect("127.0.0.1:5225").acquire_sync("key", 5, 30, 2):
+    print("granted")'
+done
+""")
+    assert output.count("granted\n") == 3

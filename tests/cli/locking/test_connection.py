@@ -82,3 +82,15 @@ async def test_token_refused_between_two_polls_is_not_an_outage():
     broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind=AUTH_FAILED)}
     with pytest.raises(TicketError, match="refused"):
         await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest(("k",), 0, 30, 0))
+
+
+@pytest.mark.parametrize(("command", "code"), [("acquire", 3), ("run", 7)])
+def test_acquire_keeps_its_released_timeout_code_in_an_outage(
+    fake_admin, run_cli, monkeypatch, command, code
+):
+    broker = mock.Mock(
+        wait_ready=mock.AsyncMock(side_effect=[True, False]), aclose=mock.AsyncMock(), connection_errors=dict
+    )
+    broker.lock.return_value.acquire.side_effect = LockTimeout("timed out")
+    monkeypatch.setattr("ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: broker)
+    assert run_cli(command, "k", "--wait", "5", "--", "true")[0] == code

@@ -9,7 +9,7 @@ import signal
 from argparse import Namespace
 
 from ticketing.cli.arguments import Invocation, parse_key, seconds, wants_json, whole_number
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.connection import LockRequest, find_cluster, open_broker, request_lock
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
@@ -31,6 +31,7 @@ def execute(options: Namespace, invocation: Invocation) -> int:
     request = parse_request(
         options, (parse_key(key, options.key),), seconds(options.wait, "--wait", 0, WAIT_MAX)
     )
+    request = request._replace(reports_outage=False)  # Scripts rely on exit code 3 for every timeout.
     if invocation.command is not None:
         job = parse_job(options, request, invocation.command)._replace(extend=options.extend)
         return acquire(options, request, job, debug=invocation.debug)
@@ -104,11 +105,10 @@ async def _acquire(
             except asyncio.CancelledError:
                 if not stopped_by:
                     raise
-                say(f"Received {signal.Signals(stopped_by).name}: stopped waiting for the lock.")
-                return 128 + stopped_by
+                raise _interrupted(stopped_by) from None
             if stopped_by:
                 await ticket.release()
-                return 128 + stopped_by
+                raise _interrupted(stopped_by)
             if supervisor is not None:
                 return await supervisor.run(ticket, relay)
             try:
@@ -117,6 +117,13 @@ async def _acquire(
                 await ticket.release()  # Nobody has the fencing token, so nobody else could release it.
                 raise
             return ExitCode.DONE
+
+
+def _interrupted(number: int) -> CommandFailed:
+    message = f"received {signal.Signals(number).name} while waiting for the lock"
+    failure = CommandFailed(message, ExitCode.INTERRUPTED)
+    failure.code = 128 + number
+    return failure
 
 
 def _print_ticket(key: str, ticket: Ticket, *, as_json: bool) -> None:

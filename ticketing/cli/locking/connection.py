@@ -50,6 +50,8 @@ class LockRequest(NamedTuple):
     quiet: bool = False
     limit: int = 0
     """The number of permits of a semaphore, or 0 for a lock."""
+    reports_outage: bool = True
+    """Exit 7 instead of 3 if the leader is gone when the wait times out."""
 
 
 def find_cluster(options: Namespace) -> Access:
@@ -124,7 +126,7 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     try:
         return await lock.acquire()
     except LockTimeout:
-        if not await broker.wait_ready(0):
+        if request.reports_outage and not await broker.wait_ready(0):
             raise _unreachable(broker, access) from None
         raise _not_acquired(access, request) from None
 
@@ -158,6 +160,8 @@ def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
             hint=f"check the CA from {access.tls_from}; `ticketing cert show` lists expiry dates",
         )
     failure = CommandFailed(
-        f"cannot reach a serving leader{details}", ExitCode.UNREACHABLE, hint=_STATUS_HINT
+        f"cannot reach a serving leader{details}",
+        ExitCode.UNREACHABLE,
+        hint="run `ticketing status` where admin.toml is; it says whether to start nodes or run `ticketing form`",
     )
     return with_diagnosis(failure, access)
