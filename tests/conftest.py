@@ -20,14 +20,17 @@ _LAST = "sim/test_sim.py"
 """The simulator's seeds take both processors, so they come after all else."""
 _WITHOUT_LOOPBACK = (
     "chaos/",
+    "inputs/",
     "locks/",
     "mutants/",
     "node/",
     "operations/test_runbook.py",
     "protocol/",
     "raft/",
+    "sim/",
+    "tui/test_app.py",
 )
-"""Tests that share no port with others: without sockets, or on namespaces of their own."""
+"""Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
 
 _SLOW = ("chaos/", "conformance/", "field_reports/", "frameworks/", "hostile/", "mutants/")
 """Suites that belong to `make test-slow` as a whole."""

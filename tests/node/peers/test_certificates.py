@@ -42,7 +42,7 @@ def moved(cluster: Cluster, place: str, host: str, number: int = 77) -> Machine:
     """Create a replacement for a node on another host, as `node replace --host` does."""
     home = next(machine for machine in cluster.machines if machine.spec.name == place)
     addresses = {
-        name: getattr(home.place, name).replace(place, host, 1) for name in ("client", "peer", "admin")
+        name: getattr(home.spec, name).replace(place, host, 1) for name in ("client", "peer", "admin")
     }
     places = tuple(
         known._replace(**addresses) if known.name == place else known for known in home.settings.places
@@ -106,7 +106,7 @@ def test_node_moves_to_a_host_that_another_node_has_left() -> None:
     first.kill()
     cluster.settle()
     new = moved(cluster, second.spec.name, host, 78)
-    places = (spare.place if known.name == host else known for known in new.settings.places)
+    places = (spare.spec if known.name == host else known for known in new.settings.places)
     new.settings = msgspec.structs.replace(new.settings, places=tuple(places))
     new.start()
     cluster.world.until(lambda: second.stopped is not None)
