@@ -193,9 +193,14 @@ class RandomLoad:
         ticket = await self._acquire()
         self.begin(ticket)
         self.end(ticket)
-        with warnings.catch_warnings(record=True):
-            warnings.simplefilter("always")
-            del ticket
+        # The broker's thread may hold the last reference, so the finalizer can run there a moment later.
+        warnings.filterwarnings("ignore", f"<Ticket {ticket.key!r} token={ticket.token} ", ResourceWarning)
+        lease = ticket._lease
+        del ticket
+        deadline = time.monotonic() + 5
+        while not lease.release_started:
+            assert time.monotonic() < deadline, "a dropped ticket was not released"
+            await asyncio.sleep(0.001)
         return "held"
 
     def run_in_thread(self, rounds):
