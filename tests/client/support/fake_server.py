@@ -58,6 +58,15 @@ async def run_pending(count=12):
         await asyncio.sleep(0)
 
 
+async def stop_listening(server):
+    """Close a listener without leaking a connection that asyncio has accepted but not yet given a protocol."""
+    for sock in server.sockets:
+        server.get_loop().remove_reader(sock.fileno())
+    for _ in range(3):
+        await asyncio.sleep(0)
+    server.close()
+
+
 async def until(condition):
     """Poll for a condition for up to ten seconds."""
     async with asyncio.timeout(10):
@@ -230,7 +239,7 @@ class Server:
     async def stop(self):
         """Stop listening and close all sessions."""
         assert self._server is not None
-        self._server.close()
+        await stop_listening(self._server)
         for session in list(self.sessions):
             session.end()
         await run_pending()
