@@ -55,7 +55,7 @@ For `W` the last field holds the rest of the frame, which `frames.split_w` parse
 Reply = tuple[int, int, int, int, bytes]
 """(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
 
-`R N X` put their echoed id in the token field, even when it is the owner of a cancel.
+`R N X D` put their echoed id in the token field, even when it is an owner.
 """
 
 MALFORMED: Final = "malformed"
@@ -92,6 +92,7 @@ _REPLY_SIZES: Final = _sizes(
         frames.PERMIT: frames.PERMIT_HEADER.size,
         frames.CONFLICT: _ID_SIZE,
         frames.UNSUPPORTED: _ID_SIZE,
+        frames.DENIED: _ID_SIZE,
         frames.BUSY: _ID_SIZE,
         frames.NOT_LEADING: _ID_SIZE,
         RELEASED: _ID_SIZE,
@@ -101,7 +102,7 @@ _REPLY_SIZES: Final = _sizes(
 )
 
 # Replies whose single id goes into the token field of a `Reply`.
-_ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED])
+_ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED, frames.DENIED])
 
 # Maximum text length by opcode, for frames whose text is not a single key.
 _REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX, frames.W: _W_TEXT_MAX}

@@ -30,6 +30,7 @@ GRANTED_WAITED: Final = 0x47
 PERMIT: Final = 0x50
 CONFLICT: Final = 0x4B
 UNSUPPORTED: Final = 0x55
+DENIED: Final = 0x44
 TIMEOUT: Final = 0x54
 BUSY: Final = 0x42
 NOT_LEADING: Final = 0x56
@@ -72,7 +73,7 @@ ERROR_REASONS = (
 """Every reason that the server sends in an `E` frame."""
 
 ID_HEADER = Struct(">BQ")
-"""Opcode and one u64: `R C` from the client; `T B V R N X` from the server."""
+"""Opcode and one u64: `R C` from the client; `T B V K U D R N X` from the server."""
 ACQUIRE_HEADER = Struct(">BHHQ")
 EXTEND_HEADER = Struct(">BQH")
 GRANTED_HEADER = Struct(">BQQ")
@@ -178,6 +179,11 @@ def encode_conflict(owner: int, key: bytes) -> bytes:
 def encode_unsupported(owner: int, key: bytes) -> bytes:
     """Encode `U`, for W only: some member does not support key sets and semaphores."""
     return _pack_id(UNSUPPORTED, owner) + key + b"\n"
+
+
+def encode_denied(ident: int, key: bytes) -> bytes:
+    """Encode `D`: a key is outside the client token's scope. `ident` echoes the request's owner or fencing token."""
+    return _pack_id(DENIED, ident) + key + b"\n"
 
 
 def encode_timeout(owner: int, key: bytes) -> bytes:

@@ -86,7 +86,7 @@ class Banner(NamedTuple):
     """This node's client address, spelled as in `L` frames."""
     version: str = "1"
     scheduling: bool = False
-    """`+w`: the server supports `W P K U`."""
+    """`+w`: the server supports `W P K U D`."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
