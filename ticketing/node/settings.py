@@ -7,6 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from ticketing.node.state_files import LeaseBound
+from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.units import MS, SECOND
 
@@ -51,7 +52,9 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """All 1, 3 or 5 nodes in configuration order."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()
-    """The accepted client tokens. If there are none, the empty token is accepted."""
+    """Client tokens with full rights. The empty token is accepted only if `named_tokens` is empty too."""
+    named_tokens: tuple[tuple[str, Rights], ...] = ()
+    """Further client tokens, each with its rights."""
     peer_secrets: tuple[bytes, ...] = ()
     """This node authenticates with the first and accepts any, which allows rotation."""
     cluster: str = ""
