@@ -1,6 +1,7 @@
 """An alias of `ticketing.client` for programs written against the third-party `saro_ticketing` client."""
 
 from ticketing.client import (
+    AccessDenied,
     AuthError,
     BrokerClosed,
     Counters,
@@ -25,6 +26,7 @@ from ticketing.client import (
 )
 
 __all__ = [
+    "AccessDenied",
     "AuthError",
     "BrokerClosed",
     "Counters",

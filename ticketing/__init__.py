@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ticketing.client import (
+        AccessDenied,
         AuthError,
         BrokerClosed,
         Counters,
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 __version__ = "0.1.0"
 
 __all__ = [
+    "AccessDenied",
     "AuthError",
     "BrokerClosed",
     "Counters",

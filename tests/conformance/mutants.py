@@ -180,7 +180,7 @@ MUTANTS = (
     Mutant(
         "dropped-ticket-not-released",
         "client/ticket.py",
-        "if lease is None or lease.release_started or sys.is_finalizing():",
+        "if lease is None or lease.release_started or lease.detached or sys.is_finalizing():",
         "if True:",
     ),
     Mutant("close-does-not-drain", "client/net/dispatcher.py", "\nDRAIN_S = 5.0", "\nDRAIN_S = 0.0"),

@@ -21,13 +21,13 @@ class ExitCode(IntEnum):
     NOT_ACQUIRED = 3
     """The wait timed out, or the key was held and `--wait` was 0."""
     BUSY = 4
-    """The cluster refused the request because of a limit or the clock check."""
+    """The cluster refused the request because of a quota, a limit or the clock check."""
     INDETERMINATE = 5
     INSUFFICIENT_LEASE = 6
     UNREACHABLE = 7
     """No node responds, or no leader is serving."""
     REFUSED = 8
-    """Authentication failed."""
+    """A token or certificate was rejected, or the token lacks the rights."""
     UNHEALTHY = 9
     """A health check failed."""
     NOTHING_HELD = 10

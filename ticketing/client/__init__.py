@@ -2,6 +2,7 @@
 
 from ticketing.client.broker import TicketBroker
 from ticketing.client.errors import (
+    AccessDenied,
     AuthError,
     BrokerClosed,
     Indeterminate,
@@ -23,6 +24,7 @@ from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
 
 __all__ = [
+    "AccessDenied",
     "AuthError",
     "BrokerClosed",
     "Counters",

@@ -9,6 +9,9 @@ from __future__ import annotations
 import asyncio
 
 from ticketing.client.errors import (
+    AUTH_REJECTED,
+    OUT_OF_SCOPE,
+    AccessDenied,
     AuthError,
     BrokerClosed,
     Indeterminate,
@@ -43,6 +46,7 @@ from ticketing.protocol.frames import (
     AUTH_FAILED,
     BUSY,
     CONFLICT,
+    DENIED,
     NOT_LEADING,
     TIMEOUT,
     UNSUPPORTED,
@@ -184,7 +188,7 @@ def describe_keys(keys: tuple[bytes, ...]) -> str:
 def refusal_error(refusal: CloseReason | None) -> TicketError:
     """Build the error for a cluster that refuses this client at every address."""
     if refusal is None or refusal.kind == AUTH_FAILED:
-        return AuthError(f"the cluster rejected the client token ({AUTH_FAILED})")
+        return AuthError(AUTH_REJECTED)
     kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 
@@ -209,12 +213,13 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
         return Unsupported(
             f"cannot acquire '{key}': a node is too old for key sets and semaphores; upgrade all nodes"
         )
+    if outcome == DENIED:
+        return AccessDenied(f"cannot acquire '{key}': {OUT_OF_SCOPE}")
     if outcome in (BUSY, CONFLICT):
-        causes = (
-            "it exceeds a server limit" if request.claim else "it names a semaphore or exceeds a server limit"
-        )
+        semaphore = "" if request.claim else "it names a semaphore, "
         return ServerBusy(
-            f"the server refused the acquire of '{key}': {causes}, or the nodes' clocks disagree"
+            f"the server refused the acquire of '{key}': {semaphore}the client token is at its quota, "
+            "the server is at a limit, or the nodes' clocks disagree; retry later"
         )
     if outcome in (WAIT_OVER, NO_SESSION):
         if request.session is None:

@@ -1,7 +1,7 @@
 """Extend leases while their blocks run.
 
-A lease is extended when a third of it has passed. Extension stops on release, on loss, at the ticket's time limit
-and when the broker closes. All leases share one timer, so a short block costs no timer and no thread switch.
+A lease is extended when a third of it has passed. Extension stops on release, on loss, when it is denied, at the
+ticket's time limit and when the broker closes. All leases share one timer, so a short block costs no thread switch.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from functools import partial
 from ticketing.client.futures import post
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
-from ticketing.client.net.requests import UNANSWERED, Extension
+from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.timer import NEVER, DeadlineTimer
-from ticketing.protocol.fields import escaped
+from ticketing.protocol.frames import DENIED
 from ticketing.units import MS, SECOND
 
 PAUSE_MIN_NS = 100 * MS
@@ -60,7 +60,7 @@ class AutoExtender:
             return
         earliest = NEVER
         for lease in list(self.leases):
-            if lease.release_started or lease.is_lost(now) or now >= lease.extend_until_ns:
+            if lease.release_started or lease.detached or lease.is_lost(now) or now >= lease.extend_until_ns:
                 self.leases.pop(lease, None)
                 continue
             check_ns = _next_check_ns(lease, now)
@@ -81,13 +81,21 @@ class AutoExtender:
         if not self._dispatcher.retries.add(request):
             request.resolve(UNANSWERED)
 
-    def _finished(self, lease: LeaseState, outcome: asyncio.Future[int]) -> None:
-        del self._in_flight[lease]
-        if outcome.result() == UNANSWERED and not (lease.release_started or self._dispatcher.retries.stopped):
-            lease.next_extension_ns = self._dispatcher.clock() + pause_ns(lease.lease_s)
-            self._dispatcher.settings.logger.warning(
-                "cannot extend the lease of '%s'; %.1f s are left", escaped(lease.key), lease.remaining_s()
-            )
+    def _finished(self, lease: LeaseState, _: asyncio.Future[int]) -> None:
+        request = self._in_flight.pop(lease)
+        dispatcher = self._dispatcher
+        if (
+            request.outcome not in UNCONFIRMED
+            or lease.release_started
+            or lease.detached
+            or dispatcher.retries.stopped
+        ):
+            return
+        denied = request.outcome == DENIED
+        lease.next_extension_ns = NEVER if denied else dispatcher.clock() + pause_ns(lease.lease_s)
+        dispatcher.settings.logger.warning(
+            "%s (%.1f s are left)", str(dispatcher.retries.failure(request)), lease.remaining_s()
+        )
 
 
 def _next_check_ns(lease: LeaseState, now: int) -> int:

@@ -23,9 +23,11 @@ from ticketing.client.errors import BrokerClosed, InvalidInputError, TicketError
 from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Keys, Lock, LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import Extension
+from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.session import CloseReason
 from ticketing.client.net.timer import NEVER
-from ticketing.client.runtime import Runtime
+from ticketing.client.runtime import Runtime, Work
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
 from ticketing.client.threads import GlobalLock
@@ -324,8 +326,23 @@ class TicketBroker:
     def _ticket_for(self, key: str, token: int, loop: asyncio.AbstractEventLoop | None) -> Ticket:
         raw, token = arguments.key_bytes(key), arguments.fencing_token(token)
         lease = LeaseState(self._settings, self._domains, raw, token, None, LEASE_MAX, 0, 0)
-        lease.release_started = True  # garbage collection must not release it if the call is refused
+        lease.detached = True
         return Ticket(self, self._get_runtime(loop), lease)
+
+    async def extend(self, key: str, token: int, lease: Seconds) -> float | None:
+        """Restart a grant's lease (1 to 250 s) by its key and fencing token. Errors are those of `Ticket.extend`.
+
+        Returns:
+            The seconds for which the lease is now certainly valid, or None if the token does not hold the key.
+
+        """
+        work = _extension(key, token, lease)
+        return await self._get_runtime(asyncio.get_running_loop()).call(work)
+
+    def extend_sync(self, key: str, token: int, lease: Seconds) -> float | None:
+        """Blocking form of `extend`."""
+        work = _extension(key, token, lease)
+        return self._get_runtime(None).call_sync(work)
 
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Return True once a serving leader is connected, or False after `timeout` seconds.
@@ -435,10 +452,23 @@ def _extend_ns(value: bool | Seconds) -> int:
     return arguments.nanoseconds("auto_extend", value)
 
 
+def _extension(key: str, token: int, lease: Seconds) -> Work[float | None]:
+    raw, token = arguments.key_bytes(key), arguments.fencing_token(token)
+    lease_s = arguments.lease_seconds(lease)
+
+    async def extend(dispatcher: Dispatcher) -> float | None:
+        request = Extension(token, raw, None, dispatcher.clock() + RETRY_NS, lease_s)
+        if not await dispatcher.retries.extend(request):
+            return None
+        return max(0, request.end_ns(request.lease) - dispatcher.clock()) / SECOND
+
+    return extend
+
+
 async def _wait_ready(timeout_ns: int, dispatcher: Dispatcher) -> bool:
     ready = await dispatcher.wait_ready(timeout_ns)
     if dispatcher.closing:
         raise BrokerClosed("the broker is closed")
-    if dispatcher.token_refused:
+    if dispatcher.pool.token_refused:
         raise refusal_error(dispatcher.pool.refusal)
     return ready

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from enum import StrEnum
 
+OUT_OF_SCOPE = "the client token is limited to other keys; `ticketing token list` shows its prefixes"
+AUTH_REJECTED = "the cluster rejected the client token (auth_failed), which is wrong or was removed"
+
 
 class TicketErrorKind(StrEnum):
     """The category of an error. Members compare equal to their string values: `error.kind == "timeout"`.
@@ -15,7 +18,7 @@ class TicketErrorKind(StrEnum):
     TIMEOUT = "timeout"
     """Not acquired: the wait expired, or it was 0 and the key was held."""
     BUSY = "busy"
-    """Not acquired: the server is at a limit, or its clock check failed."""
+    """Not acquired: the client token is at its quota, the server is at a limit, or its clock check failed."""
     INDETERMINATE = "indeterminate"
     """The request may have been sent and got no response. A grant may exist until it is cancelled or expires."""
     INSUFFICIENT_LEASE = "insufficient_lease"
@@ -24,6 +27,8 @@ class TicketErrorKind(StrEnum):
     """An argument or call was refused before anything was sent."""
     AUTH = "auth"
     """The server rejected the client token."""
+    DENIED = "denied"
+    """A key is outside the client token's prefixes. The request had no effect."""
     PROTOCOL = "protocol"
     """The server speaks another protocol or reports an invalid domain."""
     IO = "io"
@@ -68,7 +73,7 @@ class LockTimeout(_FixedKindError):  # noqa: N818
 
 
 class ServerBusy(_FixedKindError):  # noqa: N818
-    """The server refused the request because of a limit or a failed clock check."""
+    """The server refused the request because of a quota, a limit or a failed clock check."""
 
     kind = TicketErrorKind.BUSY
 
@@ -89,6 +94,12 @@ class AuthError(_FixedKindError):
     """The cluster rejected the client token."""
 
     kind = TicketErrorKind.AUTH
+
+
+class AccessDenied(_FixedKindError):  # noqa: N818
+    """A key is outside the client token's prefixes. Retrying does not help."""
+
+    kind = TicketErrorKind.DENIED
 
 
 class NotConnected(_FixedKindError):  # noqa: N818

@@ -13,16 +13,22 @@ from functools import partial
 
 from ticketing.client.domain import DomainTracker
 from ticketing.client.futures import post
-from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.retries import RETRY_NS, expired_by_ns
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import EventKind
-from ticketing.protocol.frames import EXTENDED, NOT_HELD, RELEASE, RELEASED
+from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import SECOND
 
 _POLL_S = 1.0
 """Loop timers may stop during suspend, so waiters read the elapsed clock at least this often."""
-_EVENT_DETAILS = {RELEASED: "released", NOT_HELD: "not_held", EXTENDED: "extended", UNANSWERED: "unanswered"}
+_EVENT_DETAILS = {
+    RELEASED: "released",
+    NOT_HELD: "not_held",
+    EXTENDED: "extended",
+    UNANSWERED: "unanswered",
+    DENIED: "denied",
+}
 
 
 class LeaseState:
@@ -31,6 +37,8 @@ class LeaseState:
     other_keys: tuple[bytes, ...] = ()
     """The rest of a key set. Releases and extensions name only `key`."""
     slot: int | None = None
+    detached = False
+    """Garbage collection must not release the grant."""
 
     def __init__(
         self,
@@ -111,13 +119,13 @@ class LeaseState:
         return Retryable(RELEASE, self.token, self.key, self.domain, now + RETRY_NS, 0, self._on_release)
 
     def _on_release(self, request: Retryable, outcome: int) -> None:
-        if self.released is None and outcome != UNANSWERED:
+        if self.released is None and outcome not in UNCONFIRMED:
             if outcome == NOT_HELD:
                 self._lost = True
                 # After a retry, "not held" may only mean that an earlier attempt succeeded.
                 self.lost_while_held |= request.attempts <= 1 and not self._release_failed
             self.released = outcome == RELEASED
-        self._release_failed = outcome == UNANSWERED
+        self._release_failed = outcome in UNCONFIRMED
         self.release = None
         if self._settings.events is not None:
             self.report_end(_EVENT_DETAILS[outcome])
@@ -146,7 +154,7 @@ class LeaseState:
         elif outcome == EXTENDED:
             # The server keeps the longer of the old and the new lease.
             self.lease_s = max(self.lease_s, request.lease)
-            self.end_ns = max(self.end_ns, request.start_ns + self.lease_s * SECOND * 998 // 1000)
+            self.end_ns = max(self.end_ns, request.end_ns(self.lease_s))
         if self._settings.events is not None:
             self._settings.events.emit(EventKind.EXTENDED, self.key, _EVENT_DETAILS[outcome])
 

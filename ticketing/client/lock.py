@@ -25,6 +25,8 @@ from ticketing.client import arguments
 from ticketing.client.acquire import acquire, describe_keys
 from ticketing.client.blocks import Block, LossWatcher, OpenBlocks
 from ticketing.client.errors import (
+    OUT_OF_SCOPE,
+    AccessDenied,
     Indeterminate,
     IndeterminateCancelledError,
     LockTimeout,
@@ -36,6 +38,7 @@ from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
 from ticketing.client.ticket import Ticket
 from ticketing.protocol.fields import WAIT_MAX
+from ticketing.protocol.frames import DENIED
 from ticketing.units import SECOND
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -123,6 +126,8 @@ class _Acquisition:
                     f"the key may be held until its lease expires{dispatcher.pool.describe_problems()}"
                 )
             await cancel.wait(dispatcher.loop)
+        if cancel.outcome == DENIED:
+            raise AccessDenied(f"cannot acquire '{describe_keys(self._claim.keys)}': {OUT_OF_SCOPE}")
 
 
 def _discard(result: Ticket | TicketError) -> None:

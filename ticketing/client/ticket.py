@@ -15,12 +15,10 @@ from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.futures import post, running_loop
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
-from ticketing.client.net.requests import UNANSWERED, Retryable
+from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import EXTENDED
-from ticketing.units import SECOND
 
 
 class Lost:
@@ -142,32 +140,45 @@ class Ticket:
 
         Raises:
             TicketError: Kind `io` after 5 s without a response; the call may be repeated. Kind `closed` if the
-                broker is closed.
+                broker is closed. Kind `denied` or `auth` if the client token may not use the key or was removed.
 
         """
-        if self._lease.released is None:
-            loop = asyncio.get_running_loop()
-            request = self._start_release(loop)
-            try:
-                await request.wait(loop)
-            except BaseException:
-                self._leave_unattended(request)
-                raise
-        return self._release_result()
+        if self._lease.released is not None:
+            return self._lease.released
+        loop = asyncio.get_running_loop()
+        request = self._start_release(loop)
+        try:
+            await request.wait(loop)
+        except BaseException:
+            self._leave_unattended(request)
+            raise
+        return self._release_result(request, loop)
 
     def release_sync(self) -> bool:
         """Blocking form of `release`."""
-        if self._lease.released is None:
-            self._runtime.check_may_block()
-            request = self._start_release(None)
-            try:
-                self._runtime.call_sync(partial(_outcome, request))
-            except BrokerClosed:
-                pass  # closing has resolved the request
-            except BaseException:
-                self._leave_unattended(request)
-                raise
-        return self._release_result()
+        if self._lease.released is not None:
+            return self._lease.released
+        self._runtime.check_may_block()
+        request = self._start_release(None)
+        try:
+            self._runtime.call_sync(partial(_outcome, request))
+        except BrokerClosed:
+            pass  # closing has resolved the request
+        except BaseException:
+            self._leave_unattended(request)
+            raise
+        return self._release_result(request, None)
+
+    def detach(self) -> None:
+        """Let the lock outlive this object: stop extending it, and do not release it on garbage collection.
+
+        Any process can pass `key` and `token` to `TicketBroker.extend` and `TicketBroker.release`. Calling `release`
+        or leaving the ticket's block still releases the lock.
+        """
+        self._runtime.check_process()
+        self._lease.detached = True
+        self._runtime.stop_extending(self._lease)
+        self._lease.report_end("detached")
 
     def close(self) -> None:
         """Start the release without waiting for it. Does nothing in a forked child."""
@@ -210,16 +221,12 @@ class Ticket:
     def _leave_unattended(self, request: Retryable) -> None:
         """No caller will see this release fail, so `TicketBroker.settled` must account for it."""
         request.expired_by_ns = self._lease.expired_by_ns()
-        if request.outcome == UNANSWERED:
+        if request.outcome in UNCONFIRMED:
             self._runtime.shared.retries.mark_unsettled(request.expired_by_ns)
 
-    def _release_result(self) -> bool:
+    def _release_result(self, request: Retryable, loop: asyncio.AbstractEventLoop | None) -> bool:
         if self._lease.released is None:
-            raise TicketError(
-                TicketErrorKind.IO,
-                f"no response to the release of '{escaped(self._lease.key)}' within {RETRY_NS // SECOND} s; "
-                "release it again, or it may be held until its lease expires",
-            )
+            raise (self._runtime.direct(loop) or self._runtime.shared).retries.failure(request)
         return self._lease.released
 
     async def extend(self, lease: Seconds | None = None) -> bool:
@@ -233,7 +240,7 @@ class Ticket:
 
         Raises:
             TicketError: Kind `io` after 5 s without a response; the old lease still applies. Kind `invalid_input`
-                if the ticket is released.
+                if the ticket is released. Kinds `denied` and `auth` as for `release`.
 
         """
         return await self._runtime.call(partial(self._extend, lease))
@@ -245,18 +252,14 @@ class Ticket:
     async def _extend(self, length: Seconds | None, dispatcher: Dispatcher) -> bool:
         lease = self._lease
         lease_s = lease.lease_s if length is None else arguments.lease_seconds(length)
-        failed = f"cannot extend '{escaped(lease.key)}'"
         if lease.release is not None or lease.released is not None:
-            raise TicketError(TicketErrorKind.INVALID_INPUT, f"{failed}: the ticket is released")
+            raise TicketError(
+                TicketErrorKind.INVALID_INPUT, f"cannot extend '{escaped(lease.key)}': the ticket is released"
+            )
         if lease.is_lost():
             return False
         request = lease.new_extension(lease_s, dispatcher.clock() + RETRY_NS)
-        if not dispatcher.retries.add(request):
-            raise TicketError(TicketErrorKind.IO, f"{failed}: too many requests are in progress")
-        outcome = await request.wait(dispatcher.loop)
-        if outcome == UNANSWERED:
-            raise TicketError(TicketErrorKind.IO, f"{failed}: no response; the old lease still applies")
-        return outcome == EXTENDED and not lease.is_lost()
+        return await dispatcher.retries.extend(request) and not lease.is_lost()
 
     def __enter__(self) -> Ticket:
         if self._extend_ns and not self._lease.extend_until_ns:
@@ -307,7 +310,7 @@ class Ticket:
     def __del__(self) -> None:
         # The attribute is missing if a signal interrupted `__init__`.
         lease = getattr(self, "_lease", None)
-        if lease is None or lease.release_started or sys.is_finalizing():
+        if lease is None or lease.release_started or lease.detached or sys.is_finalizing():
             return
         runtime = self._runtime
         if runtime.inherited or runtime.shared.retries.stopped:

@@ -23,7 +23,10 @@ CONNECT_S = 5.0
 _POLL_S = 0.25
 _STATUS_HINT = "run `ticketing status` to see the cause and the next step"
 _FAILURES = {
-    "busy": (ExitCode.BUSY, f"the lock was not acquired; {_STATUS_HINT}"),
+    "busy": (
+        ExitCode.BUSY,
+        "the lock was not acquired; `ticketing token list` shows quotas, and `ticketing status` other causes",
+    ),
     "conflict": (
         ExitCode.BUSY,
         "every holder of a key must use the same --limit, or none; see `ticketing locks show KEY`",
@@ -33,6 +36,7 @@ _FAILURES = {
     "insufficient_lease": (ExitCode.INSUFFICIENT_LEASE, "use a longer --lease or a smaller --budget"),
     "invalid_input": (ExitCode.USAGE, ""),
     "auth": (ExitCode.REFUSED, "give a client token with --token-file, TICKETING_TOKEN or client.toml"),
+    "denied": (ExitCode.REFUSED, "use a key under one of those prefixes, or another client token"),
     "protocol": (ExitCode.UNREACHABLE, "check that the address is a node's client port"),
     "not_connected": (ExitCode.UNREACHABLE, _STATUS_HINT),
     "io": (ExitCode.UNREACHABLE, _STATUS_HINT),

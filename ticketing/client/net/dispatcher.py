@@ -124,7 +124,10 @@ class Dispatcher:
             if request.state == QUEUED:
                 self.submit(request)
             elif request.state == SENT and reason.kind == AUTH_FAILED:
-                # A legacy server rejects the client token late, but has processed no request.
+                # A legacy server rejects the client token late, but has processed no request. Other servers do this
+                # when the token is removed, and a grant may then exist that this client cannot cancel.
+                if request.session is not None and request.session.extended:
+                    self.retries.mark_unsettled(self.cancel_for(request).expired_by_ns)
                 request.settle(REFUSED)
             elif request.state == SENT:
                 self._queue_cancel(request, send=True)
@@ -165,18 +168,12 @@ class Dispatcher:
                 earliest = min(earliest, request.wait_end_ns)
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))
 
-    @property
-    def token_refused(self) -> bool:
-        """Whether the cluster rejects the client token."""
-        refusal = self.pool.refusal
-        return refusal is not None and refusal.kind == AUTH_FAILED
-
     async def wait_ready(self, timeout_ns: int) -> bool:
         """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
         self.pool.start()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_ns / SECOND):
-                while not (self.pool.is_ready or self.token_refused or self.closing):
+                while not (self.pool.is_ready or self.pool.token_refused or self.closing):
                     self._changed.clear()
                     await self._changed.wait()
         return self.pool.is_ready

@@ -39,8 +39,8 @@ class InFlight:
         self._open: dict[Ident, Retryable] = {}
         self._duplicates: dict[Ident, list[Retryable]] = {}
         """Duplicates of a request in `_open`. They are not sent, and share its response."""
-        self._extensions: dict[int, list[tuple[Extension, int, int]]] = {}
-        """Attempts per token in sending order, each with its send time and lease."""
+        self._extensions: dict[Ident, list[tuple[Extension, int, int]]] = {}
+        """Attempts per grant in sending order, each with its send time and lease."""
         self._ignored: dict[Ident, None] = {}
 
     @property
@@ -56,14 +56,14 @@ class InFlight:
 
     def register(self, request: Retryable, now: int) -> bool:
         """Register an attempt. Return False if it must not be written because an equivalent one is in flight."""
+        ident = (request.ident, request.key)
         if isinstance(request, Extension):
-            attempts = self._extensions.setdefault(request.ident, [])
+            attempts = self._extensions.setdefault(ident, [])
             if len(attempts) >= EXTENSIONS_MAX:
                 return False
             request.sent_ns = now
             attempts.append((request, now, request.lease))
             return True
-        ident = (request.ident, request.key)
         if ident in self._open:
             self._duplicates.setdefault(ident, []).append(request)
             return False
@@ -71,14 +71,15 @@ class InFlight:
         return True
 
     def match(self, opcode: int, number: int, key: bytes) -> bool:
-        """Handle an `R`, `N` or `X` response. Return False if it matches no request.
+        """Handle an `R`, `N`, `X` or `D` response. Return False if it matches no request.
 
-        If an extension and a release of one token are both in flight, `N` belongs to the extension: it was sent
-        first, because a ticket is not extended once its release has started.
+        If an extension and a release of one grant are both in flight, `N` or `D` goes to the extension. If it was
+        meant for the release, the same response to the extension follows.
         """
-        if opcode != RELEASED and number in self._extensions and self._extended(opcode, number, key):
-            return True
         ident = (number, key)
+        if opcode != RELEASED and ident in self._extensions:
+            self._extended(opcode, ident)
+            return True
         request = self._open.pop(ident, None) if opcode != EXTENDED else None
         if request is None:
             return self.take_ignored(ident)
@@ -88,22 +89,19 @@ class InFlight:
                 self._listener.finish(other, opcode)
         return True
 
-    def _extended(self, opcode: int, token: int, key: bytes) -> bool:
+    def _extended(self, opcode: int, ident: Ident) -> None:
         """Assume the worst case among the unanswered attempts: the earliest send time and the shortest lease."""
-        attempts = self._extensions[token]
-        if not attempts or attempts[0][0].key != key:
-            return False
+        attempts = self._extensions[ident]
         start_ns = attempts[0][1]
         lease = min(lease for _, _, lease in attempts)
         extension = next((extension for extension, _, _ in attempts if not extension.finished), None)
         del attempts[0]
         if not attempts:
-            del self._extensions[token]
+            del self._extensions[ident]
         if extension is not None:
             extension.start_ns = start_ns
             extension.lease = lease
             self._listener.finish(extension, opcode)
-        return True
 
     def ignore_response(self, ident: Ident) -> None:
         """Accept and ignore one late response to this request."""

@@ -102,6 +102,12 @@ class ConnectionPool:
         permanent = all(error and error.kind in (AUTH_FAILED, PROTOCOL, "tls") for error in errors)
         return errors[0] if errors and permanent and not self.sessions else None
 
+    @property
+    def token_refused(self) -> bool:
+        """Whether the cluster rejects the client token."""
+        refusal = self.refusal
+        return refusal is not None and refusal.kind == AUTH_FAILED
+
     def choose(self, *, leader_only: bool) -> Session | None:
         """Return the leader's session, or else the next session that might be the leader's."""
         if self.leader_session is not None:
@@ -114,7 +120,7 @@ class ConnectionPool:
 
     def describe_problems(self) -> str:
         """Explain why the leader is unreachable, as a suffix for an error message."""
-        found = [f"{each.address}: {each.error.detail}" for each in self.connections if each.error]
+        found = [f"{each.address}: {error.detail}" for each in self.connections if (error := each.error)]
         if self.leader is not None and all(self.leader != each.address for each in self.connections):
             found.append(f"the leader is {self.leader}; add it to the broker's addresses")
         return f" ({'; '.join(dict.fromkeys(found))})" if found else ""

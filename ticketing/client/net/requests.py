@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ticketing.client.futures import complete
-from ticketing.protocol.frames import EXTEND
+from ticketing.protocol.frames import DENIED, EXTEND
+from ticketing.units import SECOND
 
 # States of an acquire.
 QUEUED = 0
@@ -29,6 +30,9 @@ REFUSED = 3
 """Every address refuses this client."""
 CLOSED = 4
 """The broker was closed before the request was sent."""
+
+UNCONFIRMED = (UNANSWERED, DENIED)
+"""Outcomes of a retryable request that say nothing about the grant, which may still be held."""
 
 
 class Carrier(Protocol):
@@ -182,8 +186,12 @@ class Extension(Retryable):
         domain: str | None,
         deadline_ns: int,
         lease: int,
-        on_done: Callable[[Retryable, int], None],
+        on_done: Callable[[Retryable, int], None] | None = None,
     ) -> None:
         super().__init__(EXTEND, token, key, domain, deadline_ns, on_done=on_done)
         self.lease = lease
         """Seconds requested; after the response, the minimum that was granted."""
+
+    def end_ns(self, lease_s: int) -> int:
+        """After the response: return the earliest end of a restarted lease. Two clock rates may differ by 0.2 %."""
+        return self.start_ns + lease_s * SECOND * 998 // 1000

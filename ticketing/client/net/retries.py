@@ -5,12 +5,21 @@ from __future__ import annotations
 import asyncio
 
 from ticketing.client.domain import DomainTracker
+from ticketing.client.errors import (
+    AUTH_REJECTED,
+    OUT_OF_SCOPE,
+    AccessDenied,
+    AuthError,
+    TicketError,
+    TicketErrorKind,
+)
 from ticketing.client.futures import post
 from ticketing.client.net.pool import ConnectionPool
-from ticketing.client.net.requests import UNANSWERED, Extension, Retryable
+from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
 from ticketing.clock import Clock
-from ticketing.protocol.frames import NOT_HELD, RELEASE
+from ticketing.protocol.fields import escaped
+from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE
 from ticketing.units import SECOND
 
 RETRY_NS = 5 * SECOND
@@ -58,6 +67,27 @@ class RetryQueue:
             self.send(request, now)
         return True
 
+    async def extend(self, request: Extension) -> bool:
+        """Return whether the server extended the lease. Raise `TicketError` if it did not say."""
+        if not self.add(request):
+            text = f"cannot extend '{escaped(request.key)}': too many requests are in progress"
+            raise TicketError(TicketErrorKind.IO, text)
+        if await request.wait(self._loop) in UNCONFIRMED:
+            raise self.failure(request)
+        return request.outcome == EXTENDED
+
+    def failure(self, request: Retryable) -> TicketError:
+        """Build the error for an unconfirmed release or extension. Any thread may call this."""
+        releasing = request.opcode == RELEASE
+        failed = f"cannot {'release' if releasing else 'extend'} '{escaped(request.key)}'"
+        if request.outcome == DENIED:
+            return AccessDenied(f"{failed}: {OUT_OF_SCOPE}")
+        result = "it may be held until its lease expires" if releasing else "the old lease still applies"
+        if self._pool.token_refused:
+            return AuthError(f"{failed}: {AUTH_REJECTED}; {result}")
+        cause = f"no response within {RETRY_NS // SECOND} s{self._pool.describe_problems()}"
+        return TicketError(TicketErrorKind.IO, f"{failed}: {cause}; try again, or {result}")
+
     def add_threadsafe(self, request: Retryable) -> bool:
         """Like `add`, for other threads and finalizers."""
         # Insert before checking `stopped`, so that whoever stops the queue sees every accepted request.
@@ -86,13 +116,18 @@ class RetryQueue:
         session = self._pool.leader_session or self._pool.choose(leader_only=True)
         if session is not None and (session.extended or request.opcode == RELEASE):
             session.submit(request, now)
+        elif self._pool.token_refused:
+            self.finish(request, UNANSWERED)
         else:
             self._without_session[request] = None
             self._pool.start()
 
     def resume(self) -> None:
         """Try the held requests again after the sessions or the domain changed."""
-        if not self._pool.is_ready and self._resumed_in == self._domains.current:
+        if (
+            not (self._pool.is_ready or self._pool.token_refused)
+            and self._resumed_in == self._domains.current
+        ):
             return
         self._resumed_in = self._domains.current
         held, self._without_session = self._without_session, {}
@@ -104,10 +139,10 @@ class RetryQueue:
         if request.finished:
             return
         request.finished = True
-        if outcome == UNANSWERED:
+        if outcome in UNCONFIRMED:
             if request.outcome is None:
                 self.mark_unsettled(request.expired_by_ns)
-            if request.session is not None:
+            if outcome == UNANSWERED and request.session is not None:
                 request.session.forget(request)
         request.session = None
         self.open.pop(request, None)
@@ -134,12 +169,12 @@ class RetryQueue:
 
 
 async def all_answered(requests: list[Retryable], timeout_s: float) -> bool:
-    """Return whether the server answers all of these requests within the timeout."""
+    """Return whether the server confirms all of these requests within the timeout."""
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
             for request in requests:
-                if await request.wait(loop) == UNANSWERED:
+                if await request.wait(loop) in UNCONFIRMED:
                     return False
     except TimeoutError:
         return False

@@ -31,6 +31,7 @@ from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, esc
 from ticketing.protocol.frames import (
     BUSY,
     CONFLICT,
+    DENIED,
     ERROR,
     EXTENDED,
     GRANTED,
@@ -237,6 +238,9 @@ class Session(asyncio.BufferedProtocol):
             opcode = reply[0]
             if opcode in GRANTS:
                 self._on_grant(reply, now)
+            elif opcode == DENIED and reply[1] in self._acquires:
+                # `D` also answers cancels, but the acquire was sent first.
+                self._on_refusal(opcode, reply[1], reply[4])
             elif opcode in _CONFIRMATIONS:
                 self._on_confirmation(opcode, reply[1], reply[4])
             elif opcode in _NOTICES:
@@ -274,7 +278,7 @@ class Session(asyncio.BufferedProtocol):
         self.opened_ns = now
         if self.extended and self._hello:
             self._transport.write(encode_hello(self._hello))
-        self._send_clock_sample()
+        self._send_clock_sample()  # also tells the node that this client understands `D`
         self._timer.wake_by(now + SILENCE_NS)
         self._listener.session_opened(self, handshake.leader)
         if handshake.rest and self.open:
@@ -432,7 +436,7 @@ class Session(asyncio.BufferedProtocol):
             request.settle(opcode)
 
     def _on_refusal(self, opcode: int, owner: int, key: bytes) -> None:
-        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, UNSUPPORTED), opcode
+        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, UNSUPPORTED, DENIED), opcode
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -598,5 +602,5 @@ def _slot_fits(request: Acquire, slot: int | None) -> bool:
 
 
 GRANTS = frozenset((GRANTED, GRANTED_WAITED, PERMIT))
-_CONFIRMATIONS = frozenset((RELEASED, NOT_HELD, EXTENDED))
+_CONFIRMATIONS = frozenset((RELEASED, NOT_HELD, EXTENDED, DENIED))
 _NOTICES = frozenset((LEADER, MOVED, ERROR))
