@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import get_args
 
-from ticketing.config.models import NodeFile
+from ticketing.config.models import NodeFile, TokensFile
 from ticketing.inputs.addresses import ADDRESS_BYTES_MAX
 from ticketing.inputs.client_models import AdminFile, ClientFile
 from ticketing.inputs.files import FILE_BYTES_MAX, NESTING_MAX
@@ -22,7 +22,7 @@ INTRODUCTION = f"""\
 
 `ticketing config check PATH` validates files, and `ticketing config show PATH` prints their effective values.
 Paths in a file are relative to that file. Unknown keys are errors. A running node reloads `[secrets]`, `[tls]` and
-`refuse_legacy_clients`; other changes need a restart.
+`refuse_legacy_clients`, as well as `node.tokens.toml`; other changes need a restart.
 
 ## Cluster directory
 
@@ -30,7 +30,8 @@ Paths in a file are relative to that file. Unknown keys are errors. A running no
 | --- | --- |
 | `client.toml`, `admin.toml` | Connection settings |
 | `ca/` | The CA certificate and key |
-| `node-N/` | `node.toml`, `tls/` and [`state/`](state-files.md) |
+| `tokens/NAME/` | Connection settings for a named token |
+| `node-N/` | `node.toml`, `node.tokens.toml`, `tls/` and [`state/`](state-files.md) |
 | `replacements/`, `former/` | Prepared and replaced node directories |
 | `operations.json` | Unfinished operations and digests of pushed files |
 | `.journal.json` | An interrupted change, which the next changing command completes |
@@ -90,7 +91,7 @@ def section(model, heading, path=""):
 
 
 def render():
-    files = {"client": ClientFile, "admin": AdminFile, "node": NodeFile}
+    files = {"client": ClientFile, "admin": AdminFile, "node": NodeFile, "node.tokens": TokensFile}
     return INTRODUCTION + "".join(section(model, f"## {name}.toml") for name, model in files.items())
 
 

@@ -27,8 +27,8 @@ class AdminError(Exception):
 
     @property
     def refused(self) -> bool:
-        """Whether authentication failed in either direction."""
-        return self.code in ("unauthorized", "tls")
+        """Whether authentication failed in either direction, or the token does not allow the request."""
+        return self.code in ("unauthorized", "denied", "tls")
 
 
 def tls_reason(error: ssl.SSLError) -> str:

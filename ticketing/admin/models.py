@@ -18,6 +18,9 @@ PAGE_MAX = 1_000
 LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
 """The `order` parameter of `/v1/locks` for each value of `--sort`."""
 
+NAMED_CREDENTIALS = ("named_tokens", "read_only_tokens")
+"""The keys of `ProcessStatus.loaded` that a version without named tokens omits."""
+
 
 class Model(msgspec.Struct, frozen=True):
     """Base class of all response objects."""
@@ -143,6 +146,9 @@ class LockStats(Model, frozen=True):
     waiting: Count | None = None
     keys_waited_for: Count | None = None
     waits: WaitHistogram = WaitHistogram()
+    key_sets: Count | None = None
+    semaphores: Count | None = None
+    permits: Count | None = None
 
 
 class ProcessStatus(Model, frozen=True):
@@ -158,7 +164,7 @@ class ProcessStatus(Model, frozen=True):
     certificate_fault: str | None = None
     reload_fault: str | None = None
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
-    """Fingerprints of the credentials in use, by kind."""
+    """Fingerprints of the credentials in use, by kind. A read-only token does not get them."""
 
 
 class NodeStatus(Model, frozen=True):

@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
-from ticketing.config.models import NodeFile
+from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
+from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
 from ticketing.config.topology import check_nodes, cluster_digest, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
 from ticketing.inputs.files import read_bytes, reason
@@ -22,8 +23,6 @@ from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
 from ticketing.units import MS, SECOND
 
 PEER_SECRETS_MAX = 2
-SECRET_CHARS_MIN = 16
-"""A shorter peer secret or admin token could be guessed from a recorded handshake."""
 
 _LEVELS = ("debug", "info", "warning", "error")
 _FORMATS = ("auto", "text", "json")
@@ -36,6 +35,7 @@ class LoadedNode(msgspec.Struct, frozen=True):
     settings: ServerSettings
     model: NodeFile
     warnings: tuple[Problem, ...] = ()
+    named_tokens: tuple[NamedToken, ...] = ()
 
     @property
     def name(self) -> str:
@@ -67,7 +67,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     """
     if path.is_dir():
         path = path / NODE_FILE
-    own = signatures([path.absolute()])
+    own = signatures([path.absolute(), tokens_path(path).absolute()])
     file = read_toml(path)
     model = file.read(NodeFile)
     if model is None:
@@ -78,6 +78,13 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     _check_choices(file, model)
     listen = listen_addresses(file, model, nodes)
     tokens, secrets, admin_tokens = _secrets(file, model, standalone=len(nodes) == 1)
+    named = load_named_tokens(file, (*tokens, *admin_tokens, *(secret.decode() for secret in secrets)))
+    if not tokens and any(token.kind == CLIENT for token in named):
+        file.problem(
+            "secrets.client_tokens",
+            f"is empty, so an older version would ignore {tokens_path(path).name} and admit any client;"
+            " list one token with full rights",
+        )
     tls = _tls(file, model)
     _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
@@ -89,6 +96,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         places=nodes,
         standalone=len(nodes) == 1,
         client_tokens=tokens,
+        named_tokens=rights_by_secret(named, CLIENT),
         peer_secrets=secrets,
         cluster=cluster_digest(nodes, delta_ms=model.cluster.delta_ms, first_token=model.cluster.first_token),
         first_token_floor=model.cluster.first_token,
@@ -110,6 +118,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         state_dir=file.beside(model.node.state).absolute(),
         tls=tls,
         admin_tokens=admin_tokens,
+        read_only_tokens=rights_by_secret(named, READ_ONLY),
         metrics_open=model.admin.metrics_open,
         chronyc=model.clock.chronyc,
         clock_require_authenticated=model.clock.require_authenticated,
@@ -122,7 +131,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         ),
         files=seen,
     )
-    return LoadedNode(path, settings, model, tuple(file.warnings))
+    return LoadedNode(path, settings, model, tuple(file.warnings), named)
 
 
 def _check_incomplete_file(file: TomlFile) -> None:

@@ -1,4 +1,4 @@
-"""The schema of `node.toml`. `python -m tests.config.reference` builds the reference page from these docstrings."""
+"""The schemas of a node's files. `python -m tests.config.reference` builds the reference from these docstrings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,13 @@ _RAFT = RaftSettings()
 _LIMITS = Limits()
 _SHELL = ShellLimits()
 
-Count = Annotated[int, msgspec.Meta(ge=1, le=100_000_000)]
+CLIENT, READ_ONLY = "client", "read-only"
+"""The kinds of named token."""
+SECRET_CHARS_MIN = 16
+"""A shorter secret could be guessed from a recorded handshake."""
+COUNT_MAX = 100_000_000
+
+Count = Annotated[int, msgspec.Meta(ge=1, le=COUNT_MAX)]
 Millis = Annotated[int, msgspec.Meta(ge=1, le=600_000)]
 Bytes = Annotated[int, msgspec.Meta(ge=64 * 1024, le=64 * 1024 * MIB)]
 
@@ -80,7 +86,7 @@ class SecretsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Set each kind inline or in a file with one secret per line, but not both."""
 
     client_tokens: tuple[str, ...] = ()
-    """Accepted client tokens. An empty list disables client authentication."""
+    """Client tokens with full rights. An empty list disables client authentication."""
     client_tokens_file: str = ""
     """File of client tokens."""
     peer_secrets: tuple[str, ...] = ()
@@ -192,3 +198,27 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     log: LogTable = LogTable()
     limits: LimitsTable = LimitsTable()
     raft: RaftTable = RaftTable()
+
+
+class NamedToken(msgspec.Struct, frozen=True, kw_only=True):
+    """One table per named token, at most 100. The file is optional and must be equal on all nodes."""
+
+    name: str
+    """Up to 32 of `a-z`, `0-9`, `-` and `_`."""
+    kind: str
+    """`client`, or `read-only` for the admin API."""
+    prefixes: tuple[str, ...] = ()
+    """Up to 32 allowed key prefixes. A client token must set this; `[]` allows all keys."""
+    max_held: Annotated[int | None, msgspec.Meta(ge=1, le=COUNT_MAX)] = None
+    """Keys and permits held at once; unlimited if omitted."""
+    max_waiting: Annotated[int | None, msgspec.Meta(ge=0, le=COUNT_MAX)] = None
+    """Queued acquires; unlimited if omitted."""
+    # Written last, so that a truncated entry is invalid rather than less restricted.
+    secrets: tuple[str, ...]
+    """One secret of at least 16 characters, or the old and the new one during a rotation."""
+
+
+class TokensFile(msgspec.Struct, frozen=True, kw_only=True):
+    """`node.tokens.toml`."""
+
+    tokens: tuple[NamedToken, ...] = ()

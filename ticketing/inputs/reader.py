@@ -118,7 +118,7 @@ class TomlFile:
             if isinstance(value, dict):
                 table = self._table(kind, value, path)
                 return _MISSING if table is None else table
-            self.problem(path, f"must be a table ([{path}]), not {_describe(value)}")
+            self.problem(path, f"must be a table ([{path}]){_instead(value, path)}")
             return _MISSING
         if isinstance(value, str) and "\0" in value and not is_secret(path):
             self.problem(path, "must not contain a NUL character")
@@ -145,17 +145,17 @@ class TomlFile:
         if isinstance(value, str) and kind is str:
             value = [value]
         if not isinstance(value, list):
-            self.problem(path, f"must be a list, not {_describe(value)}")
+            self.problem(path, f"must be a list{_instead(value, path)}")
             return _MISSING
         items = [self._value(kind, limits, item, f"{path}[{n}]") for n, item in enumerate(value, start=1)]
         return _MISSING if any(item is _MISSING for item in items) else tuple(items)
 
 
-def read_toml(path: Path) -> TomlFile:
+def read_toml(path: Path, *, allow_empty: bool = False) -> TomlFile:
     """Read a TOML file. Raise `ConfigError` if it is unreadable, over the limits, invalid or empty."""
     text = read_text(path).removeprefix("\ufeff")
     data = parse_toml(path, text)
-    if not data:
+    if not data and not allow_empty:
         raise config_error("is empty", file=path)
     return TomlFile(path, data, text)
 
@@ -203,7 +203,7 @@ def _duration(text: str, key: str) -> int:
 
 def is_secret(key: str) -> bool:
     """Whether the value of `key` must never be displayed."""
-    return bool(re.search(r"(^token|(admin|client)_tokens?|peer_secrets)(\[\d+\])?$", key))
+    return bool(re.search(r"(^token|(admin|client)_tokens?|(peer_|\]\.)secrets)(\[\d+\])?$", key))
 
 
 def _has_type(kind: type, value: Any) -> bool:
@@ -236,6 +236,11 @@ def _unknown(key: str, known: list[str]) -> str:
         if close
         else f"unknown key; valid keys: {', '.join(known)}"
     )
+
+
+def _instead(value: Any, key: str) -> str:
+    """Name a value of the wrong shape, unless it may be a misplaced secret."""
+    return "" if re.search("token|secret", key) else f", not {_describe(value)}"
 
 
 def _describe(value: Any) -> str:

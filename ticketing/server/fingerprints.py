@@ -12,13 +12,15 @@ import ssl
 from collections.abc import Iterable
 from pathlib import Path
 
+from ticketing.admin.models import NAMED_CREDENTIALS
+from ticketing.protocol.rights import Rights
 from ticketing.server.settings import ServerSettings, Signatures, TlsFiles
 
 FINGERPRINT_CHARS = 12
 _PEM_CERTIFICATE = re.compile(f"{ssl.PEM_HEADER}[^-]*{ssl.PEM_FOOTER}")
 
 Loaded = dict[str, list[str]]
-"""Fingerprints by kind: `client_tokens`, `peer_secrets`, `admin_tokens`, `certificate` and `authorities`."""
+"""Fingerprints by kind of credential."""
 
 
 def fingerprint(secret: str | bytes) -> str:
@@ -34,7 +36,21 @@ def loaded_secrets(settings: ServerSettings) -> Loaded:
         "client_tokens": [fingerprint(token) for token in node.client_tokens],
         "peer_secrets": [fingerprint(secret) for secret in node.peer_secrets],
         "admin_tokens": [fingerprint(token) for token in settings.admin_tokens],
+        "named_tokens": [_named_fingerprint(*token) for token in node.named_tokens],
+        "read_only_tokens": [_named_fingerprint(*token) for token in settings.read_only_tokens],
     }
+
+
+def _named_fingerprint(secret: str, rights: Rights) -> str:
+    """Return `name:secret:limits`, so that nodes with equal secrets but other limits differ."""
+    limits = (f"{rights.max_held} {rights.max_waiting}".encode(), *sorted(rights.prefixes))
+    return ":".join((rights.name, fingerprint(secret), fingerprint(b" ".join(limits))))
+
+
+def changed_names(before: Loaded, after: Loaded) -> list[str]:
+    """Return the named tokens that were added, changed or removed."""
+    changed = (entry for kind in NAMED_CREDENTIALS for entry in {*before[kind]} ^ {*after[kind]})
+    return sorted({entry.partition(":")[0] for entry in changed})
 
 
 def loaded_certificates(files: TlsFiles | None) -> Loaded:

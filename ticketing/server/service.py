@@ -17,7 +17,13 @@ from ticketing.node.shell import Shell
 from ticketing.protocol.fields import split_address
 from ticketing.server import chrony
 from ticketing.server.exception_handler import ExceptionHandler
-from ticketing.server.fingerprints import Loaded, loaded_certificates, loaded_secrets, signatures
+from ticketing.server.fingerprints import (
+    Loaded,
+    changed_names,
+    loaded_certificates,
+    loaded_secrets,
+    signatures,
+)
 from ticketing.server.log import Log
 from ticketing.server.net.listener import (
     ListenError,
@@ -130,7 +136,7 @@ class Service:
         self.shell = AsyncioShell(self._loop, settings.state_dir, log)
         if settings.tls is not None:
             self.shell.tls = TlsContexts(settings.tls)
-        self._certificates = loaded_certificates(settings.tls)
+        self._loaded = loaded_secrets(settings) | loaded_certificates(settings.tls)
         self.node = make_node(self.settings.node, self.shell)
         log.on_audit = self._publish_audit
         self.shell.attach(
@@ -201,12 +207,12 @@ class Service:
     async def reload(self, *, retry: bool = False) -> str | None:
         """Reload tokens, secrets and certificates, all or nothing. Return the error message on failure.
 
-        Open connections keep their credentials. `retry` marks an automatic retry, which does not log the same
+        The sessions of a removed token stay open. `retry` marks an automatic retry, which does not log the same
         error twice.
         """
         async with self._reloading:
             try:
-                fresh, seen, contexts, certificates = await asyncio.to_thread(self._read_credentials)
+                fresh, seen, contexts, loaded = await asyncio.to_thread(self._read_credentials)
             except Exception as error:  # No bad file may stop a running node.
                 known, self.reload_fault = self.reload_fault, str(error)
                 if not (retry and known == self.reload_fault):
@@ -218,20 +224,26 @@ class Service:
                     )
                 return self.reload_fault
             self._signatures = seen
+            changed = changed_names(self._loaded, loaded)
             node_settings = msgspec.structs.replace(
                 self.settings.node,
                 client_tokens=fresh.node.client_tokens,
+                named_tokens=fresh.node.named_tokens,
                 peer_secrets=fresh.node.peer_secrets,
                 refuse_legacy_clients=fresh.node.refuse_legacy_clients,
             )
             self.settings = msgspec.structs.replace(
-                self.settings, node=node_settings, admin_tokens=fresh.admin_tokens, tls=fresh.tls
+                self.settings,
+                node=node_settings,
+                admin_tokens=fresh.admin_tokens,
+                read_only_tokens=fresh.read_only_tokens,
+                tls=fresh.tls,
             )
-            self._certificates = certificates
+            self._loaded = loaded
             self.shell.tls = contexts
             self.node.reload(node_settings)
             self.reload_fault = None
-            self.log("audit", "reloaded")
+            self.log("audit", "reloaded", **({"token_names": changed} if changed else {}))
             await self._check_certificate()
             return None
 
@@ -248,7 +260,7 @@ class Service:
             # If the current certificate fails too, accept the new files: they may bring the right CA.
             if result.is_worse_than(self.shell.tls.certificate.check(self._hosts)):
                 raise ValueError(result.error)
-        return fresh, seen, contexts, loaded_certificates(fresh.tls)
+        return fresh, seen, contexts, loaded_secrets(fresh) | loaded_certificates(fresh.tls)
 
     async def _watch_files(self) -> None:
         while True:
@@ -310,11 +322,10 @@ class Service:
             self.node,
             self.log,
             ExceptionHandler(self.log),
-            tokens=lambda: self.settings.admin_tokens,
+            settings=lambda: self.settings,
             loaded=self.loaded,
             process_status=self._process_status,
             reload=self.reload,
-            metrics_open=self.settings.metrics_open,
         )
         try:
             await server.start(
@@ -347,7 +358,7 @@ class Service:
 
     def loaded(self) -> Loaded:
         """Return the fingerprints of the credentials in use."""
-        return loaded_secrets(self.settings) | self._certificates
+        return self._loaded
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
         task = self._loop.create_task(work)

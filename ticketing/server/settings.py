@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from ticketing.node.settings import NodeSettings
+from ticketing.protocol.rights import Rights
 
 REFUSAL_DELAY_S = 1.0
 """Delay before the response to a wrong client token or admin token."""
@@ -60,7 +61,9 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     state_dir: Path
     tls: TlsFiles | None = None
     admin_tokens: tuple[str, ...] = ()
-    """Accepted admin tokens, two during a rotation. With none, every protected route is refused."""
+    """Admin tokens with full rights, two during a rotation."""
+    read_only_tokens: tuple[tuple[str, Rights], ...] = ()
+    """Admin tokens that cannot run commands. Their rights hold only a name."""
     metrics_open: bool = False
     """Serve `/metrics` without the admin token."""
     chronyc: str = ""

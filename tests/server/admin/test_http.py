@@ -29,7 +29,7 @@ BEARER = f"Authorization: Bearer {TOKEN}\r\n"
 
 @pytest.fixture(autouse=True)
 def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(app_module, "REFUSAL_DELAY_S", 0.0)
+    monkeypatch.setattr("ticketing.server.admin.access.REFUSAL_DELAY_S", 0.0)
 
 
 async def request(
@@ -232,7 +232,7 @@ def test_closed_connection_leaves_no_reference_cycle(on_loop: Run, tmp_path: Pat
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(sent.encode())
             if sent.endswith("\r\n\r\nab"):
-                while not any(connection.authorized for connection in held):  # noqa: ASYNC110
+                while not any(connection.caller for connection in held):  # noqa: ASYNC110
                     await asyncio.sleep(0)
             else:
                 assert await reader.readline()
@@ -387,6 +387,8 @@ def test_reload_applies_only_secrets(on_loop: Run, tmp_path: Path) -> None:
                 "client_tokens": [fingerprint("new")],
                 "peer_secrets": [fingerprint("new")],
                 "admin_tokens": [fingerprint("new admin"), fingerprint("another")],
+                "named_tokens": [],
+                "read_only_tokens": [],
                 "certificate": [],
                 "authorities": [],
             }

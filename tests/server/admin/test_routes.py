@@ -22,7 +22,7 @@ from tests.server.test_real_node import TOKEN as CLIENT_TOKEN
 from tests.server.test_real_node import Client
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, NodeSpec
-from ticketing.server.admin import app, metrics, stream
+from ticketing.server.admin import metrics, stream
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
 from ticketing.server.settings import ServerSettings
@@ -32,7 +32,7 @@ Run = Callable[[Any], Any]
 
 @pytest.fixture(autouse=True)
 def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(app, "REFUSAL_DELAY_S", 0.0)
+    monkeypatch.setattr("ticketing.server.admin.access.REFUSAL_DELAY_S", 0.0)
 
 
 class Standalone:

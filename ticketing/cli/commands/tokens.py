@@ -31,7 +31,7 @@ from ticketing.config.credentials.secret_files import (
     user_file,
 )
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
-from ticketing.config.load import SECRET_CHARS_MIN
+from ticketing.config.models import SECRET_CHARS_MIN
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import trim

@@ -11,11 +11,13 @@ from typing import Any, Literal, NamedTuple
 from ticketing.admin.client import AdminAccess, call
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
-from ticketing.admin.models import NodeStatus, ProcessStatus, parse
+from ticketing.admin.models import NAMED_CREDENTIALS, NodeStatus, ProcessStatus, parse
 from ticketing.cli.errors import ExitCode, warn
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
+
+NO_NAMED_TOKENS = "runs an older version, which rejects named tokens; upgrade it"
 
 
 class ReloadResult(NamedTuple):
@@ -49,11 +51,14 @@ def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
         )
     if not loaded:
         return ReloadResult(node.name, "unknown", "this version does not report its credentials")
-    if differing := [kind for kind, local in local_fingerprints(node).items() if loaded.get(kind) != local]:
+    local = local_fingerprints(node)
+    # An older version ignores named tokens. That must not block changes to its other credentials.
+    ignored = [kind for kind in NAMED_CREDENTIALS if kind not in loaded]
+    if differing := [kind for kind in local if kind not in ignored and loaded.get(kind) != local[kind]]:
         return ReloadResult(
             node.name, "elsewhere", f"its files differ from the local ones in {', '.join(differing)}"
         )
-    return ReloadResult(node.name, "reloaded")
+    return ReloadResult(node.name, "reloaded", NO_NAMED_TOKENS if ignored and node.named_tokens else "")
 
 
 def report_reloads(results: Sequence[ReloadResult]) -> int:
@@ -65,6 +70,8 @@ def report_reloads(results: Sequence[ReloadResult]) -> int:
             warn(
                 f"{name} has not confirmed the change ({detail}); if it is remote, run `ticketing config push`"
             )
+        elif detail:
+            warn(f"{name} {detail}")
     return ExitCode.FAILURE if any(result.outcome == "refused" for result in results) else ExitCode.DONE
 
 

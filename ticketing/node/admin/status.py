@@ -104,10 +104,9 @@ class StatusReporter:
         manager, waits = self._leadership.leader.lock_manager, self._leadership.stats.waits
         bounds_ms, maxima_ms = (bound_s * 1_000 for bound_s in BOUNDS_S), (ns / MS for ns in waits.maxima_ns)
         histogram = models.WaitHistogram(tuple(bounds_ms), tuple(waits.counts), tuple(maxima_ms))
-        stats = models.LockStats(
-            len(held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram
+        return models.LockStats(
+            len(held), str(table.next_token), manager.waiting, manager.keys_waited_for, histogram, **groups
         )
-        return as_json(stats) | groups
 
     def membership(
         self, bootstrap: Bootstrap, rejoin: Rejoin | None, journal: LeaseJournal, exited: Container[int]

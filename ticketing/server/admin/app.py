@@ -1,19 +1,16 @@
-"""The admin HTTP server: authentication, error handling and the routes about the node as a whole."""
+"""The admin HTTP server: error handling and the routes about the node as a whole."""
 
 from __future__ import annotations
 
-import asyncio
-import hmac
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from itertools import chain
+from collections.abc import Awaitable, Callable, Mapping
 
 from aiohttp import web
 
-from ticketing.inputs.values import token_spellings
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.server.admin.access import authorize, caller_of
 from ticketing.server.admin.commands import (
     CommandBody,
     CommandRunner,
@@ -36,13 +33,11 @@ from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.log import Log
 from ticketing.server.node_api import NodeApi
-from ticketing.server.settings import REFUSAL_DELAY_S
+from ticketing.server.settings import ServerSettings
 
 BODY_BYTES_MAX = 64 * 1024
 INDEX_LIMIT = 1 << 63
 KEEPALIVE_S = 15.0
-LOGGED_PATH_MAX = 200
-"""The log keeps this many characters of an unauthenticated request's path."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _OPEN = frozenset(("/livez", "/readyz"))
@@ -67,20 +62,19 @@ class AdminServer:
         log: Log,
         exception_handler: ExceptionHandler,
         *,
-        tokens: Callable[[], Sequence[str]],
+        settings: Callable[[], ServerSettings],
         loaded: Callable[[], Mapping[str, object]],
         process_status: Callable[[], dict[str, object]],
         reload: Callable[[], Awaitable[str | None]],
-        metrics_open: bool = False,
     ) -> None:
         self._node = node
         self._log = log
         self._exception_handler = exception_handler
-        self._tokens = tokens
+        self._settings = settings
         self._loaded = loaded
         self._process_status = process_status
         self._reload = reload
-        self._open = _OPEN | {"/metrics"} if metrics_open else _OPEN
+        self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
         self._commands = CommandRunner(log)
         self._stream = EventStream(node)
         self._connections = AdminConnections(log)
@@ -126,11 +120,11 @@ class AdminServer:
         connection = connection_of(request)
         try:
             if connection is not None:
-                connection.request_started(authorized=False)
+                connection.request_started(None)
             if request.path not in self._open:
-                await self._authorize(request)
+                caller = await authorize(request, self._settings(), self._log)
                 if connection is not None:
-                    connection.request_started(authorized=True)
+                    connection.request_started(caller)
             if request.path == "/metrics":
                 read_query(request)
             return await handler(request)
@@ -145,31 +139,6 @@ class AdminServer:
             self._exception_handler.report(error, f"admin API: {request.method} {request.path}")
             return error_response(ApiError(500, "internal", "internal error; see the node's log"))
 
-    async def _authorize(self, request: web.Request) -> None:
-        tokens = self._tokens()
-        if not tokens:
-            raise ApiError(
-                403, "no_admin_token", "this node has no admin token", "set secrets.admin_token in node.toml"
-            )
-        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
-        presented = given.strip().encode(
-            "utf-8", "surrogateescape"
-        )  # This reverses how aiohttp decodes headers.
-        found = False
-        for token in chain.from_iterable(map(token_spellings, tokens)):
-            # Compare every token, so that timing does not reveal which one matched.
-            found |= hmac.compare_digest(presented, token.encode())
-        if scheme.lower() != "bearer" or not found:
-            path = request.path[:LOGGED_PATH_MAX]
-            self._log("warning", "admin token refused", remote=request.remote or "", path=path)
-            await asyncio.sleep(REFUSAL_DELAY_S)
-            raise ApiError(
-                401,
-                "unauthorized",
-                "the admin token is missing or wrong",
-                "use the token in this cluster's admin.toml",
-            )
-
     async def _livez(self, _request: web.Request) -> web.Response:
         return json_response({"live": True})
 
@@ -178,9 +147,11 @@ class AdminServer:
         ready = bool(status.get("serving") or status.get("leader_serves"))
         return json_response({"ready": ready}, status=200 if ready else 503)
 
-    async def _status(self, _request: web.Request) -> web.Response:
-        status = self._node.status()
-        status["process"] = self._process_status()
+    async def _status(self, request: web.Request) -> web.Response:
+        status, caller = self._node.status(), caller_of(request, self._settings())
+        status["process"] = process = self._process_status()
+        if caller is None or caller.read_only:
+            process["loaded"] = {}  # A fingerprint would allow guessing a weak full token offline.
         return json_response(status)
 
     async def _clock(self, request: web.Request) -> web.Response:

@@ -1,7 +1,7 @@
 """Admin connections: TLS, admission control, and the hand-off to aiohttp.
 
 TLS comes from `server.net.connection`, so an unauthenticated caller's cost is bounded as on the other ports, and
-aiohttp sees plain bytes. A connection that has presented the admin token is never evicted.
+aiohttp sees plain bytes. A connection that has presented the full admin token is never evicted.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from ticketing.server.admin.access import Caller
 from ticketing.server.log import Log
 from ticketing.server.net.connection import Connection, State, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
@@ -24,6 +25,8 @@ from ticketing.server.net.listener import Acceptor, network_of
 from ticketing.server.net.tls import TlsStream, reason_of
 
 CONNECTIONS_MAX = 64
+READ_ONLY_PROTECTED_MAX = 32
+"""Further read-only connections can be evicted, so that they never lock out an operator."""
 ACCEPTS_PER_ITERATION = 4
 FIRST_REQUEST_S = 10.0
 """The time from accept to the end of the first request's headers, including the TLS handshake."""
@@ -52,7 +55,7 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         "_http",
         "_paused",
         "_timer",
-        "authorized",
+        "caller",
         "connections",
         "remote",
         "tls_context",
@@ -65,8 +68,8 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         self.remote = remote
         self.tls_context = context
         """aiohttp uses this to detect HTTPS."""
-        self.authorized = False
-        """Whether a request on this connection has presented the admin token."""
+        self.caller: Caller | None = None
+        """The token of the last authorized request on this connection."""
         self._http: web.RequestHandler | None = None
         self._paused = False
         """Whether aiohttp has paused reading."""
@@ -78,9 +81,9 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         """Bytes passed to aiohttp since the last request's headers."""
         self._timer: asyncio.TimerHandle | None = self._loop.call_later(FIRST_REQUEST_S, self._timed_out)
 
-    def request_started(self, *, authorized: bool) -> None:
+    def request_started(self, caller: Caller | None) -> None:
         """Record that a request's headers have arrived."""
-        self.authorized |= authorized
+        self.caller = caller or self.caller
         self._fed_bytes = 0
         self._cancel_timer()
         if self._backlog:
@@ -136,7 +139,7 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
             self._backlog = b""
             return
         size = len(self._backlog)
-        if not self.authorized:
+        if self.caller is None:
             size = min(size, UNAUTHENTICATED_CHUNK, UNAUTHENTICATED_BYTES_MAX - self._fed_bytes)
         if size:
             chunk, self._backlog = self._backlog[:size], self._backlog[size:]
@@ -281,7 +284,8 @@ class AdminConnections:
                 sock.close()
                 self._log_rejection("too many authenticated connections", remote=remote)
                 return
-            self._log_rejection("evicted before it authenticated", remote=evicted.remote)
+            reason = "too many read-only connections" if evicted.caller else "evicted before it authenticated"
+            self._log_rejection(reason, remote=evicted.remote)
             self.remove(evicted)
             evicted.abort()
         try:
@@ -296,11 +300,17 @@ class AdminConnections:
         task.add_done_callback(self._attaching.discard)
 
     def _eviction_candidate(self, network: str) -> AdminConnection | None:
-        """Return the oldest unauthenticated connection of the network that has the most, counting the new one.
+        """Return the oldest unprotected connection of the network that has the most, counting the new one.
 
         Idle connections therefore cannot lock an operator out, and a flood evicts only its own connections.
         """
-        candidates = {each: source for each, source in self._connections.items() if not each.authorized}
+        readers = [each for each in self._connections if each.caller and each.caller.read_only]
+        excess = readers[READ_ONLY_PROTECTED_MAX:]
+        candidates = {
+            each: source
+            for each, source in self._connections.items()
+            if each.caller is None or each in excess
+        }
         counts = Counter((network, *candidates.values()))
         return max(candidates, key=lambda each: counts[candidates[each]], default=None)
 

@@ -1,0 +1,68 @@
+"""Decide whether a request's bearer token allows it."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from typing import NamedTuple
+
+from aiohttp import web
+
+from ticketing.inputs.values import parse_token, token_spellings
+from ticketing.server.admin.messages import ApiError
+from ticketing.server.log import Log
+from ticketing.server.settings import REFUSAL_DELAY_S, ServerSettings
+
+LOGGED_PATH_MAX = 200
+"""The log keeps this many characters of a rejected request's path."""
+
+
+class Caller(NamedTuple):
+    """The token that a request presented."""
+
+    secret: str
+    name: str
+    read_only: bool
+
+
+def find_caller(settings: ServerSettings, presented: str) -> Caller | None:
+    """Return the configured token that equals `presented`."""
+    given = presented.encode("utf-8", "surrogateescape")  # This reverses how aiohttp decodes headers.
+    callers = [Caller(secret, "", read_only=False) for secret in settings.admin_tokens]
+    callers += [Caller(secret, rights.name, read_only=True) for secret, rights in settings.read_only_tokens]
+    # Compare every token, so that timing does not reveal which one matched.
+    matches = [
+        caller._replace(secret=parse_token(caller.secret))
+        for caller in callers
+        for spelling in token_spellings(caller.secret)
+        if hmac.compare_digest(given, spelling.encode())
+    ]
+    return matches[-1] if matches else None
+
+
+def caller_of(request: web.Request, settings: ServerSettings) -> Caller | None:
+    """Return the configured token that a request presents."""
+    scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+    return find_caller(settings, given.strip()) if scheme.lower() == "bearer" else None
+
+
+async def authorize(request: web.Request, settings: ServerSettings, log: Log) -> Caller:
+    """Return the caller, or raise `ApiError` if its token is wrong or does not allow the request."""
+    if not settings.admin_tokens and not settings.read_only_tokens:
+        raise ApiError(
+            403, "no_admin_token", "this node has no admin token", "set secrets.admin_token in node.toml"
+        )
+    caller = caller_of(request, settings)
+    remote, path = request.remote or "", request.path[:LOGGED_PATH_MAX]
+    if caller is None:
+        log("warning", "admin token refused", remote=remote, path=path)
+        await asyncio.sleep(REFUSAL_DELAY_S)
+        hint = "use the token in this cluster's admin.toml"
+        raise ApiError(401, "unauthorized", "the admin token is missing or wrong", hint)
+    if caller.read_only and request.method not in ("GET", "HEAD"):
+        # Audit lines have no rate limit, so a limited token must not be able to cause them.
+        command = f"{request.method} {path}"
+        log("warning", "admin command denied", token_name=caller.name, command=command, remote=remote)
+        message = f"the token {caller.name} is read-only, so nothing was changed"
+        raise ApiError(403, "denied", message, "use an admin.toml with the full admin token")
+    return caller
