@@ -5,19 +5,22 @@ from __future__ import annotations
 from typing import Final
 
 from ticketing.native import mypyc_attr
+from ticketing.protocol.rights import FULL_RIGHTS
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ManagerSession:
     """An authenticated client connection. The node's `ClientSession` extends this class."""
 
-    __slots__ = ("_offset_ns", "_offset_read_ns", "ended", "name", "out", "queued", "source")
+    __slots__ = ("_offset_ns", "_offset_read_ns", "ended", "name", "out", "queued", "rights", "source")
 
     def __init__(self, source: str) -> None:
         self.source = source
         """The client's address without the port."""
         self.name = ""
         """The name from the client's `H` frame, at most 64 bytes; empty until then."""
+        self.rights = FULL_RIGHTS
+        """The rights of the session's client token. A reload may replace them, but never changes their name."""
         self.out: list[bytes] = []
         """Whole reply frames, which the node writes at the end of the iteration."""
         self.queued = False
