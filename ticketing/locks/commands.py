@@ -29,7 +29,7 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     wall_ms: int = 0
     """The leader's Unix time in milliseconds, for display only."""
     name: str = ""
-    """The name from the client's `H` frame, for display only."""
+    """The new holder's `holder_label`."""
     renewal: int = ANY_RENEWAL
 
 

@@ -46,8 +46,8 @@ MUTANTS = (
     Mutant(
         "second-in-queue",
         "ticketing/locks/manager/scheduler.py",
-        "cancelling:\n                return waiter\n",
-        "cancelling:\n                return waiter.behind or waiter\n",
+        "ending)):\n                return waiter\n",
+        "ending)):\n                return waiter.behind or waiter\n",
         "the second in the queue is served first",
         "first come, first served",
     ),
@@ -215,8 +215,8 @@ MUTANTS = (
     Mutant(
         "permits-in-flight-not-counted",
         "ticketing/locks/manager/groups.py",
-        " + self.pending.get(name, (0, 0))[1]",
-        "",
+        "self.pending.get(name, (0, 0))",
+        "0, 0",
         "the leader proposes more permits than the limit",
         "assertion in the product",
     ),

@@ -392,8 +392,8 @@ class Invariants:
                 and waiter.due_ns > process.clock.elapsed_ns()
                 and not waiter.session.ended
                 and waiter.owner != asked_again
-                and waiter.owner not in lead.lock_manager.proposals.cancelling
-                and waiter.owner not in lead.lock_manager._table.cancelled
+                and waiter.owner_id not in lead.lock_manager.proposals.cancelling
+                and waiter.owner_id not in lead.lock_manager._table.cancelled
             ):
                 raise Violation(
                     "no key free in a hand-over",

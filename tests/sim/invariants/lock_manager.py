@@ -214,8 +214,8 @@ class ManagerChecks:
             if (
                 not waiter.session.ended
                 and waiter.due_ns > now_ns
-                and waiter.owner not in manager.proposals.cancelling
-                and waiter.owner not in manager._table.cancelled
+                and waiter.owner_id not in manager.proposals.cancelling
+                and waiter.owner_id not in manager._table.cancelled
             ):
                 return waiter
             waiter = state.first if waiter is state.try_waiter else waiter.behind

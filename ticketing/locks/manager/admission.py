@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.scheduler import KeyScheduler
@@ -39,6 +41,8 @@ class Admission:
         resends: Resends | None,
         scheduler: KeyScheduler,
         groups: GroupGrants,
+        quotas: HeldQuotas,
+        cancellations: Cancellations,
         limits: ManagerLimits,
     ) -> None:
         self.probes: list[ManagerSession] = []
@@ -51,13 +55,23 @@ class Admission:
         self._resends = resends
         self._scheduler = scheduler
         self._groups = groups
+        self._quotas = quotas
+        self._cancelled_by_token = cancellations.by_token_name
         self._limits = limits
 
     def admit(self, waiter: Waiter, key: bytes, now_ns: int, age_ns: int = 0) -> None:
         """Handle an acquire whose fields are in range. `age_ns` is the time that it has already waited elsewhere."""
+        owner_id, rights, by_token = waiter.owner_id, waiter.session.rights, self._cancelled_by_token
         # A cancel in flight counts as applied, because `T` is a true reply in both cases.
-        if waiter.owner in self._cancelled or waiter.owner in self._proposals.cancelling:
+        if (
+            owner_id in self._cancelled
+            or owner_id in self._proposals.cancelling
+            or (by_token and rights.name in by_token and owner_id in by_token[rights.name].owners)
+        ):
             self._replies.timeout(waiter, key, "cancelled_owner")
+            return
+        if rights.max_held is not None and not (self._quotas.allows(waiter) or self._is_repeat(waiter, key)):
+            self._replies.over_quota(waiter, key, "busy_max_held")
             return
         if waiter.group is not None:
             self._admit_group(waiter, waiter.group, now_ns, age_ns)
@@ -94,30 +108,32 @@ class Admission:
             keys.defer(state, keys.deferred_grants)
         keys.drop_if_idle(state)
 
+    def _is_repeat(self, waiter: Waiter, key: bytes) -> bool:
+        """Return whether the request may take over a grant that its quota already counts."""
+        state, held = self._keys.states.get(key), self._held.get(key)
+        if state is not None and state.grantee is not None:
+            return state.grantee.owner_id == waiter.owner_id
+        return self._resends is not None and held is not None and _same_owner(held, waiter)
+
     def _admit_contended(
         self, waiter: Waiter, state: KeyState, held: LockRecord | None, now_ns: int, age_ns: int
     ) -> None:
         grantee = state.grantee
-        if grantee is not None and grantee.owner == waiter.owner:
+        if grantee is not None and grantee.owner_id == waiter.owner_id:
             if grantee.session.ended and grantee.lease == waiter.lease:
                 self._scheduler.take_over(state, waiter)
                 return
             self._probe(grantee.session, waiter)
             self._keys.watch(state, grantee.session)
-        if (
-            self._resends is not None
-            and held is not None
-            and held.owner == waiter.owner
-            and not isinstance(held, GroupRecord)
-        ):
+        if self._resends is not None and held is not None and _same_owner(held, waiter):
             holder = self._resends.session_of(held.token)
             if holder.ended and not state.in_flight:
                 self._resends.begin(waiter, held, state)
                 self._scheduler.settle(state, now_ns)
                 return
             self._probe(holder, waiter)
-        if waiter.owner in self._waiters.by_owner:
-            newest = self._waiters.newest_of_owner(waiter.owner)
+        if waiter.owner_id in self._waiters.by_owner:
+            newest = self._waiters.newest_of_owner(waiter.owner_id)
             if newest is not None and newest.state is state:
                 self._probe(newest.session, waiter)
         if waiter.wait:
@@ -164,10 +180,14 @@ class Admission:
                 self._replies.busy(waiter, key, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
             else:
                 self._scheduler.time_out(waiter, "not_free")
+        elif waiter.state is not None and self._waiters.over_quota(waiter.session, 0):
+            self._replies.over_quota(waiter, self._waiters.remove(waiter).key, "busy_max_waiting")
 
     def _queue(self, waiter: Waiter, state: KeyState, age_ns: int = 0) -> None:
         if reason := self._limit_reached(waiter, state.waiting, 1):
             self._replies.busy(waiter, state.key, reason)
+        elif waiter.session.rights.max_waiting is not None and self._waiters.over_quota(waiter.session, 1):
+            self._replies.over_quota(waiter, state.key, "busy_max_waiting")
         else:
             self._waiters.add(state, waiter, age_ns)
 
@@ -185,3 +205,12 @@ class Admission:
         """Request a keep-alive for a session whose owner has reappeared on another one: it may be dead."""
         if older is not waiter.session and not older.ended and self.probes[-1:] != [older]:
             self.probes.append(older)
+
+
+def _same_owner(held: LockRecord, waiter: Waiter) -> bool:
+    """Return whether the waiter's owner holds this single key."""
+    return (
+        held.owner == waiter.owner
+        and held.token_name == waiter.session.rights.name
+        and not isinstance(held, GroupRecord)
+    )

@@ -8,8 +8,10 @@ from ticketing.locks.manager.keystate import KeyState, Request
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.cancelled_owners import CancelledOwners
 
 REMOVALS_PER_SLICE = 2_000
+CANCELS_PER_TOKEN = 8_192
 
 
 class Cancellations:
@@ -18,6 +20,8 @@ class Cancellations:
     def __init__(self, waiters: WaitQueues, proposals: ProposalBuffer, scheduler: KeyScheduler) -> None:
         self.unfinished: deque[list[Request]] = deque()
         """The requests of each applied cancel command whose owners may still have waiters."""
+        self.by_token_name: dict[str, CancelledOwners] = {}
+        """This term's latest cancels. Unlike in the table's list, one token cannot evict another's."""
         self._waiters = waiters
         self._proposals = proposals
         self._scheduler = scheduler
@@ -42,16 +46,20 @@ class Cancellations:
         if not self.unfinished:
             return []
         for request in self.unfinished[0]:
-            for waiter in self._waiters.of_owner(request.ident, self._removals_left):
+            for waiter in self._waiters.of_owner(request.owner_id, self._removals_left):
                 self._removals_left -= 1
                 state = self._scheduler.time_out(waiter, "cancelled_waiting")
                 for key in waiter.group.keys if waiter.group else (state.key,):
-                    self._dequeued.add((request.ident, key))
+                    self._dequeued.add((request.owner_id, key))
                 touched[state] = None
-            if request.ident in self._waiters.by_owner:
+            if request.owner_id in self._waiters.by_owner:
                 return []
         for request in self.unfinished[0]:
-            self._proposals.finish_cancel(request.ident)
-            request.dequeued = (request.ident, request.key) in self._dequeued
+            name = request.session.rights.name
+            if name not in self.by_token_name:
+                self.by_token_name[name] = CancelledOwners(CANCELS_PER_TOKEN)
+            self.by_token_name[name].add(request.owner_id)
+            self._proposals.finish_cancel(request.owner_id)
+            request.dequeued = (request.owner_id, request.key) in self._dequeued
         self._dequeued.clear()
         return self.unfinished.popleft()

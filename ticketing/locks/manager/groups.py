@@ -9,13 +9,17 @@ from ticketing.locks.commands import Grant
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import NOTHING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.table.index import HeldKeys
+from ticketing.locks.token_names import holder_label
 
 
 class GroupGrants:
     """Reserves keys and permits from the proposal of a `Grant` until it is applied. Callers may set only `enabled`."""
 
-    def __init__(self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, key_limit: int) -> None:
+    def __init__(
+        self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, quotas: HeldQuotas, key_limit: int
+    ) -> None:
         self.enabled = False
         """Every member can apply `Grant`. Until then, requests for key sets and permits receive `U`."""
         self.in_flight: deque[KeyState] = deque()
@@ -26,6 +30,7 @@ class GroupGrants:
         self._held = held
         self._keys = keys
         self._proposals = proposals
+        self._quotas = quotas
         self._key_limit = key_limit
 
     def keys_left(self) -> int:
@@ -45,28 +50,34 @@ class GroupGrants:
         wanted = state is not None and bool(state.try_waiter or state.grantee or state.in_flight == RESERVED)
         return limit != 0 and (wanted or key in self._held)
 
-    def permits_taken(self, name: bytes) -> int:
-        """Return the number of a semaphore's permits that are held or in flight."""
+    def is_full(self, name: bytes) -> bool:
+        """Return whether the name is a semaphore whose permits are all held or in flight."""
+        limit, in_flight = self.pending.get(name, (0, 0))
         semaphore = self._held.semaphores.get(name)
-        return (len(semaphore.permits) if semaphore else 0) + self.pending.get(name, (0, 0))[1]
+        if semaphore is None:
+            return 0 < limit <= in_flight
+        return len(semaphore.permits) + in_flight >= semaphore.limit
 
     def propose(self, waiter: Waiter, group: Group) -> bool:
         """Buffer the grant and reserve what it takes. Return False if there is no budget."""
         proposals = self._proposals
-        command = Grant(
-            group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, waiter.session.name
-        )
+        label = holder_label(waiter.session.name, waiter.session.rights.name)
+        command = Grant(group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, label)
         if not proposals.add(command, size_of(command), reserve=False):
             return False
         grant = KeyState(group.keys[0], free=False)
         grant.grantee, grant.batch = waiter, proposals.batch
         self.in_flight.append(grant)
         self._reserve(command, +1)
+        if waiter.session.rights.name:
+            self._quotas.charge(grant, waiter, None)
         return True
 
     def applied(self, command: Grant) -> KeyState:
         """End the reservation of the oldest grant in flight, and return its entry in `in_flight`."""
         self._reserve(command, -1)
+        if self._quotas.charges:
+            self._quotas.applied(self.in_flight[0])
         return self.in_flight.popleft()
 
     def _reserve(self, command: Grant, change: int) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.token_names import owner_id_of
 from ticketing.units import SECOND
 
 NEVER_NS: Final = 1 << 62
@@ -66,6 +67,7 @@ class Waiter:
         "lease",
         "op",
         "owner",
+        "owner_id",
         "rank",
         "read_ns",
         "session",
@@ -94,6 +96,8 @@ class Waiter:
         """Seconds. 0 is a try-acquire, which never joins the key's queue and has no deadline."""
         self.lease = lease
         self.owner = owner
+        self.owner_id = owner_id_of(owner, session.rights.name) if session.rights.name else owner
+        """Identifies the owner across all client tokens. Replies and grants carry `owner`."""
         self.read_ns = read_ns
         """Elapsed time, sampled after the request's bytes were read."""
         self.due_ns = read_ns + wait * SECOND if wait else NEVER_NS
@@ -114,12 +118,14 @@ class Request:
         "kind",
         "lease",
         "merged",
+        "owner_id",
         "session",
         "waiter",
     )
 
     command: Revoke  # REVOKE only
     done: Callable[[int], None]  # REVOKE only
+    owner_id: int  # CANCEL only
     waiter: Waiter  # RESEND only
 
     def __init__(self, kind: int, session: ManagerSession, ident: int, key: bytes, lease: int = 0) -> None:

@@ -27,6 +27,7 @@ from ticketing.locks.manager.keystate import (
     Waiter,
 )
 from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies, grants_in
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.scheduler import KeyScheduler
@@ -34,7 +35,9 @@ from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.step_down import LOST, StepDown
 from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
+from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
 
@@ -78,14 +81,25 @@ class LockManager:
         self._waiters = waiters = WaitQueues()
         self._replies = replies = Replies(stats, dirty)
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
-        self.groups = groups = GroupGrants(table.held, keys, proposals, limits.keys)
+        self._quotas = quotas = HeldQuotas(table.held)
+        self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, limits.keys)
         self._scheduler = KeyScheduler(
-            table, keys, waiters, proposals, barriers, replies, resends, groups, stats
-        )
-        self._admission = Admission(
-            table, keys, waiters, proposals, replies, resends, self._scheduler, groups, limits
+            table, keys, waiters, proposals, barriers, replies, resends, groups, quotas, stats
         )
         self._cancellations = Cancellations(waiters, proposals, self._scheduler)
+        self._admission = Admission(
+            table,
+            keys,
+            waiters,
+            proposals,
+            replies,
+            resends,
+            self._scheduler,
+            groups,
+            quotas,
+            self._cancellations,
+            limits,
+        )
         self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
         self.probes = self._admission.probes
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
@@ -147,7 +161,7 @@ class LockManager:
             if held is None:
                 self.barriers.add(request)
                 return
-            if held.key == key and self._scheduler.propose_end(
+            if type(held) is LockRecord and self._scheduler.propose_end(
                 self.keys.activate(key), held, request, now_ns
             ):
                 return
@@ -167,11 +181,12 @@ class LockManager:
         """
         assert self._first_token
         request = Request(CANCEL, session, owner, key)
-        waiter = self._waiters.by_owner.get(owner)
+        request.owner_id = owner_id_of(owner, session.rights.name)
+        waiter = self._waiters.by_owner.get(request.owner_id)
         if (
             isinstance(waiter, Waiter)
             and waiter.session is session
-            and owner not in self.proposals.cancelling
+            and request.owner_id not in self.proposals.cancelling
             and waiter.state is not None
             and waiter.state.key == key
             and (waiter.state.grantee is None or waiter.state.grantee.owner != owner)
@@ -241,7 +256,7 @@ class LockManager:
         while requests := self._cancellations.advance(touched):
             for request in requests:
                 # The owner may hold the key, now or once the command in flight is applied.
-                if request.key in self.keys.states or self._table.held.find_owner(request.key, request.ident):
+                if request.key in self.keys.states or self._scheduler.target(request):
                     touched[self._scheduler.enqueue(request)] = None
                 else:
                     self._replies.result(request, succeeded=request.dequeued)
@@ -264,7 +279,7 @@ class LockManager:
             request = self.barriers.pop()
             if request.kind == RESEND:
                 self._answer_resend(request, now_ns)
-            elif self._table.held.find(request.key, request.ident):
+            elif self._scheduler.target(request):
                 self._submit(request, now_ns)
             else:
                 self._replies.result(request, succeeded=False)
@@ -276,7 +291,7 @@ class LockManager:
         if waiter.session.ended:
             return
         state = self.keys.states.get(key)
-        cancelled = waiter.owner in self._table.cancelled or waiter.owner in self.proposals.cancelling
+        cancelled = waiter.owner_id in self._table.cancelled or waiter.owner_id in self.proposals.cancelling
         if self._table.held.find(key, token) and not cancelled and (state is None or not state.in_flight):
             resends.answered(token, waiter.session)
             self._replies.granted(waiter, key, token, 0, "resent")
@@ -311,8 +326,8 @@ class LockManager:
         for state in self.keys.pop_watchers(session):
             grantee = state.grantee
             if grantee is not None and grantee.session.ended:
-                waiter = self._waiters.find(state, grantee.owner, now_ns, grantee.lease)
-                if waiter is not None and waiter.owner not in self.proposals.cancelling:
+                waiter = self._waiters.find(state, grantee.owner_id, now_ns, grantee.lease)
+                if waiter is not None and waiter.owner_id not in self.proposals.cancelling:
                     self._scheduler.take_over(state, waiter)
             else:
                 self._scheduler.settle(state, now_ns)
@@ -442,6 +457,11 @@ class LockManager:
     def waiting(self) -> int:
         """The number of waiting acquires."""
         return self._waiters.count
+
+    @property
+    def waiting_by_token_name(self) -> dict[str, int]:
+        """The number of waiting acquires of each named client token that has any."""
+        return self._waiters.by_token_name
 
     @property
     def keys_waited_for(self) -> int:

@@ -27,7 +27,7 @@ class ProposalBuffer:
         self.pending_bytes = 0
         """An upper bound on the encoded size of what `take_pending` would return."""
         self.cancelling: dict[int, int] = {}
-        """The number of unfinished cancels by owner. These owners are granted nothing."""
+        """The number of unfinished cancels by owner id. These owners are granted nothing."""
         self.deferred_cancels: deque[Request] = deque()
         # A command of this kind did not fit, and the budget has not grown since.
         self.grants_blocked = False
@@ -106,7 +106,7 @@ class ProposalBuffer:
 
     def add_cancel(self, request: Request) -> None:
         """Buffer a cancel, or defer it until there is budget."""
-        self.cancelling[request.ident] = self.cancelling.get(request.ident, 0) + 1
+        self.cancelling[request.owner_id] = self.cancelling.get(request.owner_id, 0) + 1
         if self.deferred_cancels or not self._collect(request):
             self.deferred_cancels.append(request)
 
@@ -117,11 +117,11 @@ class ProposalBuffer:
 
     def _collect(self, request: Request) -> bool:
         owners = self._cancel_owners
-        if request.ident not in owners:
+        if request.owner_id not in owners:
             size = INTEGER_BYTES_MAX if owners else INTEGER_BYTES_MAX + _CANCEL_BYTES
             if len(owners) >= CANCELS_PER_BATCH or not self.add(None, size, reserve=True):
                 return False
-            owners[request.ident] = None
+            owners[request.owner_id] = None
         elif len(self._cancels) >= 2 * CANCELS_PER_BATCH:
             return False
         self._cancels.append(request)
@@ -131,8 +131,8 @@ class ProposalBuffer:
         """Return the requests behind the cancel command that was just applied."""
         return self._cancels_in_flight.popleft()
 
-    def finish_cancel(self, owner: int) -> None:
+    def finish_cancel(self, owner_id: int) -> None:
         """Record that one cancel has been applied and has removed all of its owner's waiters."""
-        self.cancelling[owner] -= 1
-        if not self.cancelling[owner]:
-            del self.cancelling[owner]
+        self.cancelling[owner_id] -= 1
+        if not self.cancelling[owner_id]:
+            del self.cancelling[owner_id]

@@ -8,6 +8,7 @@ from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import GroupRecord
+from ticketing.locks.token_names import add_count
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 
@@ -54,6 +55,11 @@ class Replies:
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `B`."""
         self._send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
+
+    def over_quota(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `B`, and count the refusal for the waiter's token."""
+        add_count(self._stats.quota_refusals, waiter.session.rights.name, 1)
+        self.busy(waiter, key, reason)
 
     def not_leading(self, waiter: Waiter, key: bytes) -> None:
         """Reply `V`, or `B` to a legacy client, which does not know `V`."""

@@ -13,6 +13,7 @@ from ticketing.locks.manager.keystate import RESEND, KeyState, Request, Waiter
 from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
+from ticketing.locks.token_names import owner_id_of
 
 
 class Resends:
@@ -56,7 +57,9 @@ class Resends:
     def collect(self, state: KeyState, held: LockRecord, now_ns: int) -> None:
         """Turn queued requests of the holder's owner into resends, once the grant's session has ended."""
         session = self.session_of(held.token)
-        while (waiter := self._waiters.find(state, held.owner, now_ns)) is not None:
+        while (
+            waiter := self._waiters.find(state, owner_id_of(held.owner, held.token_name), now_ns)
+        ) is not None:
             if not session.ended:
                 self._keys.watch(state, session)
                 return
@@ -64,7 +67,7 @@ class Resends:
 
     def reclaim(self, state: KeyState, held: LockRecord, now_ns: int) -> bool:
         """Keep an undelivered grant if its owner has asked again, and return whether it has."""
-        if self._waiters.find(state, held.owner, now_ns) is None:
+        if self._waiters.find(state, owner_id_of(held.owner, held.token_name), now_ns) is None:
             return False
         self._reclaimed[held.token] = held.key
         self.collect(state, held, now_ns)

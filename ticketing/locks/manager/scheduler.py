@@ -27,6 +27,7 @@ from ticketing.locks.manager.keystate import (
     Waiter,
 )
 from ticketing.locks.manager.proposals import ProposalBuffer
+from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.session import NO_SESSION
@@ -34,6 +35,7 @@ from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import NO_EFFECT, LockTable
+from ticketing.locks.token_names import SEPARATOR, holder_label
 from ticketing.protocol import frames
 from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import MS
@@ -42,7 +44,7 @@ PAUSE_NS = 250 * MS
 """How long a key is not granted while older waiters may be on their way back."""
 
 SKIPS_PER_SLICE = 1_000
-"""How many dead waiters (disconnected, timed out or cancelled) one slice passes over, across all queues."""
+"""How many waiters (disconnected, timed out, cancelled or over quota) one slice passes over, across all queues."""
 
 UNDECIDED: Final = Waiter(NO_SESSION, 0, 0, 0, 0, 0)
 """Returned by `head` when the slice has no skips left. A release then waits, since it must go straight to the head."""
@@ -61,6 +63,7 @@ class KeyScheduler:
         replies: Replies,
         resends: Resends | None,
         groups: GroupGrants,
+        quotas: HeldQuotas,
         stats: LockStats,
     ) -> None:
         self.gate_open = False
@@ -74,6 +77,7 @@ class KeyScheduler:
         self._replies = replies
         self._resends = resends
         self._groups = groups
+        self._quotas = quotas
         self._stats = stats
         self._inherited_below = 0
         self._pause_until_ns = 0
@@ -130,39 +134,57 @@ class KeyScheduler:
 
     def enqueue(self, request: Request) -> KeyState:
         """Append a request to the backlog of its record's key, and return the state for the caller to settle."""
-        find = self._held.find_owner if request.kind == CANCEL else self._held.find
-        held = find(request.key, request.ident) if self._held.groups else None
+        held = self.target(request) if self._held.groups else None
         state = self._keys.activate(request.key if held is None else held.key)
         if state.backlog is None:
             state.backlog = deque()
         state.backlog.append(request)
         return state
 
-    def head(self, state: KeyState, now_ns: int) -> Waiter | None:
-        """Return the first waiter that is connected, within its wait and not cancelled; or None, or UNDECIDED.
+    def target(self, request: Request) -> LockRecord | None:
+        """Return the grant that a request names, unless part of it is outside the session's scope."""
+        find = self._held.find_owner if request.kind == CANCEL else self._held.find
+        held = find(request.key, request.ident)
+        return held if held is not None and request.session.may_change(held) else None
 
-        Disconnected and timed-out waiters are removed on the way.
+    def head(self, state: KeyState, now_ns: int, ending: LockRecord | None = None) -> Waiter | None:
+        """Return the first waiter that may be granted the key; or None, or UNDECIDED.
+
+        Waiters that are disconnected, timed out or over quota are removed on the way, and cancelled ones are skipped.
+        `ending` is the grant that would be handed over.
         """
         waiter = state.first
         while waiter is not None:
-            ended = waiter.session.ended
-            if not ended and waiter.due_ns > now_ns and waiter.owner not in self._proposals.cancelling:
+            session = waiter.session
+            live = (
+                not session.ended
+                and waiter.due_ns > now_ns
+                and waiter.owner_id not in self._proposals.cancelling
+            )
+            if live and (session.rights.max_held is None or self._quotas.allows(waiter, ending)):
                 return waiter
             if not self._skips_left:
                 return UNDECIDED
             self._skips_left -= 1
             behind = waiter.behind
-            if ended:
+            if live:
+                self._refuse_over_quota(waiter)
+            elif session.ended:
                 self._waiters.remove(waiter)
             elif waiter.due_ns <= now_ns:
                 self.wait_over(waiter, now_ns)
             waiter = behind
         return None
 
+    def _refuse_over_quota(self, waiter: Waiter) -> None:
+        self._replies.over_quota(waiter, self._waiters.remove(waiter).key, "busy_max_held")
+
     def live_try_waiter(self, state: KeyState) -> Waiter | None:
-        """Return the key's try-acquire, first removing it if its session has ended."""
+        """Return the key's try-acquire, first removing it if its session has ended or it is over quota."""
         if state.try_waiter is not None and state.try_waiter.session.ended:
             self._waiters.remove(state.try_waiter)
+        elif state.try_waiter is not None and not self._quotas.allows(state.try_waiter):
+            self._refuse_over_quota(state.try_waiter)
         return state.try_waiter
 
     def wait_over(self, waiter: Waiter, now_ns: int) -> KeyState:
@@ -217,8 +239,10 @@ class KeyScheduler:
         return True
 
     def _grant_next(self, state: KeyState, now_ns: int) -> None:
+        if self._groups.is_full(state.key):
+            return
         waiter = self.live_try_waiter(state)
-        if waiter is None or waiter.owner in self._proposals.cancelling:
+        if waiter is None or waiter.owner_id in self._proposals.cancelling:
             waiter = self.head(state, now_ns) if self.gate_open else state.first
         elif state.first is not None and state.first.rank < waiter.rank:
             older = self.head(state, now_ns)
@@ -242,8 +266,6 @@ class KeyScheduler:
         Whatever blocks it settles its own key when it ends, which leads here again.
         """
         groups, first = self._groups, group.waiters[0]
-        if group.limit and groups.permits_taken(group.keys[0]) >= group.limit:
-            return True
         for waiter in group.waiters:
             state = waiter.state
             assert state is not None
@@ -253,7 +275,7 @@ class KeyScheduler:
             if head is not waiter or state.key in self._keys.paused:
                 return head is not UNDECIDED
             rival = self.live_try_waiter(state)
-            if rival is not None and rival.owner not in self._proposals.cancelling:
+            if rival is not None and rival.owner_id not in self._proposals.cancelling:
                 return True
         if not groups.enabled:
             self._replies.unsupported(first, group.keys[0])
@@ -269,8 +291,14 @@ class KeyScheduler:
     def propose_grant(self, state: KeyState, waiter: Waiter) -> bool:
         """Propose to grant a free key. The clock gate must be open."""
         wall_ms = self._proposals.wall_ms
-        command = ChangeOwner(state.key, 0, waiter.owner, waiter.lease, wall_ms, waiter.session.name)
-        return self._propose(state, command, waiter, None, False)
+        name, token_name = waiter.session.name, waiter.session.rights.name
+        label = holder_label(name, token_name) if token_name else name
+        command = ChangeOwner(state.key, 0, waiter.owner, waiter.lease, wall_ms, label)
+        if not self._propose(state, command, waiter, None, False):
+            return False
+        if token_name:
+            self._quotas.charge(state, waiter, None)
+        return True
 
     def propose_end(
         self,
@@ -292,22 +320,26 @@ class KeyScheduler:
                 self._keys.pause(key, self._pause_until_ns)
         waiter = None
         if self.gate_open and queue is not None and queue.first is not None:
-            waiter = self.head(queue, now_ns)
+            waiter = self.head(queue, now_ns, held)
             if waiter is UNDECIDED:
                 return False
             if queue.key in self._keys.paused or (waiter and waiter.group and not related):
                 waiter = None
         wall_ms = self._proposals.wall_ms
+        token_name = ""
         if waiter is None:
             change = ChangeOwner(state.key, held.token, 0, 0, 0, "", renewal)
         else:
-            name = waiter.session.name
-            change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, name, renewal)
+            name, token_name = waiter.session.name, waiter.session.rights.name
+            label = holder_label(name, token_name) if token_name else name
+            change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, label, renewal)
         command: LockCommand = change
         if request is not None and request.kind == REVOKE:
             command = replace(request.command, change=change)
         if not self._propose(state, command, waiter, request):
             return False
+        if token_name or SEPARATOR in held.label:
+            self._quotas.charge(state, waiter, held, may_fail=command is not change)
         state.related = related
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
         self._stats.holds.add(
@@ -349,7 +381,7 @@ class KeyScheduler:
         state.request = request
         state.in_flight = FREEING if waiter is None else GRANTING
         state.grantee = waiter
-        if waiter is not None and waiter.owner in self._waiters.by_owner:
+        if waiter is not None and waiter.owner_id in self._waiters.by_owner:
             self._set_grantee(state, waiter)
         if state.deferred_in is not None:
             self._keys.defer(state, None)
@@ -364,7 +396,7 @@ class KeyScheduler:
         if waiter.state is not None:
             self._waiters.remove(waiter)
         state.grantee = waiter
-        if waiter.owner in self._waiters.by_owner and waiter.group is None:
+        if waiter.owner_id in self._waiters.by_owner and waiter.group is None:
             self._keys.watch(state, waiter.session)
 
     # --- results
@@ -378,6 +410,8 @@ class KeyScheduler:
         state.grantee = state.request = None
         if state.watched is not None:
             self._keys.watch(state, None)
+        if self._quotas.charges:
+            self._quotas.applied(state)
         succeeded = outcome != NO_EFFECT
         if succeeded and type(command) is ChangeOwner:
             if command.renewal != ANY_RENEWAL:
@@ -387,8 +421,10 @@ class KeyScheduler:
         if waiter is not None:
             if succeeded:
                 self._deliver(state, waiter, outcome, "handed_over" if command.expect else "granted")
-            elif waiter.owner in self._cancelled:
+            elif waiter.owner_id in self._cancelled:
                 self._replies.timeout(waiter, state.key, "cancelled_waiting")
+            elif self._waiters.over_quota(waiter.session, 1):
+                self._replies.over_quota(waiter, state.key, "busy_max_waiting")
             else:
                 self._waiters.add(state, waiter, age_ns=None)
         if request is not None and request.kind == REVOKE:
@@ -429,7 +465,8 @@ class KeyScheduler:
 
 
 def _names_holder(request: Request, held: LockRecord) -> bool:
-    return request.ident == (held.owner if request.kind == CANCEL else held.token)
+    matches = request.ident == (held.owner if request.kind == CANCEL else held.token)
+    return matches and (type(held) is LockRecord or request.session.may_change(held))
 
 
 def _may_end(request: Request, held: LockRecord) -> bool:

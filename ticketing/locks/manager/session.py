@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.native import mypyc_attr
 from ticketing.protocol.rights import FULL_RIGHTS
 
@@ -29,6 +30,11 @@ class ManagerSession:
         """The connection is closed, so nothing more can be delivered."""
         self._offset_ns: int | None = None
         self._offset_read_ns = 0
+
+    def may_change(self, held: LockRecord) -> bool:
+        """Return whether a whole grant is in scope. A request names only one key of a set, which the node checks."""
+        rights = self.rights
+        return not (rights.prefixes and isinstance(held, GroupRecord)) or all(map(rights.allows, held.keys))
 
     def age_ns(self, first_us: int, now_us: int, read_ns: int) -> int:
         """Return how long before `read_ns` a call began, given the client's clock then and when it wrote the frame.

@@ -31,6 +31,8 @@ COUNTERS = (
     "busy_key",
     "busy_waiters",
     "busy_keys",
+    "busy_max_held",
+    "busy_max_waiting",
     "dropped",  # the session ended while the request waited
     "not_leading",
     "sessions_closed",  # by either side
@@ -76,6 +78,8 @@ class LockStats:
 
     def __init__(self) -> None:
         self.counters = dict.fromkeys(COUNTERS, 0)
+        self.quota_refusals: dict[str, int] = {}
+        """Acquires refused by `max_held` or `max_waiting`, by token name."""
         self.waits = Durations()
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()

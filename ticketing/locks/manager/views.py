@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.token_names import owner_id_of
 
 EXAMINED_MAX = 2_000
 
@@ -22,6 +23,7 @@ class WaiterView(NamedTuple):
     lease: int
     keys: tuple[bytes, ...]
     """All keys of a requested key set, otherwise empty."""
+    token_name: str
 
 
 class QueuePage(NamedTuple):
@@ -51,7 +53,8 @@ def queue_page(
     waiter = None if state is None else state.first
     if after is not None and state is not None:
         read_ns, owner = after
-        last = waiters.by_owner.get(owner)
+        owner_ids = (owner_id_of(owner, name) for name in ("", *waiters.by_token_name))
+        last = next((waiters.by_owner[each] for each in owner_ids if each in waiters.by_owner), None)
         if isinstance(last, Waiter) and last.group is not None:
             last = next((copy for copy in last.group.waiters if copy.state is state), None)
         if isinstance(last, Waiter) and last.state is state and last.wait and last.read_ns == read_ns:
@@ -61,10 +64,12 @@ def queue_page(
                 waiter = waiter.behind
     queue: list[WaiterView] = []
     while waiter is not None and len(queue) < limit:
-        name, source = waiter.session.name, waiter.session.source
+        name, source, token_name = waiter.session.name, waiter.session.source, waiter.session.rights.name
         keys = waiter.group.keys if waiter.group and not waiter.group.limit else ()
         queue.append(
-            WaiterView(waiter.owner, name, source, waiter.read_ns, waiter.due_ns, waiter.lease, keys)
+            WaiterView(
+                waiter.owner, name, source, waiter.read_ns, waiter.due_ns, waiter.lease, keys, token_name
+            )
         )
         waiter = waiter.behind
     return QueuePage(tuple(queue), waiter is not None)

@@ -16,6 +16,7 @@ from operator import attrgetter
 
 from ticketing.locks.manager.keystate import NEVER_NS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
+from ticketing.locks.token_names import add_count
 from ticketing.protocol.fields import WAIT_MAX
 
 SORTED_MIN = 32
@@ -48,7 +49,9 @@ class WaitQueues:
         self.copies = 0
         """The queue positions of key sets beyond their first. They count towards the limit on all waiters."""
         self.by_owner: dict[int, Waiter | dict[Waiter, None]] = {}
-        """Usually one waiter per owner. Several are kept in a dict, in arrival order."""
+        """Usually one waiter per owner id. Several are kept in a dict, in arrival order."""
+        self.by_token_name: dict[str, int] = {}
+        """The number of waiting requests of each named client token."""
         self.by_length: list[dict[KeyState, None]] = [{} for _ in range(24)]
         """Keys by the bit length of their queue length, for listing the longest queues."""
         self.try_keys: OrderedDict[KeyState, None] = OrderedDict()
@@ -84,12 +87,14 @@ class WaitQueues:
             self.try_keys[state] = None
         self._link_due(waiter)
         self._link_session(waiter)
-        others = self.by_owner.setdefault(waiter.owner, waiter)
+        others = self.by_owner.setdefault(waiter.owner_id, waiter)
         if isinstance(others, dict):
             others[waiter] = None
         elif others is not waiter:
-            self.by_owner[waiter.owner] = {others: None, waiter: None}
+            self.by_owner[waiter.owner_id] = {others: None, waiter: None}
         self.count += 1
+        if name := waiter.session.rights.name:
+            add_count(self.by_token_name, name, 1)
 
     def add_group(self, states: list[KeyState], waiter: Waiter, group: Group, age_ns: int) -> None:
         """Queue a request on all of its keys with one rank, so that any two requests are ordered alike everywhere."""
@@ -128,11 +133,13 @@ class WaitQueues:
             del self.try_keys[state]
         self._unlink_due(waiter)
         self._unlink_session(waiter)
-        others = self.by_owner.pop(waiter.owner)
+        others = self.by_owner.pop(waiter.owner_id)
         if others is not waiter and isinstance(others, dict):
             del others[waiter]
-            self.by_owner[waiter.owner] = others if len(others) > 1 else next(iter(others))
+            self.by_owner[waiter.owner_id] = others if len(others) > 1 else next(iter(others))
         self.count -= 1
+        if name := waiter.session.rights.name:
+            add_count(self.by_token_name, name, -1)
         return state
 
     def _link_key(self, state: KeyState, waiter: Waiter) -> None:
@@ -270,6 +277,11 @@ class WaitQueues:
                     waiter = waiter.due_behind
         return found
 
+    def over_quota(self, session: ManagerSession, further: int) -> bool:
+        """Return whether the session's token would exceed `max_waiting` with `further` more waiters."""
+        quota = session.rights.max_waiting
+        return quota is not None and self.by_token_name.get(session.rights.name, 0) + further > quota
+
     def count_of_session(self, session: ManagerSession) -> int:
         """Return the number of waiters of a session."""
         own = self._sessions.get(session)
@@ -292,19 +304,19 @@ class WaitQueues:
             found += self.of_session(session, limit - len(found))
         return found
 
-    def of_owner(self, owner: int, limit: int) -> list[Waiter]:
+    def of_owner(self, owner_id: int, limit: int) -> list[Waiter]:
         """Return the first `limit` waiters of an owner, on any key."""
-        others = self.by_owner.get(owner, {})
+        others = self.by_owner.get(owner_id, {})
         return list(islice(others if isinstance(others, dict) else (others,), limit))
 
-    def newest_of_owner(self, owner: int) -> Waiter | None:
+    def newest_of_owner(self, owner_id: int) -> Waiter | None:
         """Return the most recent waiter of an owner."""
-        others = self.by_owner.get(owner)
+        others = self.by_owner.get(owner_id)
         return next(reversed(others)) if isinstance(others, dict) else others
 
-    def find(self, state: KeyState, owner: int, now_ns: int, lease: int = 0) -> Waiter | None:
+    def find(self, state: KeyState, owner_id: int, now_ns: int, lease: int = 0) -> Waiter | None:
         """Return the owner's first live single-key waiter. A nonzero `lease` must match exactly."""
-        for waiter in self.of_owner(owner, OWNER_SEARCH_MAX):
+        for waiter in self.of_owner(owner_id, OWNER_SEARCH_MAX):
             live = not waiter.session.ended and waiter.due_ns > now_ns
             if live and waiter.group is None and waiter.state is state and lease in (0, waiter.lease):
                 return waiter

@@ -9,8 +9,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel, stored_keys
 from ticketing.locks.table.semaphore import Semaphore
+from ticketing.locks.token_names import SEPARATOR, add_count
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
@@ -38,6 +39,8 @@ class HeldKeys:
         self.aliases = 0
         """The number of keys in sets, not counting each set's first."""
         self.semaphores: dict[bytes, Semaphore] = {}
+        self.by_token_name: dict[str, int] = {}
+        """The number of keys and permits that each named client token holds."""
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""
@@ -158,6 +161,8 @@ class HeldKeys:
         held.older = newest
         held.newer = end
         newest.newer = end.older = held
+        if SEPARATOR in held.label:
+            add_count(self.by_token_name, held.token_name, len(stored_keys(held)))
 
     def _unlink(self, held: LockRecord) -> None:
         for cursor in self.cursors:
@@ -166,6 +171,8 @@ class HeldKeys:
         before.newer = after
         after.older = before
         held.older = held.newer = DETACHED
+        if SEPARATOR in held.label:
+            add_count(self.by_token_name, held.token_name, -len(stored_keys(held)))
 
 
 class TokenCursor:

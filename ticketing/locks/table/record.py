@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from ticketing.locks.token_names import SEPARATOR
 from ticketing.units import SECOND
 
 EARLIEST_NS = -(1 << 62)
@@ -26,7 +27,8 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
     renewal: int
     """The number of extensions applied so far."""
     owner: int
-    name: str
+    label: str
+    """The client name and token name; see `holder_label`."""
     lease: int
     """Whole seconds, 1..250."""
     granted_wall_ms: int
@@ -45,6 +47,16 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
     def due_ns(self) -> int:
         """The lease's expiry by this node's elapsed clock."""
         return self.stamp_ns + self.lease * SECOND
+
+    @property
+    def name(self) -> str:
+        """The name from the holder's `H` frame."""
+        return self.label.partition(SEPARATOR)[0]
+
+    @property
+    def token_name(self) -> str:
+        """The name of the holder's client token, or "" if it has none."""
+        return self.label.partition(SEPARATOR)[2]
 
     def __repr__(self) -> str:
         return f"LockRecord({self.key!r}, token={self.token}, renewal={self.renewal}, lease={self.lease})"

@@ -15,7 +15,7 @@ from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.snapshot_header import SnapshotHeader
 
 HeldRecord = tuple[bytes, int, int, int, str, int, int, int]
-"""Key, fencing token, renewal, owner, name, lease (s), grant time (Unix ms), timestamp (sender's elapsed ns)."""
+"""Key, fencing token, renewal, owner, label, lease (s), grant time (Unix ms), timestamp (sender's elapsed ns)."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -30,7 +30,7 @@ def record_of(held: LockRecord) -> HeldRecord:
         held.token,
         held.renewal,
         held.owner,
-        held.name,
+        held.label,
         held.lease,
         held.granted_wall_ms,
         held.stamp_ns,

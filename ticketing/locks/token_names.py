@@ -1,0 +1,30 @@
+"""How client token names appear in replicated state. See docs/internals/quotas.md."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+SEPARATOR: Final = "\n"
+"""Precedes the token name in a holder's label. It ends an `H` frame, so no client can put it in its own name."""
+
+
+def holder_label(client_name: str, token_name: str) -> str:
+    """Return the text that identifies a holder in commands, records and snapshots."""
+    return client_name + SEPARATOR + token_name if token_name else client_name
+
+
+def owner_id_of(owner: int, token_name: str) -> int:
+    """Return the 64-bit id under which an owner is queued and cancelled.
+
+    The hash is one-way, so that a named token cannot choose an owner whose id belongs to another token.
+    """
+    if not token_name:
+        return owner
+    return int.from_bytes(blake2b(owner.to_bytes(8) + token_name.encode(), digest_size=8).digest())
+
+
+def add_count(counts: dict[str, int], token_name: str, change: int) -> None:
+    """Change a token name's count. Zero counts are dropped, so that removed tokens leave nothing behind."""
+    if count := counts.pop(token_name, 0) + change:
+        counts[token_name] = count
