@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from tests.raft.invariants import Witness
-from ticketing.raft.core import Output, Raft
+from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import (
     AppendEntries,
@@ -23,6 +23,7 @@ from ticketing.raft.messages import (
     encode,
     encode_change,
 )
+from ticketing.raft.output import Output
 from ticketing.raft.types import (
     Base,
     Configuration,

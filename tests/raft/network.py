@@ -13,9 +13,10 @@ from typing import NamedTuple
 
 from tests.raft.driver import output_of
 from tests.raft.invariants import Witness
-from ticketing.raft.core import Output, Raft
+from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import Message, decode, decode_change, encode
+from ticketing.raft.output import Output
 from ticketing.raft.types import (
     BLANK,
     Base,

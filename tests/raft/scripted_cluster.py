@@ -13,9 +13,10 @@ from typing import NamedTuple
 from tests.raft.driver import output_of
 from tests.raft.formatting import show_configuration, show_entry, show_message
 from tests.raft.invariants import Witness
-from ticketing.raft.core import Output, Raft
+from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendEntries, Message, WireEntry, decode, encode
+from ticketing.raft.output import Output
 from ticketing.raft.types import (
     BLANK,
     Base,

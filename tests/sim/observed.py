@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING, Protocol
 
 from tests.node.inspected import InspectedNode
 from tests.sim.shell import SimShell
+from ticketing.node.apply import Applier
+from ticketing.node.iteration import Iteration
 from ticketing.node.settings import NodeSettings
-from ticketing.raft.core import Output
+from ticketing.raft.output import Output
 from ticketing.raft.types import Entry
 
 if TYPE_CHECKING:
@@ -34,33 +36,34 @@ class Observer(Protocol):
         ...
 
 
+class ObservedIteration(Iteration):
+    def execute(self, member, output, now_ns):
+        self.observer.before_output(self.process, output)
+        again = super().execute(member, output, now_ns)
+        self.observer.after_output(self.process)
+        return again
+
+    def _work(self, now_ns):
+        self.node.worked = True
+        super()._work(now_ns)
+
+
+class ObservedApplier(Applier):
+    def apply(self, member, leader, entries, now_ns):
+        again = False
+        for entry in entries:
+            again |= super().apply(member, leader, [entry], now_ns)
+            self.observer.applied(self.process, entry)
+        return again
+
+
 class ObservedNode(InspectedNode):
     """The hooks do not change the node's behaviour."""
 
     def __init__(self, settings: NodeSettings, shell: SimShell, process: Process, observer: Observer) -> None:
-        super().__init__(settings, shell)
-        iteration = self.iteration
-        execute, work, apply = iteration.execute, iteration._work, iteration._applier.apply
-
-        def observed_execute(member, output, now_ns):
-            observer.before_output(process, output)
-            again = execute(member, output, now_ns)
-            observer.after_output(process)
-            return again
-
-        def observed_work(now_ns):
-            self.worked = True
-            work(now_ns)
-
-        def observed_apply(member, leader, entries, now_ns):
-            again = False
-            for entry in entries:
-                again |= apply(member, leader, [entry], now_ns)
-                observer.applied(process, entry)
-            return again
-
-        iteration.execute, iteration._work = observed_execute, observed_work
-        iteration._applier.apply = observed_apply
+        super().__init__(settings, shell, iteration_type=ObservedIteration, applier_type=ObservedApplier)
+        for part in (self.iteration, self.iteration._applier):
+            part.node, part.process, part.observer = self, process, observer
         self.worked = False
         """This iteration had work. The observer resets the flag."""
         self.woken_by_time = False

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from ticketing.locks.codec import UnknownEntry
+from ticketing.native import mypyc_attr
 from ticketing.node.admin.commands import audit_revocations
 from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.events import EventLog
@@ -17,6 +18,7 @@ from ticketing.node.state.local import MemberState
 from ticketing.raft.types import Entry, EntryKind
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Applier:
     """Runs the state machine."""
 

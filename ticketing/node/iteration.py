@@ -8,6 +8,7 @@ Invariant: no response precedes the apply of its entry, and no apply precedes th
 
 from __future__ import annotations
 
+from ticketing.native import mypyc_attr
 from ticketing.node.apply import Applier
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import read_together
@@ -18,7 +19,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft import messages as raft_messages
-from ticketing.raft.core import Output
+from ticketing.raft.output import Output
 from ticketing.units import MS
 
 _RAFT = PeerKind.RAFT  # A module global is faster to look up than an enum member.
@@ -29,6 +30,7 @@ PASSES_MAX = 8
 """Rounds of propose, commit and apply in one flush. The rest waits for the next iteration."""
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Iteration:
     """Runs the start and the end of each iteration."""
 
@@ -57,15 +59,11 @@ class Iteration:
         self.work_left = False
         self.committed_left = False
 
-    def begin(self) -> int:
-        """Start an iteration with work, unless one is running. Return the time."""
-        now_ns = self.begin_idle()
-        if not self.busy:
-            self.begin_work(now_ns)
-        return now_ns
+    def begin(self, *, work: bool = True) -> int:
+        """Start an iteration, unless one is running, and return the time.
 
-    def begin_idle(self) -> int:
-        """Start an iteration that may need no work, such as one for a redundant ack. Return the time."""
+        Pass `work=False` for input that may change nothing, such as a redundant ack.
+        """
         now_ns = self._shell.elapsed_ns()
         if not self._begun:
             self._begun = True
@@ -73,6 +71,8 @@ class Iteration:
             if now_ns - self.seen_ns > STALL_NS:
                 self._after_stall(now_ns)
             self.seen_ns = now_ns
+        if work and not self.busy:
+            self.begin_work(now_ns)
         return now_ns
 
     def begin_work(self, now_ns: int) -> None:
@@ -120,12 +120,12 @@ class Iteration:
             self._run_raft(self._local.member, now_ns)
         self.work_left |= clients.run_announcement()
         self.work_left |= clients.run_probes(now_ns)
-        if not clients.mute:
+        if not clients.mute and (clients.dirty or clients.verify_grants_against is not None):
             clients.write_out(now_ns)
 
     def _run_raft(self, member: MemberState, now_ns: int) -> None:
         raft, leader = member.raft, self._leadership.leader
-        if leader is not None and leader.serving:
+        if leader is not None and leader.serving and now_ns >= leader.due_ns:
             leader.run_due(now_ns)
         applying_passes = 0
         for _ in range(PASSES_MAX):
@@ -136,16 +136,21 @@ class Iteration:
             output = raft.take_output(now_ns)
             again = self.execute(member, output, now_ns)
             leader = self._leadership.leader
-            applying_passes += bool(output.committed)
+            if output.committed:
+                applying_passes += 1
             if applying_passes > 1:
                 # A later pass may have ended a grant whose response is still buffered.
                 self._clients.verify_grants_against = member.state.table.held
-            if raft.applied_index < raft.commit_index:
+            if output.committed_left:
                 # Apply a large backlog one slice per iteration.
                 self.committed_left = True
                 break
-            proposing = leader is not None and leader.serving and (leader.wants_to_propose or not was_serving)
-            if not (proposing or again or output.barriers):
+            if leader is not None and leader.serving:
+                manager = leader.lock_manager
+                again = (
+                    again or manager.proposals.pending_bytes > 0 or manager.barriers.wanted or not was_serving
+                )
+            if not (again or output.barriers):
                 break
         else:
             self.work_left = True
@@ -167,7 +172,7 @@ class Iteration:
             self._peers.send_frame(recipient.incarnation, frame)
         entries = output.committed
         again = self._applier.apply(member, leadership.leader, entries, now_ns) if entries else False
-        if output.role_changed or not leadership.in_sync(member):
+        if output.role_changed or member.state.applied_term != leadership.synced_term:
             self.work_left |= leadership.sync(member, now_ns)
         if leadership.leader is not None:
             manager = leadership.leader.lock_manager
@@ -176,6 +181,12 @@ class Iteration:
             for session in manager.probes:
                 self._clients.probe(session)  # type: ignore[arg-type]
             manager.probes.clear()
+        if output.snapshots_wanted or output.given_up or output.rolled_back:
+            self._handle_lagging(member, output, now_ns)
+        return again
+
+    def _handle_lagging(self, member: MemberState, output: Output, now_ns: int) -> None:
+        leadership = self._leadership
         for peer in output.snapshots_wanted:
             self._snapshots.send_to(peer, member, now_ns)
         for peer in output.given_up:
@@ -195,4 +206,3 @@ class Iteration:
                 message="A member lost log entries, as after restoring a VM snapshot. Restart that node.",
                 member=str(peer),
             )
-        return again

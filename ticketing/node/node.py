@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 from ticketing.locks.table.table import LockTable
+from ticketing.native import mypyc_attr
 from ticketing.node.admin.commands import Operations
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.queries import Reports
@@ -47,10 +48,19 @@ NEXT_SLICE_NS = 2 * MS
 DISMANTLE_SLICE = 2_000
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Node:
     """The entry point for a shell. `ticketing.server.node_api` documents the calls."""
 
-    def __init__(self, settings: NodeSettings, shell: Shell) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        shell: Shell,
+        *,
+        iteration_type: type[Iteration] = Iteration,
+        applier_type: type[Applier] = Applier,
+    ) -> None:
+        """The simulator passes subclasses that observe the iteration and the applier."""
         self.shell = shell
         self._rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - for timeouts only
         self.local = local = LocalProcess(settings, new_incarnation(shell.random_bytes(8)))
@@ -72,8 +82,10 @@ class Node:
         stops = PendingStops()
         self.leadership = leadership = Leadership(local, shell, clients, peers, clock, snapshots, stops)
         self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, leadership.transfer)
-        applier = Applier(shell, events, journal, self.checksums, self._configuration_applied)
-        self.iteration = iteration = Iteration(local, shell, clients, peers, leadership, snapshots, applier)
+        applier = applier_type(shell, events, journal, self.checksums, self._configuration_applied)
+        self.iteration = iteration = iteration_type(
+            local, shell, clients, peers, leadership, snapshots, applier
+        )
         self._records = DomainRecords(local, shell, iteration.begin)
         self.bootstrap = BootstrapDriver(
             local, shell, peers, clock, self._records, on_recording=self._leave_for, on_formed=self._formed
@@ -302,9 +314,8 @@ class Node:
 
     def link_data(self, link: Link, data: bytes) -> None:
         """Handle bytes from a peer."""
-        now_ns, state = self.iteration.begin_idle(), link.logic
-        if not self.iteration.busy and (state is None or state.peer is None):
-            self.iteration.begin_work(now_ns)
+        state = link.logic
+        now_ns = self.iteration.begin(work=state is None or state.peer is None)
         self.peers.link_data(link, data, now_ns)
 
     def link_down(self, link: Link, *, refused: bool) -> None:

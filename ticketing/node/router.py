@@ -244,7 +244,7 @@ class PeerRouter:
                 self._removals.non_member_heard(peer, member.state, now_ns)
                 return
             self.known_members[peer.facts.incarnation] = sender
-        message = raft_messages.decode(memoryview(payload)[DOMAIN_TAG_BYTES:])
+        message = raft_messages.decode(payload[DOMAIN_TAG_BYTES:])
         try:
             # `now_ns` becomes the receive timestamp of the message's entries.
             member.raft.step(sender, message, now_ns)

@@ -24,6 +24,7 @@ from ticketing.raft.messages import (
     VoteAnswer,
     VoteRequest,
 )
+from ticketing.raft.output import Output
 from ticketing.raft.progress import ProgressView
 from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
@@ -31,7 +32,6 @@ from ticketing.raft.types import (
     Base,
     Configuration,
     ConfigurationChange,
-    Entry,
     EntryKind,
     Member,
     RaftSettings,
@@ -44,43 +44,6 @@ COMPACTED_AT_ONCE = 10_000
 """The number of entries dropped per iteration, which takes a few milliseconds."""
 
 
-class Output:
-    """The work for one iteration.
-
-    Apply `committed` before acting on `barriers`. `messages` can be sent at any point, since appends need no disk.
-    """
-
-    __slots__ = (
-        "barriers",
-        "barriers_lost",
-        "committed",
-        "given_up",
-        "messages",
-        "role_changed",
-        "rolled_back",
-        "snapshots_wanted",
-    )
-
-    def __init__(self) -> None:
-        self.messages: list[tuple[Member, Message]] = []
-        """In sending order. One object may go to several members, so it needs encoding only once."""
-        self.committed: list[Entry] = []
-        """Each committed entry once, in order.
-
-        A large commit is spread over several outputs. The caller may clear `Entry.decoded` after applying it.
-        """
-        self.barriers: list[int] = []
-        self.barriers_lost: list[int] = []
-        self.snapshots_wanted: list[Member] = []
-        """Responsive members that need a snapshot. They are listed at every heartbeat until one begins."""
-        self.given_up: list[Member] = []
-        """Members that lag so far that the log is no longer retained for them."""
-        self.rolled_back: list[Member] = []
-        """Members that reported a shorter log than they had acknowledged."""
-        self.role_changed = False
-        """The role, term or leader has changed since the last output."""
-
-
 class Raft:
     """One Raft member. `now_ns` must never decrease. Call `take_output` after each batch of other calls.
 
@@ -90,11 +53,13 @@ class Raft:
 
     __slots__ = (
         "_barriers_begun",
+        "_compact_above",
         "_compacting",
         "_election",
         "_follower",
         "_replica",
         "_reported",
+        "me",
         "refused_incarnations",
     )
 
@@ -113,21 +78,18 @@ class Raft:
         assert settings.election_timeout_max_ns > settings.election_timeout_min_ns, settings
         # A domain's initial state is in no entry, so its log must start where only a snapshot can reach.
         assert bool(base.configuration.voters) == (base.index > 0), base
+        self.me = me
         self._replica = Replica(me, base, settings, rng, base.term if term is None else term, vote)
         self._election = Election(self._replica, now_ns)
         self._follower = Follower(self._replica)
         self._barriers_begun = 0
+        self._compact_above = settings.log_keep_bytes + (settings.log_keep_bytes >> 3)
         self._compacting = False
         self._reported: tuple[Role, int, Member | None] = (Role.FOLLOWER, self._replica.term, None)
         self.refused_incarnations = 0
         """The number of messages dropped because their node id belongs to another incarnation."""
 
     # --- status
-
-    @property
-    def me(self) -> Member:
-        """This member's identity."""
-        return self._replica.me
 
     @property
     def role(self) -> Role:
@@ -138,6 +100,10 @@ class Raft:
     def term(self) -> int:
         """The latest term seen."""
         return self._replica.term
+
+    def leads(self, term: int) -> bool:
+        """Return whether this member is the leader, and in this term."""
+        return self._election.leader_state is not None and self._replica.term == term
 
     @property
     def vote(self) -> Member | None:
@@ -239,15 +205,24 @@ class Raft:
         election = self._election
         leader_state = election.leader_state
         check_message(replica, None if leader_state is None else leader_state.replication, message)
+        if type(message) is AppendReply and message.term == replica.term:
+            if leader_state is not None:
+                leader_state.on_reply(sender, message, now_ns)
+        elif type(message) is AppendEntries and message.term >= replica.term:
+            election.follow(message.term, sender, now_ns)
+            self._follower.on_append(sender, message, now_ns)
+        else:
+            self._step_other(sender, message, now_ns)
+
+    def _step_other(self, sender: Member, message: Message, now_ns: int) -> None:
+        """Handle everything except steady replication."""
+        replica, election = self._replica, self._election
         match message:
-            case AppendReply() | AppendRefusal():
-                self._on_append_response(sender, message, now_ns)
             case AppendEntries():
-                if message.term < replica.term:
-                    replica.send(sender, StaleTerm(replica.term))
-                    return
-                election.follow(message.term, sender, now_ns)
-                self._follower.on_append(sender, message, now_ns)
+                replica.send(sender, StaleTerm(replica.term))
+            case AppendRefusal() if message.term == replica.term:
+                if election.leader_state is not None:
+                    election.leader_state.on_refusal(sender, message, now_ns)
             case PreVoteRequest():
                 election.on_pre_vote_request(sender, message, now_ns)
             case PreVoteAnswer():
@@ -261,23 +236,11 @@ class Raft:
                     replica.send(sender, StaleTerm(replica.term))
                     return
                 election.on_timeout_now(message.term, now_ns)
-            case StaleTerm():
+            case StaleTerm() | AppendReply() | AppendRefusal():
                 if message.term > replica.term:
                     election.enter_term(message.term, now_ns)
             case _:
                 assert_never(message)
-
-    def _on_append_response(self, sender: Member, message: AppendReply | AppendRefusal, now_ns: int) -> None:
-        term = self._replica.term
-        leader_state = self._election.leader_state
-        if message.term > term:
-            self._election.enter_term(message.term, now_ns)
-        elif leader_state is None or message.term < term:
-            return
-        elif type(message) is AppendReply:
-            leader_state.on_reply(sender, message, now_ns)
-        elif type(message) is AppendRefusal:
-            leader_state.on_refusal(sender, message, now_ns)
 
     def tick(self, now_ns: int) -> None:
         """Run the timers that are due. An early call is cheap."""
@@ -332,7 +295,7 @@ class Raft:
             or len(data) + ENTRY_OVERHEAD > leader_state.budget(reserved)
         ):
             return 0
-        return leader_state.append(_COMMANDS, data, now_ns, decoded)
+        return self._replica.append_own(_COMMANDS, data, now_ns, decoded).index
 
     def propose_configuration(self, change: ConfigurationChange, now_ns: int) -> int:
         """Append a configuration change and return its index. Raises `ChangeRefused` without changing anything.
@@ -449,14 +412,16 @@ class Raft:
             election.become_follower(now_ns)
         if replica.applied_index < replica.commit_index:
             output.committed = replica.take_committed()
+            output.committed_left = replica.applied_index < replica.commit_index
         leader_state = election.leader_state
+        if self._compacting or (output.committed and replica.log.size > self._compact_above):
+            self._compact(None if leader_state is None else leader_state.replication)
         if leader_state is not None:
-            output.barriers = leader_state.completed_barriers()
-        replication = None if leader_state is None else leader_state.replication
-        if output.committed or self._compacting:
-            self._compact(replication)
-        if replication is not None:
-            replication.report(output.snapshots_wanted, output.given_up, output.rolled_back)
+            if leader_state.confirm_round or leader_state.barriers.pending:
+                output.barriers = leader_state.completed_barriers()
+            replication = leader_state.replication
+            if replication.snapshots_wanted or replication.given_up or replication.rolled_back:
+                replication.report(output.snapshots_wanted, output.given_up, output.rolled_back)
         if election.barriers_lost:
             output.barriers_lost, election.barriers_lost = election.barriers_lost, []
         if replica.outbox:
@@ -477,7 +442,8 @@ class Raft:
         log = replica.log
         keep = replica.settings.log_keep_bytes
         upto = replica.applied_index
-        if log.bytes_between(log.base_index, upto) <= keep + (keep >> 3):
+        if log.bytes_between(log.base_index, upto) <= self._compact_above:
+            self._compacting = False
             return
         base = log.base_keeping(upto, keep)
         if replication is not None:

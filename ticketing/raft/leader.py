@@ -24,6 +24,7 @@ class LeaderState:
     """
 
     __slots__ = (
+        "_changing",
         "_heartbeat_ns",
         "_quorum_check_ns",
         "_replica",
@@ -31,6 +32,7 @@ class LeaderState:
         "_round_wanted",
         "barriers",
         "confirm_round",
+        "next_deadline_ns",
         "replication",
         "term_start_index",
         "transfer",
@@ -43,10 +45,14 @@ class LeaderState:
         self.confirm_round = 0
         """The round that a majority must acknowledge to confirm leadership after a stall; otherwise 0."""
         self._round_wanted = False
+        self._changing = True
+        """The commit of the newest configuration, even an inherited one, has not been handled yet."""
         self._retiring = False
         self._heartbeat_ns = now_ns + replica.settings.heartbeat_ns
         self._quorum_check_ns = now_ns + replica.settings.quorum_check_every_ns
         self.replication = Replication(replica, now_ns)
+        self.next_deadline_ns = min(self._heartbeat_ns, self._quorum_check_ns)
+        """When `tick` is next due."""
         self.term_start_index = replica.log.last_index + 1
         self.append(EntryKind.EMPTY, b"", now_ns, None)
 
@@ -62,23 +68,16 @@ class LeaderState:
         """False from a long event-loop stall until a majority has acknowledged a later round."""
         return self.confirm_round == 0
 
-    @property
-    def next_deadline_ns(self) -> int:
-        """When `tick` is next due."""
-        deadline = self._heartbeat_ns
-        if self._quorum_check_ns < deadline:
-            deadline = self._quorum_check_ns
-        if self.transfer is not None and self.transfer.deadline_ns < deadline:
-            return self.transfer.deadline_ns
-        return deadline
-
     def budget(self, reserved: bool) -> int:
         """Return the bytes left for uncommitted entries, including their overhead."""
-        settings = self._replica.settings
+        replica = self._replica
+        settings = replica.settings
         limit = settings.uncommitted_bytes_max
         if not reserved:
             limit -= settings.uncommitted_bytes_reserved
-        return limit - self._replica.uncommitted_bytes()
+        if replica.commit_index < replica.log.last_index:
+            limit -= replica.uncommitted_bytes()
+        return limit
 
     # --- entries
 
@@ -86,6 +85,7 @@ class LeaderState:
         """Append an entry and return its index. The caller has checked the budget."""
         index = self._replica.append_own(kind, data, now_ns, decoded).index
         if kind is _CONFIGURATION:
+            self._changing = True
             self.replication.adopt_configuration(now_ns)
         return index
 
@@ -113,7 +113,8 @@ class LeaderState:
                 return
             assert index <= replica.log.last_index, (index, replica.log.last_index)
             replica.commit_index = index
-            self._continue_change(now_ns)
+            if self._changing:
+                self._continue_change(now_ns)
 
     def _continue_change(self, now_ns: int) -> None:
         """Finish a committed joint change, even an earlier leader's. A removed leader retires (thesis 4.2.2)."""
@@ -122,6 +123,7 @@ class LeaderState:
         if configurations.newest_index > replica.commit_index:
             return
         newest = configurations.newest
+        self._changing = False
         if newest.joint:
             final = ConfigurationChange(leaving_joint(newest))
             self.append(EntryKind.CONFIGURATION, encode_change(final), now_ns, final)
@@ -160,8 +162,6 @@ class LeaderState:
 
     def completed_barriers(self) -> list[int]:
         """Remove and return the completed barriers, and record a confirmation of leadership."""
-        if not self.confirm_round and not len(self.barriers):
-            return []
         round_ = self.replication.majority_round()
         if round_ >= self.confirm_round:
             self.confirm_round = 0
@@ -181,8 +181,15 @@ class LeaderState:
                 return False
         if self.transfer is not None and now_ns >= self.transfer.deadline_ns:
             self.transfer = None
-            return not self._retiring
+            if self._retiring:
+                return False
+        self._schedule()
         return True
+
+    def _schedule(self) -> None:
+        self.next_deadline_ns = min(self._heartbeat_ns, self._quorum_check_ns)
+        if self.transfer is not None:
+            self.next_deadline_ns = min(self.next_deadline_ns, self.transfer.deadline_ns)
 
     def shift(self, shift_ns: int, now_ns: int) -> None:
         """Postpone deadlines after a local stall, which must not count as silence from followers."""
@@ -210,6 +217,7 @@ class LeaderState:
 
     def _transfer_to(self, target: Member, now_ns: int) -> None:
         self.transfer = Transfer(target, now_ns + self._replica.settings.transfer_timeout_ns)
+        self._schedule()
 
     def _furthest_voter(self) -> Member:
         def rank(progress: Progress) -> tuple[int, int]:
@@ -221,17 +229,18 @@ class LeaderState:
     @property
     def has_output(self) -> bool:
         """False if there is certainly no message, barrier, confirmation or report pending."""
-        if self._round_wanted or self.confirm_round or len(self.barriers) or self.transfer is not None:
+        if self._round_wanted or self.confirm_round or self.barriers.pending or self.transfer is not None:
             return True
-        commit_index, replication = self._replica.commit_index, self.replication
-        if commit_index < self._replica.log.last_index and replication.majority_match() > commit_index:
-            return True  # this leader is a majority by itself
+        replica, replication = self._replica, self.replication
+        if (replication.sole_voter or self._changing) and replication.majority_match() > replica.commit_index:
+            return True
         return replication.has_output
 
     def flush(self, now_ns: int) -> bool:
         """Queue all messages that are due. Return False if the leader must now step down."""
         replication = self.replication
-        if self._replica.commit_index < self._replica.log.last_index:
+        if replication.sole_voter or self._changing:
+            # Otherwise only an acknowledgement can commit anything.
             self.advance_commit(now_ns)
         if self._round_wanted:
             self._round_wanted = False

@@ -22,13 +22,26 @@ _term_of = attrgetter("term")
 class Log:
     """A list of entries. Conflicts truncate its tail, and compaction drops its head."""
 
-    __slots__ = ("_base_end", "_ends", "_entries", "base_index", "base_term", "last_index")
+    __slots__ = (
+        "_base_end",
+        "_ends",
+        "_entries",
+        "base_index",
+        "base_term",
+        "last_index",
+        "last_stamp_ns",
+        "size",
+    )
 
     def __init__(self, base_index: int, base_term: int) -> None:
         self.base_index = base_index
         """The last compacted index."""
         self.base_term = base_term
         self.last_index = base_index
+        self.last_stamp_ns: int | None = None
+        """The last entry's timestamp, or None if there are no entries."""
+        self.size = 0
+        """The size of all entries."""
         self._entries: list[Entry] = []
         self._ends: list[int] = []
         self._base_end = 0
@@ -37,11 +50,6 @@ class Log:
     def last_term(self) -> int:
         """Term of the last entry, or of the base."""
         return self._entries[-1].term if self._entries else self.base_term
-
-    @property
-    def last_stamp_ns(self) -> int | None:
-        """The last entry's timestamp, or None if there are no entries."""
-        return self._entries[-1].stamp_ns if self._entries else None
 
     def term_at(self, index: int) -> int:
         """Return the term at an index from the base to the last entry, inclusive."""
@@ -71,6 +79,8 @@ class Log:
         ends.append(end + len(entry.data) + ENTRY_OVERHEAD)
         entries.append(entry)
         self.last_index = entry.index
+        self.last_stamp_ns = entry.stamp_ns
+        self.size = ends[-1] - self._base_end
 
     def truncate(self, first: int) -> None:
         """Drop the entry at `first` and all later ones."""
@@ -79,6 +89,7 @@ class Log:
         del self._entries[position:]
         del self._ends[position:]
         self.last_index = first - 1
+        self._shrunk()
 
     def compact(self, index: int) -> None:
         """Drop all entries through `index`, which becomes the base."""
@@ -91,6 +102,7 @@ class Log:
         self.base_index = index
         del self._entries[:count]
         del self._ends[:count]
+        self._shrunk()
 
     def reset(self, index: int, term: int) -> None:
         """Replace the whole log with a snapshot's base."""
@@ -99,6 +111,11 @@ class Log:
         self._base_end = 0
         self.base_index = self.last_index = index
         self.base_term = term
+        self._shrunk()
+
+    def _shrunk(self) -> None:
+        self.last_stamp_ns = self._entries[-1].stamp_ns if self._entries else None
+        self.size = self.bytes_between(self.base_index, self.last_index)
 
     def contains(self, index: int, term: int) -> bool:
         """Return whether the entry or base at `index` exists and has this term."""
@@ -113,7 +130,9 @@ class Log:
 
     def bytes_between(self, after: int, upto: int) -> int:
         """Return the size of the entries in (after, upto]. Compacted entries count as zero."""
-        return self._end(upto) - self._end(after)
+        ends, first = self._ends, self.base_index + 1
+        end = ends[upto - first] if upto >= first else self._base_end
+        return end - (ends[after - first] if after >= first else self._base_end)
 
     def last_fitting(self, first: int, limit: int) -> int:
         """Return the last index of a range from `first` that fits `limit` bytes, or `first - 1` if none fits."""

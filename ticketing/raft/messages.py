@@ -6,6 +6,7 @@ be mistaken for a term that some member has reached.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -119,18 +120,11 @@ Message: TypeAlias = (
 )
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Message)
 _change_decoder = msgspec.msgpack.Decoder(ConfigurationChange)
 
-
-def encode(message: Message) -> bytes:
-    """Encode a message."""
-    return _encoder.encode(message)
-
-
-def decode(data: bytes | bytearray | memoryview) -> Message:
-    """Decode a message. Raises `msgspec.DecodeError` if it is invalid."""
-    return _decoder.decode(data)
+encode: Callable[[Message], bytes] = _encoder.encode
+decode: Callable[[bytes | bytearray | memoryview], Message] = msgspec.msgpack.Decoder(Message).decode
+"""Raises `msgspec.DecodeError` for an invalid message."""
 
 
 def encode_change(change: ConfigurationChange) -> bytes:

@@ -88,10 +88,7 @@ class Replica:
 
     def uncommitted_bytes(self) -> int:
         """Return the size of all uncommitted entries, including those of earlier terms."""
-        log = self.log
-        if self.commit_index == log.last_index:
-            return 0
-        return log.bytes_between(self.commit_index, log.last_index)
+        return self.log.bytes_between(self.commit_index, self.log.last_index)
 
     def append_own(self, kind: EntryKind, data: bytes, now_ns: int, decoded: Any) -> Entry:
         """Append an entry as the leader."""

@@ -7,10 +7,11 @@ like any other append. Messages for a member without a link are still produced, 
 from __future__ import annotations
 
 from collections import deque
+from operator import attrgetter
 
 from ticketing.raft.messages import AppendEntries, AppendRefusal, AppendReply, WireEntry
 from ticketing.raft.progress import Flow, Progress, ProgressView
-from ticketing.raft.quorum import EVERYTHING, reached_by_both
+from ticketing.raft.quorum import EVERYTHING, reached, reached_by_both
 from ticketing.raft.replica import Replica
 from ticketing.raft.types import Base, Member
 from ticketing.units import MS
@@ -19,6 +20,7 @@ MARK_EVERY_NS = 25 * MS
 MARKS_MAX = 64
 """Keeps round start times for at least 1.6 s. A member that acknowledges only older rounds counts as silent."""
 
+_match_of = attrgetter("match")
 _PROBE = Flow.PROBE
 _REPLICATE = Flow.REPLICATE
 _SNAPSHOT = Flow.SNAPSHOT
@@ -47,6 +49,7 @@ class Replication:
         "rolled_back",
         "round",
         "snapshots_wanted",
+        "sole_voter",
     )
 
     def __init__(self, replica: Replica, now_ns: int) -> None:
@@ -63,6 +66,7 @@ class Replication:
         self._peers: list[Progress] = []
         self._voters: list[Progress] = []
         self._outgoing: list[Progress] = []
+        self.sole_voter = False
         self.snapshots_wanted: list[Member] = []
         self.given_up: list[Member] = []
         self.rolled_back: list[Member] = []
@@ -101,10 +105,13 @@ class Replication:
         self._peers = [progress for progress in self.members.values() if progress is not self.own]
         self._voters = [self.members[member] for member in configuration.voters]
         self._outgoing = [self.members[member] for member in configuration.outgoing]
+        self.sole_voter = configuration.voters == (me,)
 
     def majority_match(self) -> int:
         """Return the highest index that a quorum has. A rolled-back member counts as having none."""
         self.own.match = self._replica.log.last_index
+        if not self._outgoing:
+            return reached(list(map(_match_of, self._voters)))
         return reached_by_both([p.match for p in self._voters], [p.match for p in self._outgoing])
 
     def majority_round(self) -> int:
@@ -202,14 +209,13 @@ class Replication:
             # entries.
             progress.match = 0
             progress.probe(min(progress.next, last_index + 1))
-        # A delayed response can outlive its sender, so it proves liveness only at the start of its round.
-        began_ns = self._began_ns(round_)
-        if began_ns > progress.answered_ns:
-            progress.answered_ns = began_ns
         if now_ns > progress.heard_ns:
             progress.heard_ns = now_ns
         if round_ > progress.acked_round:
             progress.acked_round = round_
+            # A delayed response can outlive its sender, so it proves liveness only at the start of its round.
+            began_ns = self._began_ns(round_)
+            progress.answered_ns = max(progress.answered_ns, began_ns)
         return True
 
     # --- snapshots and links
@@ -363,23 +369,18 @@ class Replication:
         if message is None or first != self._built_first or last != self._built_last:
             replica = self._replica
             log = replica.log
-            # A timestamp can be later than `now_ns`. Age 0 is always safe, since it can only lengthen a lease.
-            entries = [
-                WireEntry(
-                    entry.term,
-                    entry.kind,
-                    entry.data,
-                    (now_ns - entry.stamp_ns) // 1000 if now_ns > entry.stamp_ns else 0,
-                )
-                for entry in log.entries(first, last)
-            ]
+            entries = []
+            for entry in log.entries(first, last):
+                # A timestamp can be later than `now_ns`. Age 0 is always safe, since it can only lengthen a lease.
+                age_us = (now_ns - entry.stamp_ns) // 1000 if now_ns > entry.stamp_ns else 0
+                entries.append(WireEntry(entry.term, entry.kind, entry.data, age_us))
             message = AppendEntries(
                 replica.term, self.round, first - 1, log.term_at(first - 1), replica.commit_index, entries
             )
             self._built = message
             self._built_first = first
             self._built_last = last
-        self._replica.send(progress.member, message)
+        self._replica.outbox.append((progress.member, message))
 
     def _want_snapshot(self, progress: Progress, now_ns: int) -> None:
         """Request a snapshot, but only for a responsive member."""

@@ -37,7 +37,7 @@ class EntryKind(IntEnum):
     """An encoded `ConfigurationChange`, which takes effect when appended."""
 
 
-class Entry:
+class Entry(msgspec.Struct, eq=False, gc=False):
     """A log entry, with two local fields that are not replicated.
 
     `stamp_ns` is this node's elapsed time at receipt, minus 0.998 of the age that the entry arrived with. `decoded`
@@ -45,17 +45,12 @@ class Entry:
     `ConfigurationChange` on every node.
     """
 
-    __slots__ = ("data", "decoded", "index", "kind", "stamp_ns", "term")
-
-    def __init__(
-        self, index: int, term: int, kind: int, data: bytes, stamp_ns: int, decoded: Any = None
-    ) -> None:
-        self.index = index
-        self.term = term
-        self.kind = kind
-        self.data = data
-        self.stamp_ns = stamp_ns
-        self.decoded = decoded
+    index: int
+    term: int
+    kind: int
+    data: bytes
+    stamp_ns: int
+    decoded: Any = None
 
     def __repr__(self) -> str:
         return f"Entry({self.index}, term={self.term}, kind={self.kind}, {len(self.data)} bytes)"

@@ -30,8 +30,8 @@ MUTANTS = (
     Mutant(
         "old-leader-followed",
         "ticketing/raft/core.py",
-        "            case AppendEntries():\n                if message.term < replica.term:",
-        "            case AppendEntries():\n                if message.term < 0:",
+        "is AppendEntries and message.term >= replica.term:",
+        "is AppendEntries:",
         "a follower accepts entries from a deposed leader",
         "log matching",
     ),
@@ -136,8 +136,8 @@ MUTANTS = (
     Mutant(
         "stale-acknowledgements-counted",
         "ticketing/raft/core.py",
-        "elif leader_state is None or message.term < term:",
-        "elif leader_state is None:",
+        "is AppendReply and message.term == replica.term:",
+        "is AppendReply and message.term <= replica.term:",
         "acknowledgements from an earlier term count in this one",
         "state machine safety",
     ),

@@ -15,12 +15,19 @@ from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.local import MemberState
 from ticketing.raft.core import Raft
+from ticketing.raft.log import ENTRY_OVERHEAD
 from ticketing.units import MS
 
 ENTRY_BYTES_MAX = 64 * 1024
 """Larger batches are split, so that no entry takes long to apply or fills Raft's window alone."""
 OVERHEAD_SHARE = 256
 """One byte in this many of the proposal budget is reserved for the overhead of split batches."""
+SLACK_BYTES = 64 * 1024
+AMPLE_BYTES = 16 * SLACK_BYTES
+"""While Raft's budget is this large, it is read only once per `SLACK_BYTES` of entries.
+
+Invariant: the lock manager's budget never exceeds Raft's. The slack is therefore withheld from the lock manager.
+"""
 
 
 def gate_open(clock: ClockHealth, raft: Raft, now_ns: int, wall_ns: int) -> bool:
@@ -32,7 +39,17 @@ def gate_open(clock: ClockHealth, raft: Raft, now_ns: int, wall_ns: int) -> bool
 class ServingLeader:
     """The state of one leader term. It is dropped as a whole when the term ends."""
 
-    __slots__ = ("_clock", "_entries", "_standalone", "due_ns", "lock_manager", "raft", "serving", "term")
+    __slots__ = (
+        "_clock",
+        "_entries",
+        "_slack",
+        "_standalone",
+        "due_ns",
+        "lock_manager",
+        "raft",
+        "serving",
+        "term",
+    )
 
     def __init__(
         self,
@@ -53,6 +70,8 @@ class ServingLeader:
         """All earlier terms are applied and leadership is confirmed, so requests may be handled."""
         self._entries: deque[tuple[list[LockCommand], bytes]] = deque()
         """Batches that Raft has not accepted yet. Nothing else is decided until it has."""
+        self._slack = 0
+        """How many bytes may be proposed before the budget is read again."""
         limits = ManagerLimits(
             waiters_per_session=settings.limits.waiters_per_session,
             waiters_per_key=settings.limits.waiters_per_key,
@@ -72,26 +91,27 @@ class ServingLeader:
     def pause(self) -> None:
         """Defer all decisions, including those after an apply, so that they are made under a fresh clock gate."""
         self.serving = False
-        self._update_budget()
+        self.update_budget()
 
     def begin_iteration(self, now_ns: int, wall_ns: int) -> None:
         """Set the proposal budget and the clock gate for this iteration."""
-        self._update_budget()
+        if self._slack <= 0:
+            self.update_budget()
         self.lock_manager.proposals.wall_ms = wall_ns // MS
         self.lock_manager.gate_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
 
-    def _update_budget(self) -> None:
+    def update_budget(self) -> None:
+        """Read Raft's budget. Call this when something other than a proposal may have reduced it."""
         budget = reserved = 0
         if self.serving and not self._entries:
             budget, reserved = self.raft.budgets()
             budget -= budget // OVERHEAD_SHARE + ENTRY_OVERHEAD_MAX
             reserved -= reserved // OVERHEAD_SHARE + ENTRY_OVERHEAD_MAX
-        self.lock_manager.proposals.allow(budget, reserved)
+        self._slack = SLACK_BYTES if budget >= AMPLE_BYTES else 0
+        self.lock_manager.proposals.allow(budget - self._slack, reserved)
 
     def run_due(self, now_ns: int) -> None:
-        """Handle timed-out waits, expired leases and unfinished slices, if any are due."""
-        if now_ns < self.due_ns:
-            return
+        """Handle timed-out waits, expired leases and unfinished slices. Call this from `due_ns` on."""
         configuration = self.raft.configuration
         wrong = self._clock.rate_proved_wrong(
             now_ns, self.raft.me, configuration.voters, configuration.outgoing
@@ -108,16 +128,11 @@ class ServingLeader:
         self.due_ns = NEVER_NS if due_ns is None else due_ns
         return False
 
-    @property
-    def wants_to_propose(self) -> bool:
-        """Whether the lock manager has collected anything since `propose`."""
-        return self.lock_manager.proposals.has_pending or self.lock_manager.barriers.wanted
-
     def propose(self, now_ns: int) -> None:
         """Pass the collected commands and read barriers to Raft."""
         manager, raft, entries = self.lock_manager, self.raft, self._entries
         # During a transfer, commands stay in the lock manager, which can then refuse them as never proposed.
-        if raft.transferring is None and (entries or manager.proposals.has_pending):
+        if (entries or manager.proposals.pending_bytes > 0) and raft.transferring is None:
             if not entries:
                 fits = manager.proposals.pending_bytes <= ENTRY_BYTES_MAX
                 pending = manager.proposals.take_pending(now_ns)
@@ -129,13 +144,16 @@ class ServingLeader:
                 if not raft.propose(data, now_ns, decoded=commands, reserved=True):
                     break
                 entries.popleft()
-            self._update_budget()
+                self._slack -= len(data) + ENTRY_OVERHEAD
+            if entries or self._slack <= 0:
+                self.update_budget()
         if manager.barriers.wanted:
             manager.barriers.begin(raft.begin_barrier())
 
     def applied(self, commands: list[LockCommand], outcomes: list[int], now_ns: int, *, mine: bool) -> None:
         """Respond to the requests of an applied batch. `mine` says that this term proposed it."""
-        self._update_budget()
+        if self._slack <= 0:
+            self.update_budget()
         self.lock_manager.applied(commands, outcomes, now_ns, mine=mine)
 
 

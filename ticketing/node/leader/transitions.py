@@ -53,27 +53,25 @@ class Leadership:
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
         self._clock_transfer_ns = shell.elapsed_ns()
-        self._synced_term = -1
+        self.synced_term = -1
+        """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
+
+        A role change, a stall and housekeeping call `sync` in any case.
+        """
 
     @property
     def serving(self) -> ServingLeader | None:
         """The leader state, if this node handles lock requests now."""
         return self.leader if self.leader is not None and self.leader.serving else None
 
-    def in_sync(self, member: MemberState) -> bool:
-        """Return whether `sync` can be skipped, given an unchanged Raft role. Housekeeping covers timeouts."""
-        if self._clients.mute or self.closing or member.state.applied_term != self._synced_term:
-            return False
-        return self.leader is None or (self.leader.serving and member.raft.confirmed)
-
     def members_changed(self) -> None:
         """Force the next `sync`, because the leader's address may have changed."""
-        self._synced_term = -1
+        self.synced_term = -1
 
     def sync(self, member: MemberState, now_ns: int) -> bool:
         """Match the leader state and the sessions to Raft's role. Return whether deferred requests remain."""
         clients, raft, state = self._clients, member.raft, member.state
-        if self.leader is not None and (raft.role is not _LEADER or self.leader.term != raft.term):
+        if self.leader is not None and not raft.leads(self.leader.term):
             self.step_down(member, now_ns)
         if raft.role is _LEADER and self.leader is None:
             self._begin_term(member, now_ns)
@@ -81,6 +79,7 @@ class Leadership:
         quarantined = state.quarantine_left_ns(now_ns) > 0
         ready = state.applied_term == raft.term and not quarantined and not self.closing
         if leader is not None:
+            leader.update_budget()
             ready = ready and raft.confirmed
             if ready and not leader.serving:
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
@@ -102,7 +101,8 @@ class Leadership:
         if self._local.settings.standalone:
             ready = not quarantined  # Clients have no other node to try, and this one defers their requests.
         clients.announce(address if ready else None)
-        self._synced_term = state.applied_term
+        settled = not self.closing and (leader is None or leader.serving)
+        self.synced_term = state.applied_term if settled else -1
         return deferred
 
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
@@ -128,8 +128,7 @@ class Leadership:
 
     def step_down_if_deposed(self, member: MemberState, now_ns: int) -> None:
         """Step down at once, so that a deposed leader decides nothing in the rest of this iteration."""
-        leader, raft = self.leader, member.raft
-        if leader is not None and (raft.role is not _LEADER or raft.term != leader.term):
+        if self.leader is not None and not member.raft.leads(self.leader.term):
             self.sync(member, now_ns)
 
     def step_down(self, member: MemberState, now_ns: int) -> None:
@@ -138,6 +137,7 @@ class Leadership:
             return
         manager, clients = self.leader.lock_manager, self._clients
         self.leader = self.coordinator = None
+        self.synced_term = -1
         unconfirmed = clients.take_grants() if clients.mute else []
         clients.mute = False
         clients.redirect_address = _leader_address(member)
@@ -212,6 +212,7 @@ class Leadership:
         if leader.serving:
             leader.propose(now_ns)  # Raft accepts no proposals during the transfer.
         refused = leader.raft.transfer(target, now_ns)
+        leader.update_budget()
         if leader.serving:
             # After a refusal the iteration continues, possibly long after `now_ns`, so read both clocks again.
             leader.begin_iteration(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
