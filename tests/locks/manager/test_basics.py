@@ -6,6 +6,7 @@ import pytest
 
 from tests.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients
 from ticketing.locks.commands import ChangeOwner
+from ticketing.locks.manager.keystate import NEVER_NS
 from ticketing.protocol import frames
 
 
@@ -62,7 +63,7 @@ def test_a_wait_that_runs_out_is_answered_and_leaves_the_queue() -> None:
     token = harness.hold(a, 1, lease=100)
     harness.acquire(b, 2, wait=2)
     harness.acquire(c, 3, wait=5)
-    assert harness.lock_manager.next_deadline_ns == harness.now + 2_000 * MS
+    assert harness.lock_manager.next_due_ns() == harness.now + 2_000 * MS
     harness.wait(2)
     harness.run()
     assert harness.take_replies(b) == ["T2"]
@@ -80,7 +81,7 @@ def test_expiry_hands_the_key_over() -> None:
     harness.run()
     assert not harness.lock_manager.proposals.has_pending
     harness.wait(0.001)
-    assert harness.lock_manager.next_deadline_ns == harness.now
+    assert harness.lock_manager.next_due_ns() == harness.now
     harness.drain()
     assert harness.take_replies(b) == ["A2"]
     harness.release(a, token)
@@ -99,8 +100,8 @@ def test_expiry_in_flight_is_not_proposed_twice_or_polled() -> None:
     harness.run()
     assert len(harness.in_flight) == 1
     assert not harness.lock_manager.proposals.has_pending
-    due_ns = harness.lock_manager.next_deadline_ns
-    assert due_ns is not None
+    due_ns = harness.lock_manager.next_due_ns()
+    assert due_ns < NEVER_NS
     assert due_ns > harness.now
 
 
@@ -112,7 +113,7 @@ def test_no_lease_expires_while_the_leaders_clock_rate_is_proved_wrong() -> None
     harness.wait(5)
     harness.drain()
     assert harness.holder == 1
-    assert harness.lock_manager.next_deadline_ns is None
+    assert harness.lock_manager.next_due_ns() == NEVER_NS
     harness.lock_manager.expiry.rate_ok = True
     harness.drain()
     assert harness.holder == 0

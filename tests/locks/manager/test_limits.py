@@ -466,9 +466,8 @@ def test_expiries_are_sliced_and_bounded_in_flight() -> None:
     assert len(harness.lock_manager.proposals._pending) == expiry.EXPIRIES_PER_SLICE
     harness.run()
     assert len(harness.lock_manager.proposals._pending) == expiry.EXPIRIES_IN_FLIGHT_MAX
-    due_ns = harness.lock_manager.next_deadline_ns
-    assert due_ns is not None
-    assert due_ns > harness.now  # no busy polling until they are applied
+    due_ns = harness.lock_manager.next_due_ns()
+    assert harness.now < due_ns <= harness.now + expiry.RESCAN_NS  # no busy polling until they are applied
     harness.drain()
     harness.drain()
     assert not harness.table.held

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from tests.locks.manager.harness import BUDGET, NAMES, OWNER, Client, Harness
 from tests.locks.manager.model import Acquire, Model, Received
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
-from ticketing.locks.manager.keystate import GRANTING
+from ticketing.locks.manager.keystate import GRANTING, NEVER_NS
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 
@@ -288,7 +288,7 @@ def check(harness: Harness) -> None:
     assert counted == waiters.count
     assert sum(len(keys) for keys in waiters.by_length) == manager.keys_waited_for
     assert manager.keys.free_count == sum(state.free for state in manager.keys.states.values())
-    assert sum(own.count for own in waiters._sessions.values()) == counted
+    assert sum(len(own) for own in waiters._sessions.values()) == counted
     in_flight = [
         c.key for c in (*harness.in_flight, *manager.proposals._pending) if not isinstance(c, Cancel)
     ]  # type: ignore[union-attr]
@@ -323,7 +323,7 @@ def assert_empty(harness: Harness) -> None:
     assert not manager.keys.deferred_grants
     assert not manager._ended_sessions
     assert manager.keys.free_count == 0
-    assert manager.next_deadline_ns is None
+    assert manager.next_due_ns() == NEVER_NS
     resends = manager._resends
     if resends is not None:
         assert (resends._sessions, resends._maybe_read, resends._reclaimed) == ({}, set(), {})

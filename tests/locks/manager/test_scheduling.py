@@ -67,7 +67,7 @@ def test_inherited_key_is_released_at_once_but_granted_after_the_pause(client, k
     harness.release(client, FIRST_TOKEN)
     harness.want(client, 9, b"free")
     assert replies(harness, client) == [f"R{FIRST_TOKEN}", "G9"]
-    assert harness.lock_manager.next_deadline_ns <= harness.now + 300 * MS
+    assert harness.lock_manager.next_due_ns() <= harness.now + 300 * MS
     harness.wait(0.2)
     harness.want(client, 3, limit=limit, age_ms=5_000)
     assert replies(harness, client) == []

@@ -8,7 +8,7 @@ from tests.locks.manager.harness import BUDGET, OWNER, Client, Harness
 from tests.locks.table.test_snapshot import load, read_all
 from ticketing.locks.codec import decode_commands, encode_commands, size_of
 from ticketing.locks.commands import ChangeOwner, Grant, Revoke
-from ticketing.locks.manager.wait_queue import _queue_of
+from ticketing.locks.manager.wait_queue import queue_from
 from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
 
@@ -56,7 +56,7 @@ class Run:
 
     def queue(self, key):
         state = self.manager.keys.states.get(key)
-        return [waiter for waiter in _queue_of(state) if self.live(waiter)] if state else []
+        return [waiter for waiter in queue_from(state.first) if self.live(waiter)] if state else []
 
     def watch_proposals(self):
         run = self

@@ -149,9 +149,9 @@ MUTANTS = (
     ),
     Mutant(
         "freed-key-not-settled",
-        "ticketing/locks/manager/manager.py",
-        "if not self.keys.drop_if_idle(state):",
-        "if not self.keys.drop_if_idle(state) and (outcome or state.backlog or state.undelivered):",
+        "ticketing/locks/manager/scheduler.py",
+        "return not self._keys.drop_if_idle(state)",
+        "return not self._keys.drop_if_idle(state) and (outcome or state.backlog or state.undelivered)",
         "a request that arrives during a release is never served",
         "no stuck request",
     ),

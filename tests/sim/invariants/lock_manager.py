@@ -148,7 +148,7 @@ class ManagerChecks:
             free_states += state.free
             if state.waiting > longest:
                 longest = state.waiting
-        per_session = [own.count for own in manager._waiters._sessions.values()]
+        per_session = [len(own) for own in manager._waiters._sessions.values()]
         for what, count, limit in (
             ("waiters", waiting, limits.waiters),
             ("waiters for one key", longest, limits.waiters_per_key),
@@ -186,11 +186,11 @@ class ManagerChecks:
                     )
                 pending[state] = work, iterations
         for session, own in manager._waiters._sessions.items():
-            if session.ended and own.count < DROPPED_MAX:
+            if session.ended and len(own) < DROPPED_MAX:
                 _, iterations = former.get(session, (None, 0))
                 if iterations + 1 >= ITERATIONS:
                     raise Violation(
-                        "no stuck request", f"{process.name}: {own.count} wait in an ended session"
+                        "no stuck request", f"{process.name}: {len(own)} wait in an ended session"
                     )
                 pending[session] = session, iterations + 1
         self._pending = pending

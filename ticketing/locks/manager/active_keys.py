@@ -24,7 +24,7 @@ class ActiveKeys:
         """Names that are not granted for now because an older waiter may return, with the end of each pause."""
         self._watchers: dict[ManagerSession, dict[KeyState, None]] = {}
 
-    def activate(self, key: bytes, *, free: bool = False) -> KeyState:
+    def activate(self, key: bytes, free: bool = False) -> KeyState:
         """Return the key's state, creating it if necessary."""
         state = self.states.get(key)
         if state is None:

@@ -87,9 +87,9 @@ class Admission:
             self._replies.conflict(waiter, key)
             return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
-        state = keys.activate(held.key if held is not None and held.key == key else key, free=held is None)
+        state = keys.activate(held.key if held is not None and held.key == key else key, held is None)
         # Revoking a free key activates it even beyond the limit, so an existing state does not imply admission.
-        new_key = not (
+        new_key = not contended or not (
             held or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
         )
         if new_key and groups.keys_left() < 0:
@@ -140,7 +140,9 @@ class Admission:
             self._queue(waiter, state, age_ns)
         else:
             self._try_acquire(waiter, state, held)
-        if not state.in_flight and not self._keys.drop_if_idle(state) and state.deferred_in is None:
+        if state.in_flight or (held is not None and state.first is not None and self._resends is None):
+            return  # Hot path: one more waiter for a busy key changes no decision.
+        if not self._keys.drop_if_idle(state) and state.deferred_in is None:
             self._scheduler.settle(state, now_ns)
 
     def _try_acquire(self, waiter: Waiter, state: KeyState, held: LockRecord | None) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ticketing.locks.manager.active_keys import ActiveKeys
-from ticketing.locks.manager.keystate import NEVER_NS
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.table.table import LockTable
@@ -29,26 +28,22 @@ class LeaseExpiry:
         """The last scan ran out of budget."""
         self.in_flight: set[bytes] = set()
         """Overdue keys with a command in flight, which scans skip."""
+        self.next_scan_ns = 0
+        """No scan is needed before this time, even if a lease is overdue."""
         self._table = table
         self._keys = keys
         self._proposals = proposals
         self._scheduler = scheduler
-        self._next_scan_ns = 0
-
-    def next_deadline_ns(self) -> int:
-        """Return the time of the next scan, or NEVER_NS."""
-        due_ns = self._table.next_due_ns() if self.rate_ok else None
-        return NEVER_NS if due_ns is None else max(due_ns, self._next_scan_ns)
 
     def applied(self, key: bytes) -> None:
         """Record that the command of a key in `in_flight` was applied. The key may still be overdue."""
         self.in_flight.remove(key)
-        self._next_scan_ns = 0
+        self.next_scan_ns = 0
 
     def scan(self, now_ns: int) -> None:
         """Propose the end of one slice of the leases that have expired by this node's elapsed clock."""
         self.more = False
-        paused = now_ns < self._next_scan_ns and not self.deferred
+        paused = now_ns < self.next_scan_ns and not self.deferred
         if not self.rate_ok or self._proposals.ends_blocked or paused:
             return
         self.deferred = False
@@ -66,4 +61,4 @@ class LeaseExpiry:
         self.more = len(overdue) == EXPIRIES_PER_SLICE and not self.deferred
         due_ns = self._table.next_due_ns()
         if not self.more and due_ns is not None and due_ns <= now_ns:
-            self._next_scan_ns = now_ns + RESCAN_NS
+            self.next_scan_ns = now_ns + RESCAN_NS

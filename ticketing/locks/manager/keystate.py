@@ -32,11 +32,8 @@ RESEND: Final = 5
 class Batch:
     """Shared by all commands of one iteration, so that one assignment timestamps them all."""
 
-    __slots__ = ("taken_ns",)
-
-    def __init__(self) -> None:
-        self.taken_ns = -1
-        """Elapsed time at which the node took the commands to propose them; negative until then."""
+    taken_ns: int = -1
+    """Elapsed time at which the node took the commands to propose them; negative until then."""
 
 
 class Group:
@@ -71,8 +68,6 @@ class Waiter:
         "rank",
         "read_ns",
         "session",
-        "session_ahead",
-        "session_behind",
         "state",
         "wait",
     )
@@ -83,8 +78,6 @@ class Waiter:
     behind: Waiter | None
     due_ahead: Waiter | None
     due_behind: Waiter | None
-    session_ahead: Waiter | None
-    session_behind: Waiter | None
 
     def __init__(
         self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, read_ns: int

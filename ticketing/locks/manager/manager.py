@@ -155,14 +155,15 @@ class LockManager:
         """Handle `R`. The reply is `R` once the release is applied, or `N` if `token` does not hold the key."""
         assert self._first_token
         request = Request(RELEASE, session, token, key)
-        if key not in self.keys.states:
-            # Hot path: with one request on the key, `settle` would have no other choice.
+        state = self.keys.states.get(key)
+        if state is None or not (state.in_flight or state.backlog or state.undelivered):
+            # Hot path: with nothing ahead of this request, `settle` would have no other choice.
             held = self._table.held.find(key, token)
             if held is None:
                 self.barriers.add(request)
                 return
             if type(held) is LockRecord and self._scheduler.propose_end(
-                self.keys.activate(key), held, request, now_ns
+                state or self.keys.activate(key), held, request, now_ns
             ):
                 return
         self._submit(request, now_ns)
@@ -226,7 +227,8 @@ class LockManager:
             assert not self.keys.states, "an entry of an earlier term follows the first entry of this term"
             return
         touched: dict[KeyState, None] = {}
-        for command, outcome in zip(commands, outcomes, strict=True):
+        for position, command in enumerate(commands):
+            outcome = outcomes[position]
             if type(command) is not ChangeOwner:
                 if isinstance(command, Cancel):
                     self._cancellations.applied()
@@ -238,14 +240,13 @@ class LockManager:
                     continue
                 command = command.change if isinstance(command, Revoke) else command
             state = self.keys.states[command.key]
-            self._scheduler.applied(state, command, outcome)
+            if self._scheduler.applied(state, command, outcome):
+                touched[state] = None
             if state.related:
                 self._touch(state.related, touched)
                 state.related = ()
             if command.key in self.expiry.in_flight:
                 self.expiry.applied(command.key)
-            if not self.keys.drop_if_idle(state):
-                touched[state] = None
         if touched:
             self._settle_touched(touched, now_ns)
 
@@ -357,34 +358,44 @@ class LockManager:
 
     # --- timers and deferred work
 
+    def next_due_ns(self) -> int:
+        """Return when to call `run_due`: 0 if work can continue at once, or NEVER_NS. The time may be early."""
+        if self._step_down is not None:
+            return 0 if self._step_down.more else NEVER_NS
+        keys, proposals, expiry = self.keys, self.proposals, self.expiry
+        due_ns = self._waiters.next_due_ns if self._waiters.count else NEVER_NS
+        ends_deferred = keys.deferred_ends or proposals.deferred_cancels or expiry.deferred
+        if (
+            due_ns <= self._now_ns
+            or self._ended_sessions
+            or self._waiters.unblocked
+            or self.barriers.ready
+            or self._cancellations.unfinished
+            or expiry.more
+            or self._tries_to_refuse
+            or (ends_deferred and not proposals.ends_blocked)
+            or (keys.deferred_grants and not proposals.grants_blocked and self._scheduler.gate_open)
+        ):
+            return 0
+        if self._first_token and self._table.held.count and expiry.rate_ok:
+            floor_ns = self._table.due_floor_ns
+            scan_ns = max(expiry.next_scan_ns, floor_ns)
+            if scan_ns < due_ns:
+                due_ns = scan_ns
+        if keys.paused:
+            due_ns = min(due_ns, next(iter(keys.paused.values())))
+        return due_ns
+
     @property
     def next_deadline_ns(self) -> int | None:
-        """The latest time for the next `run_due`, or None if nothing is scheduled."""
-        due_ns = self._waiters.next_due_ns
-        if self._first_token and self._table.held.count:
-            due_ns = min(due_ns, self.expiry.next_deadline_ns())
-        if self.keys.paused:
-            due_ns = min(due_ns, next(iter(self.keys.paused.values())))
+        """`next_due_ns`, or None if nothing is scheduled."""
+        due_ns = self.next_due_ns()
         return due_ns if due_ns < NEVER_NS else None
 
     @property
     def more(self) -> bool:
         """Whether work can continue at once, so that the next iteration must call `run_due`."""
-        if self._step_down is not None:
-            return self._step_down.more
-        keys, proposals = self.keys, self.proposals
-        ends_deferred = keys.deferred_ends or proposals.deferred_cancels or self.expiry.deferred
-        return bool(
-            self._ended_sessions
-            or self._waiters.unblocked
-            or self.barriers.ready
-            or self._cancellations.unfinished
-            or self.expiry.more
-            or self._tries_to_refuse
-            or (self._waiters.count and self._waiters.next_due_ns <= self._now_ns)
-            or (ends_deferred and not proposals.ends_blocked)
-            or (keys.deferred_grants and not proposals.grants_blocked and self._scheduler.gate_open)
-        )
+        return not self.next_due_ns()
 
     def run_due(self, now_ns: int) -> None:
         """Run one slice of timeouts, expiries and deferred work. Commands that free keys go before grants."""

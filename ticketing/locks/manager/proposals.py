@@ -24,6 +24,8 @@ class ProposalBuffer:
         self.wall_ms = 0
         """Unix time in milliseconds, recorded in grants for display."""
         self.batch = Batch()
+        self.has_pending = False
+        """`take_pending` would return a command."""
         self.pending_bytes = 0
         """An upper bound on the encoded size of what `take_pending` would return."""
         self.cancelling: dict[int, int] = {}
@@ -54,7 +56,7 @@ class ProposalBuffer:
         """Buffer a command of `size` bytes if it fits, and return whether it did. None only charges the bytes."""
         size += self.pending_bytes
         if size <= self._budget or (reserve and size <= self._budget + self._reserve):
-            self.pending_bytes = size
+            self.pending_bytes, self.has_pending = size, True
             if command is not None:
                 self._pending.append(command)
             return True
@@ -73,11 +75,6 @@ class ProposalBuffer:
         """Record that all deferred grants have been proposed."""
         self.congested = False
 
-    @property
-    def has_pending(self) -> bool:
-        """Whether `take_pending` would return any command."""
-        return bool(self._pending or self._cancels)
-
     def take_pending(self, now_ns: int) -> list[LockCommand]:
         """Remove and return the buffered commands, which the caller must propose in this order.
 
@@ -91,14 +88,15 @@ class ProposalBuffer:
         if pending:
             self.batch.taken_ns = now_ns
             self.batch = Batch()
-            left = self._budget - self.pending_bytes
-            self._budget, self._reserve = max(0, left), max(0, self._reserve + min(0, left))
-            self.pending_bytes = 0
+            self._budget -= self.pending_bytes
+            if self._budget < 0:
+                self._budget, self._reserve = 0, max(0, self._reserve + self._budget)
+            self.pending_bytes, self.has_pending = 0, False
         return pending
 
     def abandon(self) -> list[Request]:
         """Discard the buffered commands, and return every cancel that has not been applied."""
-        self._pending = []
+        self._pending, self.has_pending = [], False
         groups = (self._cancels, self.deferred_cancels, *self._cancels_in_flight)
         return [request for group in groups for request in group]
 

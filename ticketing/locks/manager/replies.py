@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
@@ -12,7 +13,7 @@ from ticketing.locks.token_names import add_count
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 
-WAITED_MS_MAX = 0xFFFF_FFFF
+WAITED_MS_MAX: Final = 0xFFFF_FFFF
 
 
 class Replies:

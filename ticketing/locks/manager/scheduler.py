@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ticketing.locks.codec import size_of
+from ticketing.locks.codec import CHANGE_FIXED, size_of
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
@@ -340,7 +340,10 @@ class KeyScheduler:
             return False
         if token_name or SEPARATOR in held.label:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
-        state.related = related
+        if related:
+            state.related = related
+            if queue is not None:
+                self._waiters.unblocked.pop(queue, None)  # `related` settles it, without an extra iteration
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
         self._stats.holds.add(
             (wall_ms - held.granted_wall_ms) * MS if held.renewal else now_ns - held.stamp_ns
@@ -375,7 +378,11 @@ class KeyScheduler:
         request: Request | None,
         reserve: bool = True,
     ) -> bool:
-        if not self._proposals.add(command, size_of(command), reserve):
+        if type(command) is ChangeOwner:
+            size = CHANGE_FIXED + len(command.key) + len(command.name.encode())  # `size_of`, without the call
+        else:
+            size = size_of(command)
+        if not self._proposals.add(command, size, reserve):
             return False
         state.batch = self._proposals.batch
         state.request = request
@@ -401,8 +408,8 @@ class KeyScheduler:
 
     # --- results
 
-    def applied(self, state: KeyState, command: ChangeOwner | Extend, outcome: int) -> None:
-        """Reply to the requests behind the key's command in flight. The caller then settles or drops the key."""
+    def applied(self, state: KeyState, command: ChangeOwner | Extend, outcome: int) -> bool:
+        """Reply to the requests behind the key's command in flight. Return whether the caller must settle the key."""
         assert state.in_flight, state.key
         assert state.batch.taken_ns >= 0, "applied before it was proposed"
         waiter, request = state.grantee, state.request
@@ -418,9 +425,12 @@ class KeyScheduler:
                 self._stats.counters["expired"] += 1
             if self._resends is not None:
                 self._resends.forget(command.expect)
+        granted = False
         if waiter is not None:
             if succeeded:
-                self._deliver(state, waiter, outcome, "handed_over" if command.expect else "granted")
+                granted = self._deliver(
+                    state, waiter, outcome, "handed_over" if command.expect else "granted"
+                )
             elif waiter.owner_id in self._cancelled:
                 self._replies.timeout(waiter, state.key, "cancelled_waiting")
             elif self._waiters.over_quota(waiter.session, 1):
@@ -434,6 +444,10 @@ class KeyScheduler:
             self._replies.result(request, succeeded=succeeded or request.dequeued)
             for other in request.merged:
                 self._replies.result(other, succeeded=succeeded)
+        if granted and state.first is not None and self._resends is None:
+            # Hot path: after a hand-over, the rest of the queue just waits for the new holder.
+            return bool(state.backlog or state.undelivered or state.try_waiter or state.free)
+        return not self._keys.drop_if_idle(state)
 
     def group_applied(self, command: Grant, token: int) -> KeyState:
         """Reply to the grantee of a key set or permit, and return the state of the new record's key."""
@@ -447,11 +461,12 @@ class KeyScheduler:
         state.undelivered = grant.undelivered
         return state
 
-    def _deliver(self, state: KeyState, waiter: Waiter, token: int, reason: str) -> None:
+    def _deliver(self, state: KeyState, waiter: Waiter, token: int, reason: str) -> bool:
+        """Reply to a grantee, and return whether its grant still holds."""
         held = self._held.get(state.key)
         if held is None or held.token != token:
             self._replies.timeout(waiter, waiter.group.keys[0] if waiter.group else state.key, "void")
-            return
+            return False
         if self._resends is not None:
             self._resends.granted(token, waiter.session)
         waited_ns = state.batch.taken_ns - waiter.read_ns
@@ -462,6 +477,7 @@ class KeyScheduler:
             self._replies.granted(waiter, state.key, token, waited_ns // MS, reason)
         if waiter.session.ended:
             state.undelivered = token
+        return True
 
 
 def _names_holder(request: Request, held: LockRecord) -> bool:

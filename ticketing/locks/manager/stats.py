@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import accumulate
+from typing import Final
 
 from ticketing.units import SECOND
 
@@ -39,8 +40,8 @@ COUNTERS = (
     "sessions_timed_out",
 )
 
-FIRST_BOUND_NS = 125_000
-BUCKETS = 22
+FIRST_BOUND_NS: Final = 125_000
+BUCKETS: Final = 22
 """Each bucket's bound is twice the previous one. The last bucket has no bound."""
 BOUNDS_S = tuple((FIRST_BOUND_NS << n) / SECOND for n in range(BUCKETS - 1))
 

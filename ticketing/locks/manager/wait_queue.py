@@ -1,6 +1,6 @@
 """Waiting acquires, indexed by key, session, deadline and owner.
 
-The first three indexes are intrusive doubly linked lists, so a waiter leaves from any position in constant time.
+The indexes by key and deadline are intrusive linked lists, so a waiter leaves from any position in constant time.
 Removal clears its links, which lets reference counting free it without the cycle collector.
 
 Waits are whole seconds up to 255 and requests arrive in time order, so one list per wait is already sorted by
@@ -19,23 +19,11 @@ from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.token_names import add_count
 from ticketing.protocol.fields import WAIT_MAX
 
-SORTED_MIN = 32
 OWNER_SEARCH_MAX = 64
 """Bounds the work of `find`. An owner identifies one request, so only a faulty client has more than two waiting."""
 
 
 _rank_of = attrgetter("rank")
-
-
-class SessionWaiters:
-    """The list of one session's waiters."""
-
-    __slots__ = ("count", "first", "last")
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.first: Waiter | None = None
-        self.last: Waiter | None = None
 
 
 class WaitQueues:
@@ -46,6 +34,8 @@ class WaitQueues:
 
     def __init__(self) -> None:
         self.count = 0
+        self.next_due_ns = NEVER_NS
+        """No wait ends before this time. It can lag, because finding the next deadline would slow each hand-over."""
         self.copies = 0
         """The queue positions of key sets beyond their first. They count towards the limit on all waiters."""
         self.by_owner: dict[int, Waiter | dict[Waiter, None]] = {}
@@ -58,16 +48,15 @@ class WaitQueues:
         """The keys that have a `try_waiter`."""
         self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
         """Keys that a waiter for a set or permit has left. They may be free, so the manager pops and settles them."""
-        # A searchable copy of each queue that has needed an insertion before its end.
+        # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
+        # were appended since are not copied, so a busy key returns to constant-time hand-overs.
         self._sorted: dict[KeyState, list[Waiter]] = {}
         self._serial = 0
         self._newest_ns = -NEVER_NS
-        self._sessions: dict[ManagerSession, SessionWaiters] = {}
+        self._sessions: dict[ManagerSession, dict[Waiter, None]] = {}
         # One deadline list per wait. The list for wait 0 is never scanned.
         self._due_first: list[Waiter | None] = [None] * (WAIT_MAX + 1)
         self._due_last: list[Waiter | None] = [None] * (WAIT_MAX + 1)
-        self._next_due_ns = NEVER_NS
-        self._next_due_known = True
 
     # --- adding and removing
 
@@ -86,12 +75,15 @@ class WaitQueues:
             state.try_waiter = waiter
             self.try_keys[state] = None
         self._link_due(waiter)
-        self._link_session(waiter)
+        if waiter.session in self._sessions:
+            self._sessions[waiter.session][waiter] = None
+        else:
+            self._sessions[waiter.session] = {waiter: None}
         others = self.by_owner.setdefault(waiter.owner_id, waiter)
-        if isinstance(others, dict):
+        if others is not waiter:
+            if isinstance(others, Waiter):
+                others = self.by_owner[waiter.owner_id] = {others: None}
             others[waiter] = None
-        elif others is not waiter:
-            self.by_owner[waiter.owner_id] = {others: None, waiter: None}
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
@@ -112,7 +104,8 @@ class WaitQueues:
         waiters, group.waiters = group.waiters, []
         for waiter in waiters:
             assert waiter.state is not None
-            self.unblocked[waiter.state] = None
+            if not waiter.state.in_flight:
+                self.unblocked[waiter.state] = None
             if waiter is not waiters[0]:
                 self._unlink_key(waiter.state, waiter)
                 waiter.state = None
@@ -132,7 +125,10 @@ class WaitQueues:
             state.try_waiter = None
             del self.try_keys[state]
         self._unlink_due(waiter)
-        self._unlink_session(waiter)
+        own = self._sessions[waiter.session]
+        del own[waiter]
+        if not own:
+            del self._sessions[waiter.session]
         others = self.by_owner.pop(waiter.owner_id)
         if others is not waiter and isinstance(others, dict):
             del others[waiter]
@@ -144,9 +140,10 @@ class WaitQueues:
 
     def _link_key(self, state: KeyState, waiter: Waiter) -> None:
         ahead, behind = state.last, None
-        if ahead is not None and (ahead.rank > waiter.rank or state in self._sorted):
+        if ahead is not None and ahead.rank > waiter.rank:
             # Walking the list instead would be quadratic when a long queue returns after a leader change.
-            queue = self._sorted.get(state) or self._sorted.setdefault(state, _queue_of(state))
+            queue = self._sorted.setdefault(state, [])
+            queue += queue_from(queue[-1].behind if queue else state.first)
             index = bisect_left(queue, waiter.rank, key=_rank_of)
             ahead = queue[index - 1] if index else None
             behind = state.first if ahead is None else ahead.behind
@@ -176,11 +173,10 @@ class WaitQueues:
         else:
             behind.ahead = ahead
         waiter.ahead = waiter.behind = None
-        if state in self._sorted:
+        if state in self._sorted and waiter.rank <= self._sorted[state][-1].rank:
             queue = self._sorted[state]
             del queue[bisect_left(queue, waiter.rank, key=_rank_of)]
-            # Dropping a short copy returns a busy key to the fast path, and it is cheap to rebuild.
-            if len(queue) < SORTED_MIN:
+            if not queue:
                 del self._sorted[state]
         count = state.waiting
         state.waiting = count - 1
@@ -188,34 +184,6 @@ class WaitQueues:
             del self.by_length[count.bit_length()][state]
             if count > 1:
                 self.by_length[count.bit_length() - 1][state] = None
-
-    def _link_session(self, waiter: Waiter) -> None:
-        own = self._sessions.get(waiter.session)
-        if own is None:
-            own = self._sessions[waiter.session] = SessionWaiters()
-        waiter.session_ahead, waiter.session_behind = own.last, None
-        if own.last is None:
-            own.first = waiter
-        else:
-            own.last.session_behind = waiter
-        own.last = waiter
-        own.count += 1
-
-    def _unlink_session(self, waiter: Waiter) -> None:
-        own = self._sessions[waiter.session]
-        ahead, behind = waiter.session_ahead, waiter.session_behind
-        if ahead is None:
-            own.first = behind
-        else:
-            ahead.session_behind = behind
-        if behind is None:
-            own.last = ahead
-        else:
-            behind.session_ahead = ahead
-        waiter.session_ahead = waiter.session_behind = None
-        own.count -= 1
-        if not own.count:
-            del self._sessions[waiter.session]
 
     def _link_due(self, waiter: Waiter) -> None:
         wait = waiter.wait
@@ -227,8 +195,8 @@ class WaitQueues:
         waiter.due_ahead, waiter.due_behind = ahead, behind
         if ahead is None:
             self._due_first[wait] = waiter
-            if waiter.due_ns < self._next_due_ns:
-                self._next_due_ns = waiter.due_ns
+            if waiter.due_ns < self.next_due_ns:
+                self.next_due_ns = waiter.due_ns
         else:
             ahead.due_behind = waiter
         if behind is None:
@@ -240,8 +208,6 @@ class WaitQueues:
         ahead, behind = waiter.due_ahead, waiter.due_behind
         if ahead is None:
             self._due_first[waiter.wait] = behind
-            if waiter.due_ns == self._next_due_ns:
-                self._next_due_known = False
         else:
             ahead.due_behind = behind
         if behind is None:
@@ -252,29 +218,21 @@ class WaitQueues:
 
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 
-    def _oldest_per_wait(self) -> list[Waiter]:
-        return list(filter(None, self._due_first[1:]))
-
-    @property
-    def next_due_ns(self) -> int:
-        """The earliest deadline, or NEVER_NS."""
-        if not self._next_due_known:
-            self._next_due_ns = min([first.due_ns for first in self._oldest_per_wait()], default=NEVER_NS)
-            self._next_due_known = True
-        return self._next_due_ns
-
     def oldest_read_ns(self, now_ns: int) -> int:
         """Return the arrival time of the oldest waiter, but no later than `now_ns`."""
-        return min([now_ns, *(first.read_ns for first in self._oldest_per_wait())])
+        return min([now_ns, *(first.read_ns for first in self._due_first[1:] if first)])
 
     def overdue(self, now_ns: int, limit: int) -> list[Waiter]:
-        """Return up to `limit` waiters whose wait has run out."""
+        """Return up to `limit` waiters whose wait has run out. The caller must remove them."""
         found: list[Waiter] = []
         if now_ns >= self.next_due_ns:
+            self.next_due_ns = NEVER_NS
             for waiter in self._due_first[1:]:
                 while waiter is not None and waiter.due_ns <= now_ns and len(found) < limit:
                     found.append(waiter)
                     waiter = waiter.due_behind
+                if waiter is not None:
+                    self.next_due_ns = min(self.next_due_ns, waiter.due_ns)
         return found
 
     def over_quota(self, session: ManagerSession, further: int) -> bool:
@@ -284,18 +242,11 @@ class WaitQueues:
 
     def count_of_session(self, session: ManagerSession) -> int:
         """Return the number of waiters of a session."""
-        own = self._sessions.get(session)
-        return own.count if own is not None else 0
+        return len(self._sessions.get(session, ()))
 
     def of_session(self, session: ManagerSession, limit: int) -> list[Waiter]:
         """Return the first `limit` waiters of a session."""
-        found: list[Waiter] = []
-        own = self._sessions.get(session)
-        waiter = own.first if own is not None else None
-        while waiter is not None and len(found) < limit:
-            found.append(waiter)
-            waiter = waiter.session_behind
-        return found
+        return list(islice(self._sessions.get(session, ()), limit))
 
     def some(self, limit: int) -> list[Waiter]:
         """Return up to `limit` waiters, session by session."""
@@ -329,8 +280,9 @@ class WaitQueues:
         return state
 
 
-def _queue_of(state: KeyState) -> list[Waiter]:
-    queue, waiter = [], state.first
+def queue_from(waiter: Waiter | None) -> list[Waiter]:
+    """Return a waiter and all those behind it."""
+    queue = []
     while waiter is not None:
         queue.append(waiter)
         waiter = waiter.behind

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from typing import Final
 
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel, stored_keys
 from ticketing.locks.table.semaphore import Semaphore
@@ -15,7 +16,7 @@ from ticketing.locks.token_names import SEPARATOR, add_count
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
-_SHIFT = sys.hash_info.width - _PART_BITS
+_SHIFT: Final = sys.hash_info.width - _PART_BITS
 
 
 class HeldKeys:
@@ -90,26 +91,35 @@ class HeldKeys:
         return ((held.key, held) for held in self.values())
 
     def add(self, held: LockRecord) -> None:
-        """Insert the record of a free key. Its fencing token must be the highest."""
+        """Insert a record. Its fencing token must be the highest.
+
+        A hand-over adds the new record before it removes the old one, so that no cursor misses the key.
+        """
         self.count += 1
         key = held.key
         self._parts[hash(key) >> _SHIFT][key] = held
-        self._link_newest(held)
+        end = self.tokens
+        newest = end.older
+        held.older = newest
+        held.newer = end
+        newest.newer = end.older = held
+        if SEPARATOR in held.label:
+            add_count(self.by_token_name, held.token_name, len(stored_keys(held)))
 
-    def replace(self, former: LockRecord, held: LockRecord) -> None:
-        """Hand a key over to a new record. Its fencing token must be the highest."""
-        key = held.key
-        assert key is former.key, "records must share the key object that the dict keeps"
-        self._parts[hash(key) >> _SHIFT][key] = held
-        self._link_newest(held)
-        # Unlink last, so that a cursor on the final record moves to its replacement and not to the end.
-        self._unlink(former)
-
-    def remove(self, held: LockRecord) -> None:
-        """Free a held key."""
+    def remove(self, held: LockRecord, handed_over: bool = False) -> None:
+        """Remove a record. Its key becomes free unless it was handed over."""
         self.count -= 1
-        del self._parts[hash(held.key) >> _SHIFT][held.key]
-        self._unlink(held)
+        if not handed_over:
+            del self._parts[hash(held.key) >> _SHIFT][held.key]
+        if self.cursors:
+            for cursor in self.cursors:
+                cursor.on_remove(held)
+        before, after = held.older, held.newer
+        before.newer = after
+        after.older = before
+        held.older = held.newer = DETACHED
+        if SEPARATOR in held.label:
+            add_count(self.by_token_name, held.token_name, -len(stored_keys(held)))
 
     def add_group(self, held: GroupRecord) -> None:
         """Insert a key set or a permit."""
@@ -126,7 +136,8 @@ class HeldKeys:
 
     def replace_permit(self, former: GroupRecord, held: GroupRecord) -> None:
         """Hand a permit's slot over to a new record."""
-        self.replace(former, held)
+        self.add(held)
+        self.remove(former, handed_over=True)
         self.semaphores[held.keys[0]].remove(former, handed_over=True)
         self.semaphores[held.keys[0]].add(held)
 
@@ -154,25 +165,6 @@ class HeldKeys:
         else:
             self.remove(held)
         return held
-
-    def _link_newest(self, held: LockRecord) -> None:
-        end = self.tokens
-        newest = end.older
-        held.older = newest
-        held.newer = end
-        newest.newer = end.older = held
-        if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, len(stored_keys(held)))
-
-    def _unlink(self, held: LockRecord) -> None:
-        for cursor in self.cursors:
-            cursor.on_remove(held)
-        before, after = held.older, held.newer
-        before.newer = after
-        after.older = before
-        held.older = held.newer = DETACHED
-        if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, -len(stored_keys(held)))
 
 
 class TokenCursor:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Container, Sequence
 from itertools import islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
 from ticketing.locks.table import listing
@@ -23,7 +23,7 @@ from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSH
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 from ticketing.units import SECOND
 
-NO_EFFECT = -1
+NO_EFFECT: Final = -1
 """The outcome of a command whose condition failed."""
 
 ADMIN_IDS_MAX = 1_024
@@ -65,8 +65,8 @@ class LockTable:
         """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
         """Revocations that the node has not audited yet. The node clears the list."""
-        # Invariant: no lease expires before this time. It can lag, because a release does not raise it.
-        self._due_floor_ns = _FOREVER_NS
+        self.due_floor_ns = _FOREVER_NS
+        """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
         self._names: dict[str, str] = {}
         self._wall_ms = 0  # of the newest grant
@@ -130,7 +130,7 @@ class LockTable:
                 return NO_EFFECT
             if type(held) is GroupRecord:
                 return self._end_group(held, change, stamp_ns)
-            key = held.key
+            key = held.key  # the index keeps this object, so sharing it saves memory
         owner = change.owner
         if not owner:
             if held is not None:
@@ -150,12 +150,10 @@ class LockTable:
             self._wall_ms = wall_ms
         # Consecutive grants with the same time share one integer object.
         new = LockRecord(key, token, 0, owner, name, lease, self._wall_ms, stamp_ns)
-        if held is None:
-            self.held.add(new)
-            self.queue_due(new)
-        else:
-            self.held.replace(held, new)
-            self.queue_due(new)
+        self.held.add(new)
+        self.queue_due(new)
+        if held is not None:
+            self.held.remove(held, True)
             self._unlink_due(held)
         return token
 
@@ -237,8 +235,8 @@ class LockTable:
             held.stamp_ns = last.stamp_ns
             return
         due_ns = held.stamp_ns + held.lease * SECOND
-        if due_ns < self._due_floor_ns:
-            self._due_floor_ns = due_ns
+        if due_ns < self.due_floor_ns:
+            self.due_floor_ns = due_ns
         if due_ns > self.expiry_high_water_ns:
             self.expiry_high_water_ns = due_ns
 
@@ -254,7 +252,7 @@ class LockTable:
         The time can be early, in which case `overdue` finds nothing and advances it. An expired lease stays due
         until its expiry is applied, so the caller must pace its scans.
         """
-        return self._due_floor_ns if self.held.count else None
+        return self.due_floor_ns if self.held.count else None
 
     def last_expiry_ns(self) -> int:
         """Return the latest expiry among the keys held now, or 0 if no key is held."""
@@ -267,7 +265,7 @@ class LockTable:
         `limit`, the size of `skip` and the 250 lists.
         """
         found: list[LockRecord] = []
-        if now_ns < self._due_floor_ns:
+        if now_ns < self.due_floor_ns:
             return found
         floor_ns = _FOREVER_NS
         for lease, end in enumerate(self.due):
@@ -280,7 +278,7 @@ class LockTable:
                 if held.key not in skip:
                     found.append(held)
                 held = held.due_next
-        self._due_floor_ns = floor_ns
+        self.due_floor_ns = floor_ns
         return found
 
     # --- snapshots and lists

@@ -60,6 +60,8 @@ class AddressBook:
 
     def expire_claims(self, now_ns: int) -> None:
         """Drop old claims, unless a link depends on one. A peer stops repeating its claim once it is dialed."""
+        if not self._claims:
+            return
         kept = {
             address: (name, until_ns)
             for address, (name, until_ns) in self._claims.items()

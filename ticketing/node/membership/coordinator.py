@@ -114,7 +114,7 @@ class Coordinator:
         Every member must support them. So must a process that is about to join, or it could wait for ever.
         """
         members = (*self._raft.configuration.members(), *self._raft.committed_configuration.members())
-        joining = self.replacement.admissible(self.view(), now_ns)
+        joining = self.replacement.admissible(self.view(), now_ns) if self.replacement.has_requests else []
         incarnations = (*(member.incarnation for member in members), *joining)
         return all(features.supports(incarnation, features.GROUPS) for incarnation in incarnations)
 
@@ -134,6 +134,9 @@ class Coordinator:
 
     def step(self, now_ns: int) -> Transfer | None:
         """Advance the current replacement. Return a leadership transfer for the caller to start."""
+        raft, newest_swap = self._raft, self._state.members.newest_swap
+        if self.replacement.step_idle(raft.configuration, newest_swap, raft.commit_index, now_ns):
+            return None
         action = self.replacement.step(self.view(), now_ns)
         match action:
             case ProposeChange():

@@ -97,7 +97,7 @@ class _Pending:
 
 
 class Replacement:
-    """The replacement state of one leader term. Call `step` on every tick."""
+    """The replacement state of one leader term. Call `step` or `step_idle` on every tick."""
 
     def __init__(
         self,
@@ -224,6 +224,20 @@ class Replacement:
         return self._other_voter_missing(old.member, view, now_ns)
 
     # --- decisions
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether any process waits to join."""
+        return bool(self._pending)
+
+    def step_idle(
+        self, configuration: Configuration, newest_swap: int, commit_index: int, now_ns: int
+    ) -> bool:
+        """Do the work of `step` without a view and return True, unless a replacement is requested or in progress."""
+        if self._pending or configuration.learners or newest_swap not in (0, self._completed):
+            return False
+        self._history.note(now_ns, commit_index)
+        return True
 
     def step(self, view: ClusterView, now_ns: int) -> Action | None:
         """Return the next action, if any. A proposal repeats until the view shows its effect."""
