@@ -9,9 +9,10 @@ from collections.abc import Sequence
 
 from tests.sim.quorum import majority
 from tests.sim.world import Violation
-from ticketing.raft.core import Output, Raft
+from ticketing.raft.core import Raft
 from ticketing.raft.leader import LeaderState
 from ticketing.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
+from ticketing.raft.output import Output
 from ticketing.raft.types import Configuration, Member
 
 

@@ -23,9 +23,10 @@ from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Grant, LockComman
 from ticketing.locks.table.record import LockRecord
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.raft.core import Output, Raft
+from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import PreVoteAnswer, decode_change
+from ticketing.raft.output import Output
 from ticketing.raft.types import Configuration, Entry, EntryKind, Member
 
 MEMBER_EVERY = 32

@@ -55,13 +55,10 @@ class Checksums:
         self._waiting: list[tuple[int, int, ChecksumCallback]] = []
         """The index, deadline and callback of each request that has not started."""
         self._running: list[_Computation] = []
+        self.busy = False
+        """There is work for `step` now."""
         self.next_index = NEVER
         """Call `applied` after applying this index."""
-
-    @property
-    def busy(self) -> bool:
-        """Whether there is work for `step` now."""
-        return bool(self._running)
 
     @property
     def pending(self) -> bool:
@@ -74,6 +71,7 @@ class Checksums:
             raise CannotError("busy", f"{REQUESTS_MAX} checksums are already running; retry in a moment")
         if index <= state.applied_index:
             self._running.append(_Computation(state, done))
+            self.busy = True
         else:
             self._waiting.append((index, now_ns + REACH_NS, done))
             self._update_next_index()
@@ -91,13 +89,14 @@ class Checksums:
             found = job.table.step(SLICE)
             if found is not None:
                 del self._running[0]
+                self.busy = bool(self._running)
                 job.done(StateChecksum(job.index, found ^ job.rest, job.held))
 
     def drop(self) -> None:
         """Fail all requests. Call this before the state's table is freed."""
         waiting, self._waiting = self._waiting, []
         running, self._running = self._running, []
-        self.next_index = NEVER
+        self.busy, self.next_index = False, NEVER
         for _, _, done in waiting:
             done(None)
         for job in running:
@@ -108,6 +107,7 @@ class Checksums:
         if due:
             self._waiting = [job for job in self._waiting if job not in due]
             self._running += [_Computation(state, done) for _, _, done in due]
+            self.busy = True
             self._update_next_index()
 
     def _update_next_index(self) -> None:

@@ -4,36 +4,20 @@ from __future__ import annotations
 
 import zlib
 
-import msgspec
-
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import LockCommand
 from ticketing.locks.table.table import LockTable
+from ticketing.node.state.domain import DomainInfo
 from ticketing.node.state.initial import InitialState
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Base, Configuration, Entry, EntryKind, Member, first_base
 from ticketing.units import SECOND
 
+__all__ = ["DomainInfo", "ReplicatedState", "formed_state"]
+
 _COMMANDS = EntryKind.COMMANDS
 _CONFIGURATION = EntryKind.CONFIGURATION
-
-
-class DomainInfo(msgspec.Struct, frozen=True, array_like=True):
-    """The parameters fixed at bootstrap."""
-
-    domain_id: str
-    """16 lower-case hex digits."""
-    first_token: int
-    delta_ns: int
-    quarantine_s: int
-    """The longest time that the domain waits before it serves: 0 or 250."""
-    formed_wall_ms: int
-
-    @property
-    def label(self) -> str:
-        """The form used in banners and output: `<first token>.<domain id>`."""
-        return f"{self.first_token}.{self.domain_id}"
 
 
 class ReplicatedState:
