@@ -16,7 +16,6 @@ from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import Banner, ClientHandshake
 
 _ABOUT_ACQUIRES = b"AGTBVPKU"
-_ECHOES = b"RNX"
 
 
 class Response(NamedTuple):
@@ -25,7 +24,7 @@ class Response(NamedTuple):
     what: str
     """The frame's opcode letter."""
     token: int
-    """The fencing token of a grant, or the echoed identifier for R, N and X."""
+    """The fencing token of a grant, or the echoed identifier for R, N, X and D."""
     owner: int
     waited_ms: int
     key: bytes
@@ -115,8 +114,9 @@ class WireSession(asyncio.Protocol):
             self.last = letter + key.decode()
         else:
             response = Response(letter, token, owner, waited_ms, key, time.monotonic())
-            about_acquire = opcode in _ABOUT_ACQUIRES
-            pending = self._pending.get((about_acquire, owner if about_acquire else token, key))
+            pending = self._pending.get((opcode in _ABOUT_ACQUIRES, owner or token, key))
+            if opcode == frames.DENIED:
+                pending = self._pending.get((True, token, key)) or pending
             if pending:
                 future = pending.popleft()
                 if not future.done():

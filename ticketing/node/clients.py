@@ -7,12 +7,12 @@ The node calls `serve` while it leads and may respond, `hold` while it leads but
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 
-from ticketing.inputs.values import token_spellings
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.table.index import HeldKeys
 from ticketing.node.session import ClientSession
+from ticketing.node.session_access import SessionAccess
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.protocol import frames
@@ -46,6 +46,8 @@ _FREEING_OPS = (frames.RELEASE, frames.CANCEL)
 """Requests that free a key. They take effect even if their session has closed since."""
 ANNOUNCE_SLICE = 500
 """Sessions notified of a new leader, or probed, per iteration. Each costs one write."""
+CLOSE_SLICE = 200
+"""Sessions closed per iteration after a change to their token."""
 
 
 class Clients:
@@ -53,7 +55,9 @@ class Clients:
 
     def __init__(self, settings: NodeSettings, shell: Shell, address: str) -> None:
         self._shell = shell
-        self.reload(settings)
+        self._settings = settings
+        self.access = SessionAccess()
+        self.access.load(settings)
         self._address = address
         self.legacy_count = 0
         """Open sessions that have sent the legacy `A` frame."""
@@ -83,6 +87,11 @@ class Clients:
         self._held: deque[tuple[ClientSession, Request, int]] = deque()
         self._serving: LockManager | None = None
         """Becomes `lock_manager` once it has received all deferred requests."""
+        self.may_drain = False
+        """False if `drain` certainly has nothing to do."""
+        self.background = False
+        """False if `run_background` certainly has nothing to do."""
+        self._closing: deque[ClientSession] = deque()
         self._scan: deque[ClientSession] = deque()
         self._announcing: Iterator[ClientSession] | None = None
         self._probing: deque[Iterator[ClientSession]] = deque()
@@ -100,10 +109,38 @@ class Clients:
             "legacy_refused": 0,
         }
 
+    # --- token changes
+
     def reload(self, settings: NodeSettings) -> None:
-        """Apply new client tokens and the legacy-client policy. Open sessions stay authenticated."""
+        """Apply new client tokens and the legacy-client policy. Sessions of a removed token stay open."""
         self._settings = settings
-        self._tokens = tuple(form for token in settings.client_tokens for form in token_spellings(token))
+        # Every released client reconnects after this reason.
+        self._close_later(self.access.load(settings), frames.SHUTTING_DOWN)
+
+    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:
+        """Start closing the sessions of the removed tokens that `selects` accepts, and return their number."""
+        return self._close_later(self.access.of_removed(selects), frames.AUTH_FAILED)
+
+    def _close_later(self, sessions: list[ClientSession], reason: str) -> int:
+        last, queued = frames.encode_error(reason), len(self._closing)
+        for session in sessions:
+            if not session.closing and not session.ended:
+                session.closing = last
+                self._closing.append(session)
+                self.background = True
+        return len(self._closing) - queued
+
+    def _run_closing(self) -> bool:
+        for _ in range(min(CLOSE_SLICE, len(self._closing))):
+            session = self._closing.popleft()
+            if not session.ended:
+                self.end(session, session.closing)
+        return bool(self._closing)
+
+    def run_background(self, now_ns: int) -> bool:
+        """Run one slice each of closing, announcing and probing. Return whether more remains."""
+        self.background = self.run_announcement() | self.run_probes(now_ns)
+        return self.background
 
     # --- status
 
@@ -147,7 +184,7 @@ class Clients:
                 node_address=self._address,
             )
         )
-        handshake = ServerHandshake(banner, nonce, self._tokens)
+        handshake = ServerHandshake(banner, nonce, self.access.spellings)
         session = ClientSession(source, remote, handshake, shell.elapsed_ns())
         session.domain = self._domain
         self._opening[session] = None
@@ -180,7 +217,7 @@ class Clients:
                 break
         if requests:
             if self.lock_manager is not None:
-                dispatch(self.lock_manager, session, requests, now_ns)
+                self._dispatch(self.lock_manager, session, requests, now_ns)
             else:
                 self._defer_or_reject(session, requests, now_ns)
         if refused and not session.ended:
@@ -191,6 +228,31 @@ class Clients:
             detail = session.decoder.detail
             self._shell.log("warning", "bad frame", remote=session.remote, reason=problem, detail=detail)
             self.end(session, frames.encode_error(problem))
+
+    def _dispatch(
+        self, manager: LockManager, session: ClientSession, requests: list[Request], now_ns: int
+    ) -> None:
+        """Pass requests to the lock manager in order. No request reaches it without this scope check."""
+        if session.closing:
+            return
+        scope = session.rights.prefixes
+        for request in requests:
+            if scope and (denial := self.access.denial(session, request)):
+                self._append(session, denial)
+                continue
+            op, wait, lease, ident, key = request
+            if op == frames.RELEASE:
+                manager.release(session, ident, key, now_ns)
+            elif not ident and op == frames.W:
+                _sample_clock(session, key, now_ns)
+            elif op in _ACQUIRE_OPS:
+                manager.acquire(session, op, wait, lease, ident, key, now_ns)
+            elif op == frames.CANCEL:
+                manager.cancel(session, ident, key, now_ns)
+            elif op == frames.EXTEND:
+                manager.extend(session, ident, lease, key, now_ns)
+            else:
+                session.name = _display_name(key)
 
     def _allow_legacy(self, session: ClientSession) -> bool:
         """Record a legacy acquire, and return whether the settings allow it."""
@@ -211,11 +273,12 @@ class Clients:
         """Process input left over from a closed session. Only releases and cancels count, and get no response."""
         requests = [request for request in session.decoder.feed(data) if request[0] in _FREEING_OPS]
         if self.lock_manager is not None:
-            dispatch(self.lock_manager, session, requests, now_ns)
+            self._dispatch(self.lock_manager, session, requests, now_ns)
         elif self.holding:
             for request in requests:
                 if len(self._held) < self._settings.limits.held_back:
                     self._held.append((session, request, now_ns))
+                    self.may_drain = True
                 else:
                     self.counters["held_back_full"] += 1
 
@@ -235,6 +298,7 @@ class Clients:
         """Handle a closed connection. Its waiters leave their queues; locks delivered to it stay held."""
         self._opening.pop(session, None)
         if self._ready.pop(session, False) is None:
+            self.access.forget(session)
             self.legacy_count -= int(session.legacy)
             source = self._by_source[session.source]
             del source.sessions[session]
@@ -289,6 +353,7 @@ class Clients:
     # --- handshake
 
     def _handshake(self, session: ClientSession, handshake: ServerHandshake, data: bytes) -> bytes:
+        handshake.tokens = self.access.spellings  # A reload may have followed the banner.
         handshake.feed(data)
         outcome = handshake.outcome
         if outcome is None:
@@ -324,6 +389,7 @@ class Clients:
         session.handshake = None
         self._opening.pop(session, None)
         self._ready[session] = None
+        self.access.admit(session, handshake.token_number)
         source = self._by_source.get(session.source)
         if source is None:
             source = self._by_source[session.source] = _Source()
@@ -355,6 +421,7 @@ class Clients:
                 self.end(session, frames.encode_error("not_active"))
             elif self.holding and len(self._held) < self._settings.limits.held_back:
                 self._held.append((session, request, now_ns))
+                self.may_drain = True
             else:
                 if self.holding:
                     self.counters["held_back_full"] += 1
@@ -385,11 +452,7 @@ class Clients:
     def serve(self, manager: LockManager) -> None:
         """Start serving through this lock manager once `drain` has dispatched the deferred requests."""
         self._serving = manager
-
-    @property
-    def may_drain(self) -> bool:
-        """False if `drain` certainly has nothing to do."""
-        return self._serving is not None or bool(self._held)
+        self.may_drain = True
 
     def drain(self) -> bool:
         """Dispatch one batch of deferred requests in order, or reject it if not leading. Return whether more remain."""
@@ -401,11 +464,12 @@ class Clients:
             if session.ended and request[0] not in _FREEING_OPS:
                 continue
             if manager is not None:
-                dispatch(manager, session, [request], read_ns)
+                self._dispatch(manager, session, [request], read_ns)
             else:
                 self._reject(session, request)
         if held:
             return True
+        self.may_drain = False
         if manager is None:
             return False
         self.lock_manager = manager
@@ -431,6 +495,7 @@ class Clients:
             return
         self.leader_address = address
         self._announcing = iter(list(self._ready)) if address is not None else None
+        self.background = True
 
     def run_announcement(self) -> bool:
         """Announce the leader to one batch of sessions. Return whether more remain."""
@@ -535,6 +600,7 @@ class Clients:
             return
         source.probed_ns = now_ns
         self._probing.append(iter(list(source.sessions)))
+        self.background = True
 
     def run_probes(self, now_ns: int) -> bool:
         """Probe one batch of sessions. Return whether more remain."""
@@ -548,7 +614,7 @@ class Clients:
                 left -= 1
                 if now_ns - session.heard_ns >= KEEPALIVE_NS:
                     self.probe(session)
-        return bool(probing)
+        return self._run_closing() or bool(probing)
 
 
 class _Source:
@@ -561,29 +627,13 @@ class _Source:
         self.probed_ns: int | None = None
 
 
-def dispatch(manager: LockManager, session: ClientSession, requests: list[Request], now_ns: int) -> None:
-    """Pass decoded requests to the lock manager in order."""
-    for op, wait, lease, ident, key in requests:
-        if not ident and op == frames.W:
-            _sample_clock(session, key, now_ns)
-        elif op in _ACQUIRE_OPS:
-            manager.acquire(session, op, wait, lease, ident, key, now_ns)
-        elif op == frames.RELEASE:
-            manager.release(session, ident, key, now_ns)
-        elif op == frames.CANCEL:
-            manager.cancel(session, ident, key, now_ns)
-        elif op == frames.EXTEND:
-            manager.extend(session, ident, lease, key, now_ns)
-        else:
-            session.name = _display_name(key)
-
-
 def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
     """Learn the client's clock offset from a `W` with owner 0, which gets no response.
 
     Followers need it too. After a leader change, a burst delays every repeated request, so the repeats alone
     would give each session a different error and mix up the queue.
     """
+    session.reads_denied = True
     client_us = frames.split_w(tail)[3]
     session.age_ns(client_us, client_us, read_ns)
 

@@ -13,6 +13,8 @@ class ClientSession(ManagerSession):
     """A client connection from its banner until it closes. `handshake` is None once it has authenticated."""
 
     __slots__ = (
+        "client_token",
+        "closing",
         "decoder",
         "domain",
         "handshake",
@@ -20,6 +22,7 @@ class ClientSession(ManagerSession):
         "io",
         "legacy",
         "probed_ns",
+        "reads_denied",
         "remote",
         "unreachable",
         "written_ns",
@@ -32,6 +35,12 @@ class ClientSession(ManagerSession):
         self.handshake: ServerHandshake | None = handshake
         self.domain: str | None = None
         """The domain that the banner announced."""
+        self.client_token = ""
+        """The trimmed client token with which the session authenticated."""
+        self.reads_denied = False
+        """The client is known to understand `D`, because it has sent `W`."""
+        self.closing = b""
+        """The final frame, if the session is queued for closing. Its requests are no longer served."""
         self.decoder = RequestDecoder()
         self.heard_ns = now_ns
         self.written_ns = now_ns

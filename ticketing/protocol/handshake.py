@@ -266,7 +266,7 @@ class ServerHandshake(_Handshake):
     - `bad_frame`: write that error and close.
     """
 
-    __slots__ = ("_nonce", "_tokens", "banner", "outcome", "token_number")
+    __slots__ = ("_nonce", "banner", "outcome", "token_number", "tokens")
 
     def __init__(self, banner: bytes, nonce: str, tokens: Sequence[str]) -> None:
         """`banner` must contain `nonce`. With no `tokens`, the empty client token is accepted."""
@@ -274,10 +274,11 @@ class ServerHandshake(_Handshake):
         assert all(tokens), "an empty token in a list of tokens is a configuration error"
         self.banner = banner
         self._nonce = nonce
-        self._tokens = tokens
+        self.tokens = tokens
+        """The accepted client tokens. The caller may replace them until the response arrives."""
         self.outcome: str | None = None
         self.token_number = -1
-        """The index of the matching client token. During a rotation it shows who still uses the old one."""
+        """The index of the matching client token."""
         self._step(Event.BANNER)
 
     def feed(self, data: bytes) -> None:
@@ -292,7 +293,7 @@ class ServerHandshake(_Handshake):
                 self.outcome = BAD_FRAME
             return
         self._step(Event.RESPONSE)
-        self.token_number = matching_token(response, self._nonce, self._tokens)
+        self.token_number = matching_token(response, self._nonce, self.tokens)
         if self.token_number >= 0:
             self._step(Event.ACCEPTED)
             self.rest = self._buffer
