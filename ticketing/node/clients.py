@@ -34,6 +34,8 @@ SCAN_TICKS = 10
 """The keep-alive scan visits every session once in this many housekeeping ticks."""
 SCAN_NS = SECOND // 2
 """The resulting interval between two visits."""
+SCAN_SLICE = 200
+"""Sessions that the scan visits per iteration. Each can cost a write, and a close if that fails."""
 HELD_SLICE = 1_000
 """Deferred requests dispatched per iteration."""
 _GRANT_HEADERS = {
@@ -93,6 +95,7 @@ class Clients:
         """False if `run_background` certainly has nothing to do."""
         self._closing: deque[ClientSession] = deque()
         self._scan: deque[ClientSession] = deque()
+        self._scan_left = 0
         self._announcing: Iterator[ClientSession] | None = None
         self._probing: deque[Iterator[ClientSession]] = deque()
         """Sessions to probe, grouped by a host that may be down. A host is added at most once in 3 s."""
@@ -138,7 +141,7 @@ class Clients:
         return bool(self._closing)
 
     def run_background(self, now_ns: int) -> bool:
-        """Run one slice each of closing, announcing and probing. Return whether more remains."""
+        """Run one slice each of closing, announcing, probing and keep-alives. Return whether more remains."""
         self.background = self.run_announcement() | self.run_probes(now_ns)
         return self.background
 
@@ -574,18 +577,24 @@ class Clients:
 
     # --- keep-alives and probes
 
-    def tick(self, now_ns: int) -> None:
-        """Scan one batch of sessions and send keep-alives to the idle ones."""
+    def tick(self, _now_ns: int) -> None:
+        """Start scanning this tick's share of the sessions."""
+        count = len(self._scan)
+        self._scan_left = min(count, self._scan_left + count // SCAN_TICKS + 1)
+        self.background |= count > 0
+
+    def _run_scan(self, now_ns: int) -> bool:
+        """Send keep-alives to the idle sessions of one slice. Return whether more slices remain."""
         scan = self._scan
-        for _ in range(len(scan) // SCAN_TICKS + 1):
-            if not scan:
-                return
+        for _ in range(min(SCAN_SLICE, self._scan_left)):
+            self._scan_left -= 1
             session = scan.popleft()
             if session.ended:
                 continue
             if now_ns - session.written_ns >= KEEPALIVE_NS - SCAN_NS:
                 self._append(session, frames.KEEPALIVE)
             scan.append(session)
+        return self._scan_left > 0
 
     def probe(self, session: ClientSession) -> None:
         """Send a keep-alive to test the connection. A dead host will not acknowledge it."""
@@ -614,7 +623,7 @@ class Clients:
                 left -= 1
                 if now_ns - session.heard_ns >= KEEPALIVE_NS:
                     self.probe(session)
-        return self._run_closing() or bool(probing)
+        return self._run_closing() | self._run_scan(now_ns) | bool(probing)
 
 
 class _Source:

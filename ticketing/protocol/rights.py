@@ -13,7 +13,7 @@ class Rights(NamedTuple):
     prefixes: tuple[bytes, ...] = ()
     """The scope: every key must start with one of these. An empty tuple allows all keys."""
     max_held: int | None = None
-    """The most grants held at once, or None for no quota."""
+    """The most keys and permits held at once, or None for no quota."""
     max_waiting: int | None = None
     """The most acquires queued at once, or None for no quota."""
 

@@ -1,0 +1,157 @@
+"""Every request opcode against every kind of token, over TCP to a real node."""
+
+import contextlib
+import io
+import itertools
+
+import pytest
+
+from tests.e2e.wire import SessionClosedError, WireSession, fresh_owner
+from ticketing.node.node import Node
+from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.protocol import frames
+from ticketing.protocol.decoder import RequestDecoder
+from ticketing.protocol.rights import Rights
+from ticketing.server.log import Log
+from ticketing.server.service import Listeners, Service
+from ticketing.server.settings import ServerSettings, ShellLimits
+
+NAMED = {
+    "named": Rights("named"),
+    "quota": Rights("quota", max_held=100, max_waiting=100),
+    "scoped": Rights("scoped", (b"billing/",)),
+    "two-prefixes": Rights("two-prefixes", (b"shop/", b"billing/"), 100, 100),
+}
+KEYS = (b"billing/a", b"billing/", b"shop/a", b"billing", b"Billing/a", b"x/billing/a")
+ALLOWED = {"full": KEYS, "named": KEYS, "quota": KEYS, "scoped": KEYS[:2], "two-prefixes": KEYS[:3]}
+SPARE = b"billing/spare"
+LEASE = 200
+
+
+@contextlib.asynccontextmanager
+async def running_node(folder):
+    """Yield a serving node and a function that opens sessions. A token's text is its name in `ALLOWED`."""
+    node = NodeSettings(
+        place="node-1",
+        places=(NodeSpec("node-1", "127.0.0.1:0", "", ""),),
+        standalone=True,
+        client_tokens=("full",),
+        named_tokens=tuple(NAMED.items()),
+    )
+    settings = ServerSettings(
+        node=node,
+        listen_client="127.0.0.1:0",
+        state_dir=folder,
+        admin_tokens=("admin",),
+        limits=ShellLimits(refusal_delay_s=0),
+    )
+    async with contextlib.AsyncExitStack() as stack:
+        log = stack.enter_context(contextlib.closing(Log(io.StringIO(), form="text")))
+        service = Service(settings, Listeners(settings), log, Node, descriptors=1024)
+        service.start()
+        stack.push_async_callback(service.close)
+
+        async def connect(token, *, current=True):
+            session = await WireSession.open(service.spec.client, token)
+            stack.push_async_callback(session.close)
+            if current:
+                session.send(frames.encode_w(0, 0, 0, [b"-"], 0, 1, 1))
+            return session
+
+        assert (await (await connect("full")).acquire(b"ready", 30, LEASE)).what == "G"
+        yield service, connect
+
+
+@pytest.fixture
+async def connect(tmp_path):
+    async with running_node(tmp_path) as (_, open_session):
+        yield open_session
+
+
+# For each opcode: how to send it, given the key's grant; the reply inside the scope; and the replies outside it,
+# for a client that has sent `W` and for one that has not.
+ACQUIRES = {
+    "A": (lambda session, key, _: session.acquire(key, 5, LEASE, published=True), "A", "DB"),
+    "Q": (lambda session, key, _: session.acquire(key, 5, LEASE), "G", "DB"),
+    "Q try": (lambda session, key, _: session.acquire(key, 0, LEASE), "G", "DB"),
+    "W": (lambda session, key, _: session.acquire_group([key], 5, LEASE), "G", "DD"),
+    "W first of a set": (lambda session, key, _: session.acquire_group([key, SPARE], 5, LEASE), "G", "DD"),
+    "W last of a set": (lambda session, key, _: session.acquire_group([SPARE, key], 5, LEASE), "G", "DD"),
+    "W permit": (lambda session, key, _: session.acquire_group([key], 5, LEASE, limit=2), "P", "DD"),
+}
+ON_GRANTS = {
+    "R": (lambda session, key, grant: session.release(grant.token, key), "R", "DN"),
+    "X": (lambda session, key, grant: session.extend(grant.token, 250, key), "X", "DN"),
+    "C": (lambda session, key, grant: session.cancel(grant.owner, key), "R", "DN"),
+}
+REQUESTS = ACQUIRES | ON_GRANTS
+WITHOUT_KEY = {"H": frames.encode_hello(b"shop/a"), "\n": frames.KEEPALIVE}
+HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit")]
+
+
+def test_every_request_opcode_has_an_entry():
+    known = set()
+    for opcode in range(256):
+        decoder = RequestDecoder()
+        decoder.feed(bytes([opcode]))
+        if decoder.problem is None:
+            known.add(chr(opcode))
+    assert known == {name[0] for name in REQUESTS | WITHOUT_KEY}
+
+
+@pytest.mark.parametrize("token", ALLOWED)
+async def test_every_request_works_inside_the_scope(connect, token):
+    session = await connect(token)
+    session.send(b"".join(WITHOUT_KEY.values()))
+    for key, (acquire, granted, _), (send, done, _) in itertools.product(
+        ALLOWED[token], ACQUIRES.values(), ON_GRANTS.values()
+    ):
+        grant = await acquire(session, key, None)
+        assert grant.what == granted
+        assert (await send(session, key, grant)).what == done
+        assert (await session.release(grant.token, key)).what == ("R" if done == "X" else "N")
+    assert session.unasked == []
+
+
+@pytest.mark.parametrize("current", [True, False])
+@pytest.mark.parametrize("token", ["scoped", "two-prefixes"])
+async def test_outside_the_scope_held_and_free_keys_get_the_same_refusal(tmp_path, token, current):
+    async with running_node(tmp_path) as (service, connect):
+        full, raft, sent = await connect("full"), service.node.local.member.raft, 0
+        for name, (send, _, refusals) in REQUESTS.items():
+            session = await connect(token, current=current)
+            for key, hold in itertools.product(KEYS[len(ALLOWED[token]) :], HOLDERS):
+                grant = await hold(full, key, None)
+                for released in "RN":  # The key is held the first time and free the second.
+                    committed = raft.commit_index
+                    assert (await send(session, key, grant)).what == refusals[not current], (name, key)
+                    assert raft.commit_index == committed
+                    assert (await full.release(grant.token, key)).what == released
+                    sent += 1
+            assert session.unasked == []
+        assert service.node.clients.access.denied == {token: sent}
+
+
+@pytest.mark.parametrize("token", ["admin", "unknown", ""])
+async def test_other_tokens_get_no_session(connect, token):
+    with pytest.raises(SessionClosedError, match="Eauth_failed"):
+        await connect(token)
+
+
+@pytest.mark.parametrize("keys", [[SPARE, b"shop/a"], [b"shop/a", SPARE]])
+async def test_a_key_inside_the_scope_gives_no_power_over_a_wider_set(connect, keys):
+    full, scoped = await connect("full"), await connect("scoped")
+    grant = await full.acquire_group(keys, 5, LEASE)
+    for send, _, _ in ON_GRANTS.values():
+        assert (await send(scoped, SPARE, grant)).what == "N"
+    assert (await full.release(grant.token, SPARE)).what == "R"
+
+
+async def test_a_cancel_does_not_reach_its_owner_on_a_key_outside_the_scope(connect):
+    full, scoped, owner = await connect("full"), await connect("scoped"), fresh_owner()
+    grant = await full.acquire(b"shop/a", 5, LEASE)
+    waiting = full.acquire(b"shop/a", 60, LEASE, owner=owner)
+    await full.extend(grant.token, LEASE, b"shop/a")  # The node has now read the acquire.
+    assert (await scoped.cancel(owner, SPARE)).what == "N"
+    await full.release(grant.token, b"shop/a")
+    assert (await waiting).what == "G"

@@ -1,0 +1,54 @@
+"""Clients that predate scopes work inside one, and get a final refusal outside it."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from tests.access.test_wire import running_node
+from tests.e2e.cluster import environment
+from tests.e2e.versions import test_mixed_versions, test_published_client
+
+pytestmark = pytest.mark.slow
+released = test_mixed_versions.released
+published = test_published_client.published
+
+JOB = """
+import asyncio, os, sys
+import {module} as library
+
+async def main():
+    assert library.__file__.startswith(os.getcwd())
+    broker = library.TicketBroker([sys.argv[1]], token="scoped")
+    assert await broker.wait_ready(30)
+    ticket = await broker.acquire("billing/a", {times})
+    try:
+        await broker.acquire("shop/a", {times})
+    except library.TicketError as error:
+        print(str(error.kind).lower().rpartition(".")[2])
+    print(await ticket.release())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize(
+    ("fixture", "module", "times"),
+    [("released", "ticketing", "250, 250, 0"), ("published", "saro_ticketing", "250, 250")],
+)
+async def test_an_old_client_gets_busy_without_waiting_or_retrying(request, tmp_path, fixture, module, times):
+    folder = request.getfixturevalue(fixture)
+    async with running_node(tmp_path) as (service, _):
+        clients = service.node.clients
+        done = await asyncio.to_thread(
+            subprocess.run,
+            [sys.executable, "-c", JOB.format(module=module, times=times), service.spec.client],
+            cwd=folder,
+            env=environment(PYTHONPATH=str(folder)),
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+        assert done.stdout.split() == ["busy", "True"], done.stderr
+        assert clients.access.denied == {"scoped": 1}
