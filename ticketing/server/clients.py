@@ -10,6 +10,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
+from typing import Final
 
 from ticketing.node.session import ClientSession
 from ticketing.server.log import Log
@@ -17,6 +18,7 @@ from ticketing.server.net.admission import Admission, PendingConnection
 from ticketing.server.net.connection import OPEN, Connection, State, is_timeout, prepare_socket
 from ticketing.server.net.handshakes import ITERATION_CPU_S
 from ticketing.server.net.listener import Acceptor
+from ticketing.server.net.poller import AVAILABLE, Poller, peer_closed
 from ticketing.server.net.read_budget import ReadBudget
 from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_complete, reason_of
 from ticketing.server.node_api import NodeApi
@@ -24,6 +26,8 @@ from ticketing.server.settings import ShellLimits
 
 STARTS_PER_ITERATION = 16
 """The most TLS handshakes started per loop iteration. `ITERATION_CPU_S` also applies."""
+LOOP_CONNECTIONS: Final = 256
+"""The most authenticated connections that the loop reads itself. The others go through the `Poller`."""
 RETRY_S = 0.25
 """How often stalled handshakes are checked for eviction while others wait."""
 
@@ -36,6 +40,8 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         "_draining",
         "_eof_pending",
         "_first_record",
+        "_peer_closed",
+        "_poller",
         "_socket",
         "_timed_out",
         "_timer",
@@ -62,6 +68,9 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             clients.loop, tls, high=limits.write_buffer, low=limits.write_buffer // 2, drain_s=limits.drain_s
         )
         self._socket = sock
+        self._poller: Poller | None = None
+        """Set while the poller reads the socket instead of the transport."""
+        self._peer_closed = False
         self._timed_out = False
         self.clients = clients
         self.node = clients.node
@@ -92,11 +101,32 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         return self.clients.read_budget.buffer
 
     def buffer_updated(self, nbytes: int) -> None:  # noqa: D102
-        data = bytes(self.clients.read_budget.buffer[:nbytes])
-        if self.admitted and self._tls is None and self.state is OPEN:
-            self._submit(data)
+        read_budget, session = self.clients.read_budget, self.session
+        data = bytes(read_budget.buffer[:nbytes])
+        if self.admitted and self._tls is None and self.state is OPEN and nbytes <= read_budget.left:
+            # No input is deferred, because that pauses reading.
+            assert session is not None
+            read_budget.left -= nbytes
+            self.node.session_data(session, data)
         else:
             self.data_received(data)
+
+    def _read_socket(self) -> None:
+        """Read once on behalf of the poller, as the transport would."""
+        try:
+            nbytes = self._socket.recv_into(self.clients.read_budget.buffer)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self._timed_out |= is_timeout(error)
+            self.abort()
+            return
+        if nbytes:
+            self.buffer_updated(nbytes)
+        else:
+            assert self.transport is not None
+            self.eof_received()
+            self.transport.close()
 
     def _submit(self, data: bytes) -> None:
         read_budget = self.clients.read_budget
@@ -108,8 +138,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             self._deferred += data  # Further TLS records from the same read.
         else:
             self._deferred = data
-            assert self.transport is not None
-            self.transport.pause_reading()
+            self._pause_reading()
             read_budget.defer(self)
 
     @property
@@ -131,8 +160,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
                 self.clients.read_budget.closed_sources -= 1
             return len(piece)
         if not self._deferred and not self._write_blocked and self.state is State.OPEN:
-            assert self.transport is not None
-            self.transport.resume_reading()
+            self._resume_reading()
         self.node.session_data(session, piece)
         if self._eof_pending and not self._deferred and self.state is State.OPEN:
             super().closed_by_peer()
@@ -219,21 +247,37 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
 
     # --- flow control: reading pauses while the write buffer is full or input is deferred
 
+    def _pause_reading(self) -> None:
+        assert self.transport is not None
+        if self._poller is None:
+            self.transport.pause_reading()
+        else:
+            self._poller.unwatch(self._socket)
+
+    def _resume_reading(self) -> None:
+        assert self.transport is not None
+        if self._poller is None:
+            self.transport.resume_reading()
+            return
+        try:
+            self._poller.watch(self._socket, self._read_socket)
+        except OSError as error:
+            self.clients.log("warning", "cannot watch a client socket", remote=self.remote, reason=str(error))
+            self.abort()
+
     def pause_writing(self) -> None:  # noqa: D102
         if self.state is State.OPEN and self.admitted:
-            assert self.transport is not None
             self._write_blocked = True
-            self.transport.pause_reading()
+            self._pause_reading()
             self._cancel_timer()
             self._timer = self._loop.call_later(self.clients.limits.slow_consumer_s, self._write_timed_out)
 
     def resume_writing(self) -> None:  # noqa: D102
         if self.state is State.OPEN and self.admitted:
-            assert self.transport is not None
             self._write_blocked = False
             self._cancel_timer()
             if not self._deferred:
-                self.transport.resume_reading()
+                self._resume_reading()
 
     def _write_timed_out(self) -> None:
         self._timer = None
@@ -249,7 +293,10 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         straight to the socket, and the transport only buffers what the kernel did not take.
         """
         transport = self.transport
-        if self.state is not OPEN or transport is None or transport.is_closing():
+        if self._poller is not None and self._poller.behind and not self._peer_closed:
+            # A write to a closed peer can succeed, and a grant in it would stay held until its lease expires.
+            self._peer_closed = peer_closed(self._socket)
+        if self.state is not OPEN or transport is None or transport.is_closing() or self._peer_closed:
             self._mark_unreachable()
             return
         try:
@@ -278,6 +325,10 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             self._tls.lift_restriction()
         self._cancel_timer()
         self.clients.admission.leave(self.pool_entry)
+        if len(self.clients) > self.clients.loop_connections and self.state is OPEN:
+            self._pause_reading()
+            self._poller = self.clients.poller
+            self._resume_reading()
 
     def finish(self, last: bytes) -> None:  # noqa: D102
         self._cancel_timer()
@@ -306,6 +357,9 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
 
     def lost(self, exc: Exception | None) -> None:  # noqa: D102
         self._cancel_timer()
+        if self._poller is not None:
+            self._poller.unwatch(self._socket)
+            self._poller = None
         self.clients.forget(self)
         session = self.session
         if session is None:
@@ -317,18 +371,11 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         if session.ended:
             rest = b""  # The node closed the session and accepts no more input from it.
         self.node.session_ended(session, by_timeout=self._timed_out or is_timeout(exc))
-        if not rest:
-            return
-        # Deferred input may contain releases. Many connections can break together, so it keeps its position in
-        # the budget queue while the queue has capacity.
-        read_budget = self.clients.read_budget
-        if read_budget.closed_sources < read_budget.full_reads:
-            read_budget.closed_sources += 1
+        if rest:
+            # Deferred input may contain releases, so it keeps its position in the budget queue.
+            self.clients.read_budget.closed_sources += 1
             self._draining = True
             self.session, self._deferred = session, rest
-        else:
-            read_budget.left -= len(rest)
-            self.node.session_rest(session, rest)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
@@ -372,6 +419,8 @@ class ClientConnections:
         self.log = log
         self.admission = Admission(limits)
         self.read_budget = ReadBudget(limits.iteration_bytes, limits.deferred_bytes)
+        self.poller: Poller | None = None
+        self.loop_connections = LOOP_CONNECTIONS
         self.opening: ClientConnection | None = None
         """The connection whose `Node.session_opened` is running."""
         self.refusals: dict[ClientConnection, None] = {}
@@ -391,12 +440,13 @@ class ClientConnections:
 
     def listen(self, sockets: list[socket.socket]) -> None:
         """Start accepting."""
+        self.poller = Poller(self.loop) if AVAILABLE else None
         self._acceptor = Acceptor(
             self.loop,
             sockets,
             per_iteration=self.limits.accepts_per_iteration,
             accepted=self._accepted,
-            capacity=lambda: self._connections_max - len(self._connections),
+            capacity=lambda: self._connections_max - len(self._connections) - self.read_budget.closed_sources,
             rejected=self._note_rejected,
         )
         self._acceptor.start()
@@ -420,6 +470,9 @@ class ClientConnections:
         """Close all connections immediately."""
         for connection in list(self._connections):
             connection.abort()
+        if self.poller is not None:
+            self.poller.close()
+            self.poller = None
 
     # --- admission control
 

@@ -199,7 +199,7 @@ def test_deferred_input_survives_a_broken_connection(on_loop: Run, tmp_path: Pat
 
 
 def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_path: Path) -> None:
-    """Only `full_reads` closed connections may stay queued. The others deliver at once, which bounds memory."""
+    """Closed connections count against the connection limit until then, which bounds memory."""
     count, full_reads = 12, 8
 
     async def scenario() -> None:
@@ -235,12 +235,12 @@ def test_mass_disconnect_delivers_deferred_input_in_batches(on_loop: Run, tmp_pa
                 writer.write(bytes(4 * FULL_READ_BYTES))
             while not all(connection.session is None for connection in connections):
                 await server.node.next("flush")
-                assert read_budget.closed_sources <= full_reads
+                unfinished = sum(connection.session is not None for connection in connections)
+                clients = server.shell.clients
+                assert clients._acceptor._capacity() == clients._connections_max - unfinished
             assert read_budget.closed_sources == 0
             assert count in ended[:-1], "every close is reported before the last deferred input"
-            at_once = FULL_READ_BYTES * (count - full_reads)
-            assert sorted(sizes)[-2] <= ITERATION_BYTES
-            assert max(sizes) <= ITERATION_BYTES + at_once
+            assert max(sizes) <= ITERATION_BYTES
             for writer in writers:
                 writer.close()
 

@@ -18,7 +18,7 @@ from ticketing.protocol.handshake import ServerHandshake
 from ticketing.server.clients import ClientConnection, ClientConnections
 from ticketing.server.net.admission import PendingConnection
 from ticketing.server.net.connection import State
-from ticketing.server.net.read_budget import FULL_READ_BYTES, SMALL_READ_BYTES, ReadBudget
+from ticketing.server.net.read_budget import FULL_READ_BYTES, SMALL_READ_BYTES
 from ticketing.server.settings import ShellLimits
 
 COUNT = 4
@@ -128,9 +128,7 @@ class Node:
         self.got: dict[ClientSession, bytearray] = {}
         self.ended: set[ClientSession] = set()
         self.iteration_input = 0
-        """Bytes received in this iteration, except leftovers that bypassed the queue."""
-        self.starting_iteration = False
-        self.read_budget: ReadBudget
+        """Bytes received in this iteration."""
         self.flush_asked = False
         self.next: str | None = None
 
@@ -165,10 +163,7 @@ class Node:
         assert not session.ended, "no input may follow a close by the node"
         self.flush_asked = True
         self.got[session] += data
-        if self.starting_iteration:
-            self.iteration_input += len(data)
-        else:
-            assert self.read_budget.closed_sources == FULL_READS, "only a full queue may be bypassed"
+        self.iteration_input += len(data)
 
     def session_ended(self, session: ClientSession, *, by_timeout: bool) -> None:
         assert session not in self.ended
@@ -191,7 +186,6 @@ class Harness:
             tls=lambda: None,
             connections_max=COUNT,
         )
-        self.node.read_budget = self.clients.read_budget
         self.sockets = [Socket(self.loop, number) for number in range(COUNT)]
         self.sessions: list[ClientSession] = []
         for socket in self.sockets:
@@ -212,9 +206,7 @@ class Harness:
         if self.node.flush_asked:
             self.node.flush_asked = False
             self.node.iteration_input = 0
-            self.node.starting_iteration = True
             self.clients.read_budget.next_iteration()
-            self.node.starting_iteration = False
 
     def apply(self, what: str, who: int, size: int) -> None:
         socket = self.sockets[who]
@@ -265,7 +257,7 @@ class Harness:
                 assert session.io is not connection
                 assert (connection.session is session) is connection.backlogged
         closed_sources = sum(socket.protocol._draining for socket in self.sockets)
-        assert self.clients.read_budget.closed_sources == closed_sources <= FULL_READS
+        assert self.clients.read_budget.closed_sources == closed_sources
         assert held <= FULL_READS * FULL_READ_BYTES + COUNT * SMALL_READ_BYTES
         assert self.node.iteration_input <= ITERATION_BYTES
 

@@ -115,8 +115,12 @@ class Connection(asyncio.BaseProtocol):
         except OSError:  # Already reset, but the loop has not reported it yet.
             transport.abort()
             return
-        transport.resume_reading()
+        self._resume_reading()
         self._drain_timer = self._loop.call_later(self._drain_s, transport.abort)
+
+    def _resume_reading(self) -> None:
+        assert self.transport is not None
+        self.transport.resume_reading()
 
     def abort(self) -> None:
         """Close immediately. The loop calls `lost` later."""

@@ -49,19 +49,15 @@ class ReadBudget:
     def __init__(self, iteration_bytes: int, deferred_bytes: int) -> None:
         self._iteration_bytes = iteration_bytes
         self.full_reads = max(1, deferred_bytes // FULL_READ_BYTES)
-        """How many connections may defer a full read. It also caps `closed_sources`, which no connection limit
-        counts.
-        """
+        """How many connections may defer a full read."""
         self.closed_sources = 0
-        """Queued connections that have already closed."""
+        """Queued connections that have already closed. They still count against the connection limit."""
         self._full_buffer = memoryview(bytearray(FULL_READ_BYTES))
         self._small_buffer = self._full_buffer[:SMALL_READ_BYTES]
         self.buffer = self._full_buffer
         """The read buffer that all connections share. Each read is copied out before the next one."""
         self.left = iteration_bytes
-        """The remaining budget. Whenever some is spent, a flush is pending to restore it. Input of closed
-        connections can make it negative.
-        """
+        """The remaining budget. Whenever some is spent, a flush is pending to restore it."""
         self._backlog: deque[Source] = deque()
 
     def defer(self, source: Source) -> None:
@@ -77,6 +73,8 @@ class ReadBudget:
         """Restore the budget after a flush. Deferred input goes first, or busy clients could starve it."""
         self.left = self._iteration_bytes
         backlog = self._backlog
+        if not backlog:
+            return
         while backlog and self.left > 0:
             source = backlog.popleft()
             self.left -= source.deliver(min(self.left, FULL_READ_BYTES))
