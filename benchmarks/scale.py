@@ -11,20 +11,20 @@ import asyncio
 import socket
 import statistics
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import uvloop
 
+from benchmarks.figure import Figure
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
+from benchmarks.session_close import open_sessions
 from benchmarks.sizing import HELD_S, WAIT_S, ask_many
-from benchmarks.support.loop_watch import FORGOTTEN_S, LoopWatch
 from benchmarks.tables import table
 from benchmarks.throughput import WARM_UP_S, Load
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.protocol.decoder import Reply
-from ticketing.protocol.fields import split_address
-from ticketing.protocol.handshake import ClientHandshake
 
+T = TypeVar("T")
 WORKERS = 64
 SHARED_KEYS = 4
 SHALLOW = 20
@@ -38,6 +38,9 @@ class Size(NamedTuple):
     sessions: int
     locks: int
     waiters: int
+
+
+FULL_SIZE = Size(10_000, 100_000, 20_000)
 
 
 class BackgroundLoad:
@@ -56,7 +59,7 @@ class BackgroundLoad:
         self._holder = holder = await connect_to_leader(self._addresses, self._token)
         leader = holder.ready.result()
         assert leader is not None
-        await asyncio.to_thread(self._open_idle, leader)
+        self._idle = await asyncio.to_thread(open_sessions, leader, self._token, self._size.sessions)
         await self._hold(holder)
         self._waiting = waiting = await connect_to_leader(self._addresses, self._token)
         await ask_many(
@@ -65,16 +68,6 @@ class BackgroundLoad:
             lambda _number: frames.encode_q(WAIT_S, HELD_S, owner(), b"ballast-0000000"),
             answered=False,
         )
-
-    def _open_idle(self, leader: str) -> None:
-        address = split_address(leader)
-        for _ in range(self._size.sessions):
-            idle = socket.create_connection(address)
-            handshake = ClientHandshake(self._token)
-            while handshake.outcome is None:
-                idle.sendall(handshake.feed(idle.recv(4096)))
-            assert handshake.outcome == "ready", handshake.detail
-            self._idle.append(idle)
 
     async def _hold(self, holder: RawSession) -> None:
         def frame(number: int) -> bytes:
@@ -123,17 +116,17 @@ async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int,
     load = Load(session, [b"bench-%d-%d" % (run, number % keys) for number in range(workers)])
     for worker in load.workers:
         worker.ask()
-    await asyncio.sleep(WARM_UP_S)
+    await asyncio.sleep(min(WARM_UP_S, seconds))
     loop = asyncio.get_running_loop()
     pairs, began = load.pairs, loop.time()
     await asyncio.sleep(seconds)
     rate = (load.pairs - pairs) / (loop.time() - began)
     session.close()
-    await asyncio.sleep(SETTLE_S)
+    await asyncio.sleep(min(SETTLE_S, seconds))
     return rate
 
 
-async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) -> list[str]:
+async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) -> list[Figure]:
     addresses = [node.spec.client for node in cluster.nodes]
     token = cluster.cluster.client_token
     background = BackgroundLoad(addresses, token, size)
@@ -145,60 +138,67 @@ async def measure(cluster: DevCluster, size: Size, rounds: int, seconds: float) 
         return await pairs_per_s(addresses, token, WORKERS, SHARED_KEYS, seconds)
 
     workloads: dict[str, Callable[[], Awaitable[float]]] = {
-        f"own keys, {WORKERS} workers: pairs/s": own_keys,
-        f"hand-over, {SHARED_KEYS} keys x {WORKERS // SHARED_KEYS}: pairs/s": hand_over,
+        "Own keys": own_keys,
+        "Hand-over": hand_over,
     }
     rates: dict[tuple[str, bool], list[float]] = {}
     deep: dict[int, list[float]] = {}
-    lines = []
+    longest_ms = 0.0
+
+    async def watched(run: Awaitable[T]) -> T:
+        nonlocal longest_ms
+        result = await run
+        for status in (await asyncio.to_thread(cluster.statuses)).values():
+            longest_ms = max(longest_ms, status["process"]["longest_turn_cpu_ms"])
+        return result
+
     for _ in range(rounds):
-        for name, run in workloads.items():
-            rates.setdefault((name, False), []).append(await run())
-        with LoopWatch(cluster) as watch:
-            await background.load()
+        for loaded, change in ((False, background.load), (True, background.unload)):
             for name, run in workloads.items():
-                rates.setdefault((name, True), []).append(await run())
-            await asyncio.to_thread(watch.poll)
-            lines.append(f"loading and loaded: {watch.summary()}")
-        with LoopWatch(cluster) as watch:
-            await background.unload()
-            await asyncio.to_thread(watch.poll)
-            lines.append(f"all of it closed and released at once: {watch.summary()}")
-        await asyncio.sleep(FORGOTTEN_S)
-    with LoopWatch(cluster) as watch:
-        for _ in range(rounds):
-            for depth in (SHALLOW, size.waiters):
-                deep.setdefault(depth, []).append(await pairs_per_s(addresses, token, depth, 1, seconds))
-        await asyncio.to_thread(watch.poll)
-        lines.append(f"{size.waiters:,} in one queue: {watch.summary()}")
-    rows = []
-    for name in workloads:
-        empty, full = (statistics.median(rates[name, loaded]) for loaded in (False, True))
-        rows.append([name, f"{empty:,.0f}", f"{full:,.0f}", f"{full / empty:.2f}"])
-    shallow, full = (statistics.median(deep[depth]) for depth in (SHALLOW, size.waiters))
-    rows.append(
-        [
-            f"one key, {SHALLOW} and {size.waiters:,} in its queue: hand-overs/s",
-            f"{shallow:,.0f}",
-            f"{full:,.0f}",
-            f"{full / shallow:.2f}",
-        ]
-    )
-    return [table(("workload", "empty", "loaded", "ratio"), rows), *lines]
+                rates.setdefault((name, loaded), []).append(await watched(run()))
+            await watched(change())
+        for depth in (SHALLOW, size.waiters):
+            deep.setdefault(depth, []).append(await watched(pairs_per_s(addresses, token, depth, 1, seconds)))
+    median = statistics.median
+    return [
+        *(
+            Figure(
+                f"{name}, loaded against empty cluster",
+                median(rates[name, True]) / median(rates[name, False]),
+                "x",
+            )
+            for name in workloads
+        ),
+        Figure(
+            f"Hand-over, {size.waiters:,} waiters against {SHALLOW}",
+            median(deep[size.waiters]) / median(deep[SHALLOW]),
+            "x",
+        ),
+        Figure("Longest iteration of the loaded cluster, CPU time", longest_ms, "ms"),
+    ]
+
+
+def run_cluster(size: Size, rounds: int, seconds: float) -> list[Figure]:
+    with DevCluster(3) as cluster:
+        cluster.wait_for(cluster.view, "the election of a leader")
+        return uvloop.run(measure(cluster, size, rounds, seconds))
+
+
+def figures(quick: bool) -> list[Figure]:
+    return run_cluster(Size(20, 100, 40), 1, 0.2) if quick else run_cluster(FULL_SIZE, 1, 3.0)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--sessions", type=int, default=10_000)
-    parser.add_argument("--locks", type=int, default=100_000)
-    parser.add_argument("--waiters", type=int, default=20_000)
+    parser.add_argument("--sessions", type=int, default=FULL_SIZE.sessions)
+    parser.add_argument("--locks", type=int, default=FULL_SIZE.locks)
+    parser.add_argument("--waiters", type=int, default=FULL_SIZE.waiters)
     parser.add_argument("--rounds", type=int, default=2, help="number of empty and loaded runs")
     parser.add_argument("--seconds", type=float, default=2.0, help="measured time of each run")
     wanted = parser.parse_args()
     size = Size(wanted.sessions, wanted.locks, wanted.waiters)
-    with DevCluster(3) as cluster:
-        cluster.wait_for(cluster.view, "the election of a leader")
-        print("\n".join(uvloop.run(measure(cluster, size, wanted.rounds, wanted.seconds))))
+    results = run_cluster(size, wanted.rounds, wanted.seconds)
+    print(table(("figure", "value"), [[each.name, f"{each.value:.2f} {each.unit}"] for each in results]))
 
 
 if __name__ == "__main__":
