@@ -1,6 +1,6 @@
 """Measure the longest event-loop iteration when many sessions close at once.
 
-Each case gets a new cluster. Idle sessions close while their standalone node is suspended, so that one poll finds
+Idle sessions close while their standalone node is suspended, so that one poll finds
 them all. Flooding sessions send requests to the leader of three nodes as fast as it reads them, and are then reset.
 The result is CPU time, so it does not include the suspension.
 """
@@ -8,22 +8,23 @@ The result is CPU time, so it does not include the suspension.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import itertools
 import resource
 import signal
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Callable
 
 from benchmarks.figure import Figure
+from benchmarks.support.loop_watch import FORGOTTEN_S
 from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.protocol import frames
 from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import ClientHandshake
 
+SESSIONS = 10_000
+FLOODERS = 200
 GOAL_MS = 25
 FLOOD_REQUESTS = 2_000
 """Per session: more than two full reads, so every session has unprocessed input when it closes."""
@@ -59,15 +60,10 @@ def shut_down(session: socket.socket) -> None:
     session.shutdown(socket.SHUT_WR)  # `close` would send a reset if a keep-alive is unread.
 
 
-@contextlib.contextmanager
-def connected(nodes: int, count: int) -> Iterator[tuple[DevCluster, DevNode, list[socket.socket]]]:
-    """Yield a new cluster, its leader, and sessions with the leader."""
-    with DevCluster(nodes) as cluster, contextlib.ExitStack() as stack:
-        cluster.wait_for(cluster.view, "the election of a leader")
-        statuses = cluster.statuses()
-        leader = next(node for node in cluster.nodes if statuses[node.name]["role"] != "follower")
-        sessions = open_sessions(leader.spec.client, cluster.cluster.client_token, count)
-        yield cluster, leader, [stack.enter_context(session) for session in sessions]
+def leader_of(cluster: DevCluster) -> DevNode:
+    cluster.wait_for(cluster.view, "the election of a leader")
+    statuses = cluster.statuses()
+    return next(node for node in cluster.nodes if statuses[node.name]["role"] != "follower")
 
 
 def longest_until_closed(cluster: DevCluster, node: DevNode) -> float:
@@ -85,59 +81,61 @@ def longest_until_closed(cluster: DevCluster, node: DevNode) -> float:
     return max(seen)
 
 
-def idle(count: int, close: Callable[[socket.socket], None]) -> float:
-    with connected(1, count) as (cluster, node, sessions):
-        print("before", cluster.statuses()[node.name]["process"]["longest_turn_cpu_ms"])
-        node.send(signal.SIGSTOP)
-        try:
-            for session in sessions:
-                close(session)
-        finally:
-            node.send(signal.SIGCONT)
-        return longest_until_closed(cluster, node)
+def idle(cluster: DevCluster, count: int, close: Callable[[socket.socket], None]) -> float:
+    node = cluster.nodes[0]
+    sessions = open_sessions(node.spec.client, cluster.cluster.client_token, count)
+    node.send(signal.SIGSTOP)
+    try:
+        for session in sessions:
+            close(session)
+    finally:
+        node.send(signal.SIGCONT)
+    longest_ms = longest_until_closed(cluster, node)
+    for session in sessions:
+        session.close()
+    return longest_ms
 
 
 def flooding(count: int, request: Callable[[int], bytes]) -> float:
     numbers = itertools.count(1)
     floods = [b"".join(map(request, itertools.islice(numbers, FLOOD_REQUESTS))) for _ in range(count)]
-    with connected(3, count) as (cluster, node, sessions):
+    with DevCluster(3) as cluster:
+        node = leader_of(cluster)
+        sessions = open_sessions(node.spec.client, cluster.cluster.client_token, count)
         for session, flood in zip(sessions, floods, strict=True):
             session.sendall(flood)
         time.sleep(0.3)
-        print("before", cluster.statuses()[node.name]["process"]["longest_turn_cpu_ms"])
         for session in sessions:
             reset(session)
         return longest_until_closed(cluster, node)
 
 
-def cases(sessions: int, flooders: int) -> dict[str, Callable[[], float]]:
-    return {
-        "close": partial(idle, sessions, shut_down),
-        "reset": partial(idle, sessions, reset),
-        **{name: partial(flooding, flooders, request) for name, request in FLOODS.items()},
-    }
+def measure(sessions: int, flooders: int, floods: list[str], settle_s: float = FORGOTTEN_S) -> list[Figure]:
+    """Return the worst case of each kind. `settle_s` lets the standalone node forget its long first iteration."""
+    with DevCluster(1) as cluster:
+        leader_of(cluster)
+        settled = time.monotonic() + settle_s
+        flood_ms = max(flooding(flooders, FLOODS[name]) for name in floods)
+        time.sleep(max(0, settled - time.monotonic()))
+        idle_ms = max(idle(cluster, sessions, close) for close in (shut_down, reset))
+    return [
+        Figure(f"Longest stall, {sessions:,} sessions close", idle_ms, "ms", at_most=GOAL_MS),
+        Figure(f"Longest stall, {flooders:,} sessions flood and close", flood_ms, "ms"),
+    ]
 
 
 def figures(quick: bool) -> list[Figure]:
-    """Return the worst case of each kind."""
-    sessions, flooders = (100, 4) if quick else (10_000, 200)
-    run = cases(sessions, flooders)
-    idle_ms = max(run[name]() for name in (["reset"] if quick else ["close", "reset"]))
-    flood_ms = max(run[name]() for name in (["releases"] if quick else FLOODS))
-    return [
-        Figure(f"Longest stall, {sessions:,} sessions close", idle_ms, "ms", at_most=GOAL_MS),
-        Figure(f"Longest stall, {flooders} sessions flood and close", flood_ms, "ms"),
-    ]
+    return measure(100, 4, ["releases"], 0) if quick else measure(SESSIONS, FLOODERS, list(FLOODS))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--sessions", type=int, default=10_000)
-    parser.add_argument("--flooders", type=int, default=200)
-    parser.add_argument("--case", nargs="+", choices=list(cases(0, 0)), default=list(cases(0, 0)))
+    parser.add_argument("--sessions", type=int, default=SESSIONS)
+    parser.add_argument("--flooders", type=int, default=FLOODERS)
+    parser.add_argument("--floods", nargs="+", choices=list(FLOODS), default=list(FLOODS))
     wanted = parser.parse_args()
-    for name in wanted.case:
-        print(f"{name}: {cases(wanted.sessions, wanted.flooders)[name]():.1f} ms", flush=True)
+    for figure in measure(wanted.sessions, wanted.flooders, wanted.floods):
+        print(f"{figure.name}: {figure.value:.1f} {figure.unit}")
 
 
 if __name__ == "__main__":
