@@ -71,7 +71,7 @@ async def connect(tmp_path):
 # For each opcode: how to send it, given the key's grant; the reply inside the scope; and the replies outside it,
 # for a client that has sent `W` and for one that has not.
 ACQUIRES = {
-    "A": (lambda session, key, _: session.acquire(key, 5, LEASE, published=True), "A", "DB"),
+    "A": (lambda session, key, _: session.acquire(key, 5, LEASE, published=True), "A", "DT"),
     "Q": (lambda session, key, _: session.acquire(key, 5, LEASE), "G", "DB"),
     "Q try": (lambda session, key, _: session.acquire(key, 0, LEASE), "G", "DB"),
     "W": (lambda session, key, _: session.acquire_group([key], 5, LEASE), "G", "DD"),

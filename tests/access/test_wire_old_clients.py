@@ -34,10 +34,15 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize(
-    ("fixture", "module", "times"),
-    [("released", "ticketing", "250, 250, 0"), ("published", "saro_ticketing", "250, 250")],
+    ("fixture", "module", "times", "kind"),
+    [
+        ("released", "ticketing", "250, 250, 0", "busy"),
+        ("published", "saro_ticketing", "250, 250", "timeout"),
+    ],
 )
-async def test_an_old_client_gets_busy_without_waiting_or_retrying(request, tmp_path, fixture, module, times):
+async def test_an_old_client_fails_without_waiting_or_retrying(
+    request, tmp_path, fixture, module, times, kind
+):
     folder = request.getfixturevalue(fixture)
     async with running_node(tmp_path) as (service, _):
         clients = service.node.clients
@@ -50,5 +55,5 @@ async def test_an_old_client_gets_busy_without_waiting_or_retrying(request, tmp_
             text=True,
             timeout=60,
         )
-        assert done.stdout.split() == ["busy", "True"], done.stderr
+        assert done.stdout.split() == [kind, "True"], done.stderr
         assert clients.access.denied == {"scoped": 1}

@@ -110,6 +110,9 @@ def test_deferred_and_leftover_requests_are_checked(cluster):
     machine.call(deferred)
     cluster.world.run(50 * MS)
     assert client.opcodes() == "DD"
+    assert [fields["token_name"] for _, event, fields in machine.lines if event == "request denied"] == [
+        "team"
+    ]
     client.close()
     machine.call(lambda: machine.up.session_rest(client.session, release))
     cluster.world.run(50 * MS)

@@ -241,7 +241,7 @@ class Clients:
         scope = session.rights.prefixes
         for request in requests:
             if scope and (denial := self.access.denial(session, request)):
-                self._append(session, denial)
+                self._deny(session, denial)
                 continue
             op, wait, lease, ident, key = request
             if op == frames.RELEASE:
@@ -256,6 +256,19 @@ class Clients:
                 manager.extend(session, ident, lease, key, now_ns)
             else:
                 session.name = _display_name(key)
+
+    def _deny(self, session: ClientSession, reply: bytes) -> None:
+        """Send a denial. Log a session's first one, because an older client cannot show the reason."""
+        self._append(session, reply)
+        if not session.was_denied:
+            session.was_denied = True
+            self._shell.log(
+                "warning",
+                "request denied",
+                message="Denied a key outside a client token's prefixes. See `ticketing token list`.",
+                remote=session.remote,
+                token_name=session.rights.name,
+            )
 
     def _allow_legacy(self, session: ClientSession) -> bool:
         """Record a legacy acquire, and return whether the settings allow it."""

@@ -25,6 +25,7 @@ class ClientSession(ManagerSession):
         "reads_denied",
         "remote",
         "unreachable",
+        "was_denied",
         "written_ns",
     )
 
@@ -39,6 +40,7 @@ class ClientSession(ManagerSession):
         """The trimmed client token with which the session authenticated."""
         self.reads_denied = False
         """The client is known to understand `D`, because it has sent `W`."""
+        self.was_denied = False
         self.closing = b""
         """The final frame, if the session is queued for closing. Its requests are no longer served."""
         self.decoder = RequestDecoder()

@@ -82,7 +82,9 @@ class SessionAccess:
         if session.reads_denied:
             return frames.encode_denied(ident, key)
         # An older client would drop the session on `D`, and with it all other open requests.
-        if op in (frames.Q, frames.ACQUIRE):
+        if op == frames.ACQUIRE:
+            return frames.encode_timeout(ident, key)  # The 0.3.0 client would retry `B`, possibly forever.
+        if op == frames.Q:
             return frames.encode_busy(ident, key)
         return frames.encode_not_held(ident, key)
 
