@@ -11,8 +11,7 @@ from collections.abc import Callable, Container, Iterator
 
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.table.index import HeldKeys
-from ticketing.node.session import ClientSession
-from ticketing.node.session_access import SessionAccess
+from ticketing.node.session import ClientSession, SessionAccess
 from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.protocol import frames
