@@ -1,14 +1,16 @@
 """Compare lock services side by side, for example `python -m benchmarks.compare single replicated open`.
 
-Suites: `ours` (Ticketing and the reference servers), `single` (adds Redis and dflockd), `replicated` (three nodes
-of Ticketing, etcd, ZooKeeper and PySyncObj), `compiled`, and `open` (open loop, at rates taken from earlier
-closed-loop results). Every round is saved, and medians are printed.
+Suites: `ours` (Ticketing and the reference servers), `single` (adds Redis), `replicated` (three nodes, pure and
+compiled, beside etcd), `others` (ZooKeeper, PySyncObj, etcd with fsync), `blocking` (16 processes), `network` (one hot
+key with 1 ms between hosts; needs root), and `open` (open loop, at rates taken from `single` and `replicated`).
+Every round is saved, and medians are printed.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import os
 import statistics
 import sys
 import time
@@ -17,34 +19,41 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks import plan
+from benchmarks.figure import Figure, print_figures
 from benchmarks.load.process import LoadProcess
 from benchmarks.load.stats import RunStats
 from benchmarks.plan import Subject, Suite, Workload
 from benchmarks.results import Results
+from benchmarks.support.delayed_network import SERVERS, DelayedNetwork
 from benchmarks.support.peers import MissingError, install
 from benchmarks.support.published import TOOLS, published_client
 from benchmarks.systems.processes import cpu_ns
 from benchmarks.systems.system import System
 from benchmarks.tables import table
+from tests.compiled.runs import COMPILED, is_current
 
 WARM_UP_S = 0.2
 OPEN_WARM_UP_S = 0.5
 WARMING_WORKERS = 64
-IDLE_S = 2.0
+IDLE_S = 1.0
 OPEN = "open"
+say = partial(print, flush=True)
 
 
 class Testbed:
     """The running systems of a suite, with one connected client process per subject."""
 
-    def __init__(self, subjects: Sequence[Subject], stack: contextlib.ExitStack) -> None:
+    def __init__(
+        self, subjects: Sequence[Subject], stack: contextlib.ExitStack, network: DelayedNetwork | None = None
+    ) -> None:
         self.systems: dict[str, System] = {}
         self.loads: dict[Subject, LoadProcess] = {}
         self.failed: dict[Subject, str] = {}
         """The error of each failed subject. The others continue, and the command fails at the end."""
         published = {"published": str(published_client())}
+        hosts = (SERVERS, network.prefix) if network else ()
         for name in dict.fromkeys(one.system for one in subjects):
-            self.systems[name] = stack.enter_context(plan.SYSTEMS[name]())
+            self.systems[name] = stack.enter_context(plan.SYSTEMS[name](*hosts))
         for one in subjects:
             load = LoadProcess(
                 self.systems[one.system],
@@ -67,7 +76,7 @@ class Testbed:
             return job(self.loads[one])
         except RuntimeError as failure:
             self.failed[one] = str(failure)
-            print(f"{one.system}, {one.client} is out: {failure}", file=sys.stderr, flush=True)
+            print(f"{one.system}, {one.client} failed: {failure}", file=sys.stderr, flush=True)
             return None
 
     def idle_share(self) -> float:
@@ -78,18 +87,48 @@ class Testbed:
         return (cpu_ns(pids) - before) / IDLE_S / 1e9
 
 
-@contextlib.contextmanager
-def running_testbed(subjects: Sequence[Subject]) -> Iterator[Testbed]:
-    with contextlib.ExitStack() as stack:
-        yield Testbed(subjects, stack)
-
-
-def run_suite(
-    suite: Suite, results: Results, rounds: int, seconds: float, say: Callable[[str], None]
+def run(
+    name: str, results: Results, rounds: int, seconds: float, without: Sequence[str] = ()
 ) -> dict[Subject, str]:
+    """Run a suite by name, and return the failures."""
+    if name == OPEN:
+        return run_open(
+            [one for one in plan.OPEN_SUBJECTS if one.system not in without], results, rounds, seconds
+        )
+    suite = plan.SUITES[name].without(without)
+    pure = suite.without([plan.CLUSTER_COMPILED.system])
+    if suite != pure and not is_current(COMPILED):
+        say("Skipping the compiled build, which is missing or differs from the source. Run `make compiled`.")
+        suite = pure
+    return run_suite(suite, results, rounds, seconds)
+
+
+def exit_if_failed(failed: dict[Subject, str]) -> None:
+    if failed:
+        sys.exit("\n".join(f"{one.system}, {one.client}: {why}" for one, why in failed.items()))
+
+
+@contextlib.contextmanager
+def running_testbed(suite: Suite, results: Results) -> Iterator[Testbed]:
+    """Start a suite's systems. On a delayed network, also record the round-trip time while they run."""
+    with contextlib.ExitStack() as stack:
+        if not suite.round_trip_s:
+            yield Testbed(suite.subjects(), stack)
+            return
+        network = DelayedNetwork(stack, suite.round_trip_s / 2)
+        network.calibrate(suite.round_trip_s)
+        testbed = Testbed(suite.subjects(), stack, network)
+        with network.pinging() as samples:
+            yield testbed
+        figure = Figure("Median round-trip time during the run", statistics.median(samples) * 1000, "ms")
+        results.add_figure(suite.name, figure)
+        print_figures([figure])
+
+
+def run_suite(suite: Suite, results: Results, rounds: int, seconds: float) -> dict[Subject, str]:
     """Run every workload of a suite in each round, and return the failures."""
     results.forget(suite.name)
-    with running_testbed(suite.subjects()) as testbed:
+    with running_testbed(suite, results) as testbed:
         share = testbed.idle_share()
         results.note(suite.name, {name: one.version() for name, one in testbed.systems.items()}, share)
         say(f"{suite.name}: {len(testbed.systems)} systems, idle {share:.1%} of a core together")
@@ -113,11 +152,12 @@ def run_workload(load: LoadProcess, workload: Workload, seconds: float) -> RunSt
 
 
 def run_open(
-    subjects: Sequence[Subject], results: Results, rounds: int, seconds: float, say: Callable[[str], None]
+    subjects: Sequence[Subject], results: Results, rounds: int, seconds: float
 ) -> dict[Subject, str]:
     """Run every open-loop rate in each round, and return the failures."""
     results.forget(OPEN)
-    with running_testbed(subjects) as testbed:
+    with contextlib.ExitStack() as stack:
+        testbed = Testbed(subjects, stack)
         results.note(
             OPEN, {name: one.version() for name, one in testbed.systems.items()}, testbed.idle_share()
         )
@@ -203,27 +243,25 @@ def main() -> None:
     )
     parser.add_argument("--results", type=Path, default=TOOLS / "results.json", help="the file to add to")
     arguments = parser.parse_args()
+    if plan.NETWORK.name in arguments.suites and os.geteuid() != 0:
+        parser.error("the network suite creates network namespaces: run it as root")
     if set(arguments.suites) != {"ours"}:
         try:
             install(without=arguments.without)
         except MissingError as missing:
             raise SystemExit(str(missing)) from None
 
-    def say(line: str) -> None:
-        print(line, flush=True)
-
     failed: dict[Subject, str] = {}
     for name in arguments.suites:
+        length = (
+            (arguments.open_rounds, arguments.open_seconds)
+            if name == OPEN
+            else (arguments.rounds, arguments.seconds)
+        )
         with Results.extend(arguments.results) as results:
-            if name == OPEN:
-                subjects = [one for one in plan.OPEN_SUBJECTS if one.system not in arguments.without]
-                failed |= run_open(subjects, results, arguments.open_rounds, arguments.open_seconds, say)
-            else:
-                suite = plan.SUITES[name].without(arguments.without)
-                failed |= run_suite(suite, results, arguments.rounds, arguments.seconds, say)
+            failed |= run(name, results, *length, arguments.without)
         print(summary(results, name))
-    if failed:
-        sys.exit("\n".join(f"{one.system}, {one.client}: {why}" for one, why in failed.items()))
+    exit_if_failed(failed)
 
 
 if __name__ == "__main__":

@@ -82,7 +82,7 @@ def load(cluster: System, client: str, before: tuple[str, ...] = ()) -> Iterator
 def peer_killed(name: str) -> Outage:
     """Run one trial that kills another system's leader."""
     with plan.SYSTEMS[name]() as system:
-        (client,) = plan.CLIENTS[name].values()
+        client, *_ = plan.CLIENTS[name].values()
         callers = LoadProcess(system, client)
 
         def inject(_leader: str | None) -> None:
@@ -137,7 +137,7 @@ def main() -> None:
         for kind in arguments.kinds
     ]
     for name in arguments.systems:
-        (client,) = plan.CLIENTS[name]
+        client, *_ = plan.CLIENTS[name]
         fault_at.append((name, client, SIGKILL, [peer_killed(name) for _ in range(arguments.peer_trials)]))
     if arguments.results:
         with Results.extend(arguments.results) as results:

@@ -10,16 +10,9 @@ from typing import NamedTuple
 
 from benchmarks.systems.bare import Bare
 from benchmarks.systems.bare_replicated import BareReplicated
-from benchmarks.systems.dflockd import Dflockd
 from benchmarks.systems.etcd import Etcd, EtcdFsync
 from benchmarks.systems.null import Null
-from benchmarks.systems.ours import (
-    Standalone,
-    StandaloneCompiled,
-    ThreeNodes,
-    ThreeNodesCompiled,
-    ThreeNodesTls,
-)
+from benchmarks.systems.ours import Standalone, ThreeNodes, ThreeNodesCompiled, ThreeNodesTls
 from benchmarks.systems.pysyncobj import PySyncObj
 from benchmarks.systems.redis import Redis
 from benchmarks.systems.system import System
@@ -28,16 +21,25 @@ from benchmarks.systems.zookeeper import ZooKeeper
 SYSTEMS: dict[str, type[System]] = {
     system.name: system
     for system in (
-        *(Null, Bare, BareReplicated, Standalone, ThreeNodes, ThreeNodesTls),
-        *(StandaloneCompiled, ThreeNodesCompiled),
-        *(Redis, Dflockd, Etcd, EtcdFsync, ZooKeeper, PySyncObj),
+        *(Null, Bare, BareReplicated, Standalone, ThreeNodes, ThreeNodesTls, ThreeNodesCompiled),
+        *(Redis, Etcd, EtcdFsync, ZooKeeper, PySyncObj),
     )
 }
 WIRE = "benchmarks.systems.wire_clients"
-OF_OUR_WIRE = {"published": f"{WIRE}:Published", "ours": f"{WIRE}:Ours", "raw": f"{WIRE}:Raw"}
+OF_OUR_WIRE = {
+    "published": f"{WIRE}:Published",
+    "ours": f"{WIRE}:Ours",
+    "raw": f"{WIRE}:Raw",
+    "blocking": f"{WIRE}:Blocking",
+}
 _WITH_OUR_WIRE = (
-    *("null", "bare", "bare-replicated", "standalone", "cluster", "cluster-tls"),
-    *("standalone-compiled", "cluster-compiled"),
+    "null",
+    "bare",
+    "bare-replicated",
+    "standalone",
+    "cluster",
+    "cluster-tls",
+    "cluster-compiled",
 )
 CLIENTS: dict[str, dict[str, str]] = {
     **dict.fromkeys(_WITH_OUR_WIRE, OF_OUR_WIRE),
@@ -45,14 +47,17 @@ CLIENTS: dict[str, dict[str, str]] = {
         "redis-py": "benchmarks.systems.redis:LockClient",
         "raw": "benchmarks.systems.redis:Raw",
         "raw, owner only": "benchmarks.systems.redis:RawOwnerOnly",
+        "blocking": "benchmarks.systems.redis:Blocking",
     },
-    "dflockd": {"its own": "benchmarks.systems.dflockd:LockClient"},
-    "etcd-memory": {"Lock RPC": "benchmarks.systems.etcd:LockClient"},
+    "etcd-memory": {
+        "Lock RPC": "benchmarks.systems.etcd:LockClient",
+        "blocking": "benchmarks.systems.etcd:Blocking",
+    },
     "etcd-fsync": {"Lock RPC": "benchmarks.systems.etcd:LockClient"},
     "zookeeper": {"kazoo": "benchmarks.systems.zookeeper:LockClient"},
     "pysyncobj": {"line protocol": "benchmarks.systems.pysyncobj:LockClient"},
 }
-"""The client classes of each system."""
+"""The client classes of each system. The first is the default."""
 
 
 class Subject(NamedTuple):
@@ -76,6 +81,8 @@ class Suite(NamedTuple):
 
     name: str
     workloads: tuple[Workload, ...]
+    round_trip_s: float = 0.0
+    """If set, each server has its own host, with this round-trip time to all others and to the clients."""
 
     def without(self, systems: Collection[str]) -> Suite:
         """Return the suite without these systems."""
@@ -93,7 +100,7 @@ class Suite(NamedTuple):
         return list(dict.fromkeys(one for workload in self.workloads for one in workload.subjects))
 
 
-OWN_1, OWN_16, OWN_64, HAND_OVER, BURST = "own-1", "own-16", "own-64", "hand-over", "headline"
+OWN_1, OWN_64, HAND_OVER, BURST = "own-1", "own-64", "hand-over", "headline"
 BURST_REQUESTS, BURST_KEYS = 40_000, 4
 
 NULL = Subject("null", "published")
@@ -110,14 +117,10 @@ BARE_RAW = Subject("bare", "raw")
 BARE_REPLICATED_RAW = Subject("bare-replicated", "raw")
 STANDALONE_RAW = Subject("standalone", "raw")
 CLUSTER_RAW = Subject("cluster", "raw")
-STANDALONE_COMPILED = Subject("standalone-compiled", "published")
 CLUSTER_COMPILED = Subject("cluster-compiled", "published")
-STANDALONE_COMPILED_RAW = Subject("standalone-compiled", "raw")
-CLUSTER_COMPILED_RAW = Subject("cluster-compiled", "raw")
 REDIS = Subject("redis", "redis-py")
 REDIS_RAW = Subject("redis", "raw")
 REDIS_RAW_OWNER = Subject("redis", "raw, owner only")
-DFLOCKD = Subject("dflockd", "its own")
 ETCD = Subject("etcd-memory", "Lock RPC")
 ETCD_FSYNC = Subject("etcd-fsync", "Lock RPC")
 ZOOKEEPER = Subject("zookeeper", "kazoo")
@@ -127,74 +130,36 @@ _PUBLISHED = (NULL, BARE, BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS)
 _OURS = (STANDALONE_OURS, CLUSTER_OURS, CLUSTER_TLS_OURS)
 _RAW = (NULL_RAW, BARE_RAW, BARE_REPLICATED_RAW, STANDALONE_RAW, CLUSTER_RAW)
 
-OURS = Suite(
-    "ours",
-    (
-        Workload(OWN_1, 1, 1, (*_PUBLISHED, CLUSTER_OURS, *_RAW)),
-        Workload(OWN_16, 16, 16, _PUBLISHED),
-        Workload(OWN_64, 64, 64, (*_PUBLISHED, *_OURS, *_RAW)),
-        Workload(HAND_OVER, 64, 4, (*_PUBLISHED[1:], CLUSTER_OURS, BARE_REPLICATED_RAW, CLUSTER_RAW)),
-        Workload(BURST, BURST_REQUESTS, 0, (BARE, BARE_REPLICATED, STANDALONE, CLUSTER)),
-    ),
-)
-"""Ticketing and the reference servers."""
-
-_SINGLE = (REDIS, DFLOCKD)
 SINGLE = Suite(
     "single",
-    tuple(
-        workload._replace(
-            subjects=(
-                *workload.subjects,
-                *(_SINGLE if workload.keys else ()),
-                *((REDIS_RAW, REDIS_RAW_OWNER) if workload.name in (OWN_1, OWN_64) else ()),
-            )
-        )
-        for workload in OURS.workloads
-    ),
-)
-"""The same, plus the single-node systems."""
-
-_REPLICATED = (CLUSTER, BARE_REPLICATED, ETCD, ETCD_FSYNC, ZOOKEEPER, PYSYNCOBJ)
-REPLICATED = Suite(
-    "replicated",
     (
-        Workload(OWN_1, 1, 1, _REPLICATED),
-        Workload(OWN_16, 16, 16, _REPLICATED),
-        Workload(OWN_64, 64, 64, _REPLICATED),
-        Workload(HAND_OVER, 64, 4, _REPLICATED),
+        Workload(OWN_1, 1, 1, (*_PUBLISHED, CLUSTER_OURS, REDIS)),
+        Workload(OWN_64, 64, 64, (*_PUBLISHED, *_OURS, *_RAW, REDIS, REDIS_RAW, REDIS_RAW_OWNER)),
+        Workload(HAND_OVER, 64, 4, (*_PUBLISHED[1:], CLUSTER_OURS, REDIS)),
+        Workload(BURST, BURST_REQUESTS, 0, (BARE_REPLICATED, CLUSTER)),
     ),
 )
-"""The three-node systems."""
+OURS = SINGLE.without(["redis"])._replace(name="ours")
 
-COMPILED = Suite(
-    "compiled",
-    (
-        Workload(
-            OWN_1,
-            1,
-            1,
-            (BARE_REPLICATED, STANDALONE, STANDALONE_COMPILED, CLUSTER, CLUSTER_COMPILED),
-        ),
-        Workload(
-            OWN_64,
-            64,
-            64,
-            (
-                *(NULL, BARE_REPLICATED, STANDALONE, STANDALONE_COMPILED, CLUSTER, CLUSTER_COMPILED),
-                *(NULL_RAW, STANDALONE_RAW, STANDALONE_COMPILED_RAW, CLUSTER_RAW, CLUSTER_COMPILED_RAW),
-                REDIS_RAW,
-            ),
-        ),
-        Workload(
-            HAND_OVER, 64, 4, (BARE_REPLICATED, STANDALONE, STANDALONE_COMPILED, CLUSTER, CLUSTER_COMPILED)
-        ),
-    ),
-)
-"""The compiled build beside the sources: needs `make compiled`, and Redis."""
+
+def _standard(*subjects: Subject) -> tuple[Workload, ...]:
+    return (
+        Workload(OWN_1, 1, 1, subjects),
+        Workload(OWN_64, 64, 64, subjects),
+        Workload(HAND_OVER, 64, 4, subjects),
+    )
+
+
+REPLICATED = Suite("replicated", _standard(CLUSTER, CLUSTER_COMPILED, BARE_REPLICATED, ETCD))
+OTHERS = Suite("others", _standard(CLUSTER, ETCD_FSYNC, ZOOKEEPER, PYSYNCOBJ))
+"""Separate from `replicated`, because these systems use CPU even while idle."""
+
+_BLOCKING = tuple(Subject(one.system, "blocking") for one in (CLUSTER, CLUSTER_COMPILED, ETCD, REDIS))
+BLOCKING = Suite("blocking", (Workload("own-16", 16, 16, _BLOCKING),))
+NETWORK = Suite("network", (Workload("hot-key", 16, 1, _BLOCKING),), round_trip_s=0.001)
 
 OPEN_SHARES = (25, 50, 75)
 """Arrivals of the open loop, in percent of the closed loop's rate at 64 workers."""
-OPEN_SUBJECTS = (BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS, REDIS, DFLOCKD, ETCD, ZOOKEEPER)
+OPEN_SUBJECTS = (BARE_REPLICATED, STANDALONE, CLUSTER, CLUSTER_TLS, REDIS, ETCD)
 
-SUITES = {suite.name: suite for suite in (OURS, SINGLE, REPLICATED, COMPILED)}
+SUITES = {suite.name: suite for suite in (OURS, SINGLE, REPLICATED, OTHERS, BLOCKING, NETWORK)}

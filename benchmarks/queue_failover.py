@@ -22,13 +22,16 @@ from pathlib import Path
 
 import uvloop
 
+from benchmarks.figure import Figure, print_figures
 from benchmarks.rawclient import connect_to_leader
-from benchmarks.tables import table
 from benchmarks.throughput import Load
 from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, wait_status
 from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
 
+RELEASE = "9c2d369"
+"""Version 0.1.0, which does not restore queues."""
+WAITERS = 20_000
 BROKERS = 10
 WAVES = 50
 WAVE_GAP_S = 0.02
@@ -60,7 +63,7 @@ async def wait_for_queue(nodes: list[NodeProcess], length: int) -> int:
     return await until_async(term, f"{length} requests wait", 30)
 
 
-async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list[str]:
+async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list[Figure]:
     leader = await cluster.wait_healthy()
     served: list[int] = []
 
@@ -89,7 +92,11 @@ async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list
     overtaken = sum(
         wave < latest for wave, latest in zip(served, itertools.accumulate(served, max), strict=True)
     )
-    return [stop.name, f"{recovered_s:.2f}", str(new_term - old_term - 1), f"{len(served):,}", str(overtaken)]
+    return [
+        Figure(f"{len(served):,} waiters requeued after {stop.name}", recovered_s, "s", at_most=3),
+        Figure(f"Extra elections after {stop.name}", new_term - old_term - 1),
+        Figure(f"Waiters overtaken after {stop.name}", overtaken),
+    ]
 
 
 async def pairs_per_second(cluster: Cluster, workers: int, keys: int, seconds: float) -> float:
@@ -105,7 +112,7 @@ async def pairs_per_second(cluster: Cluster, workers: int, keys: int, seconds: f
     return load.pairs / (time.monotonic() - started)
 
 
-async def steady_state(before: Cluster, after: Cluster, rounds: int) -> list[list[str]]:
+async def steady_state(before: Cluster, after: Cluster, revision: str, rounds: int) -> list[Figure]:
     """Alternate short runs on both clusters, so that the machine's drift affects them equally."""
     await asyncio.gather(before.wait_healthy(), after.wait_healthy())
     rows = []
@@ -115,32 +122,42 @@ async def steady_state(before: Cluster, after: Cluster, rounds: int) -> list[lis
             for cluster in (before, after) if number % 2 else (after, before):
                 rates[cluster].append(await pairs_per_second(cluster, workers, keys, 0.25))
         low, median, high = statistics.quantiles(new / old for old, new in zip(*rates.values(), strict=True))
-        medians = (f"{statistics.median(values):,.0f}" for values in rates.values())
-        rows.append([name, *medians, f"{median:.3f}", f"{low:.2f} to {high:.2f}"])
+        rows.append(
+            Figure(f"Throughput relative to {revision}, {name} (quartiles {low:.2f} to {high:.2f})", median)
+        )
     return rows
+
+
+def compare_with(revision: str, rounds: int) -> list[Figure]:
+    with (
+        tempfile.TemporaryDirectory() as source,
+        running(checkout(revision, Path(source))) as before,
+        running() as after,
+    ):
+        return uvloop.run(steady_state(before, after, revision, rounds))
+
+
+def recoveries(waiters: int) -> Iterator[Figure]:
+    logging.disable(logging.WARNING)  # Every broker reports the lost leader.
+    for stop in (signal.SIGTERM, signal.SIGKILL):
+        with running() as cluster:
+            yield from uvloop.run(recovery(cluster, waiters, stop))
+
+
+def figures(quick: bool) -> Iterator[Figure]:
+    yield from recoveries(100 if quick else WAITERS)
+    yield from compare_with(RELEASE, 2 if quick else 10)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--waiters", type=int, default=20_000)
+    parser.add_argument("--waiters", type=int, default=WAITERS)
     parser.add_argument("--against", metavar="REV", help="compare throughput with this git revision")
     parser.add_argument("--rounds", type=int, default=30, help="pairs of runs per workload")
     options = parser.parse_args()
-    logging.disable(logging.WARNING)  # Every broker reports the lost leader.
-    if options.against:
-        with (
-            tempfile.TemporaryDirectory() as source,
-            running(checkout(options.against, Path(source))) as before,
-            running() as after,
-        ):
-            rows = uvloop.run(steady_state(before, after, options.rounds))
-        print(table(["workload", "pairs/s before", "pairs/s now", "median ratio", "quartiles"], rows))
-        return
-    rows = []
-    for stop in (signal.SIGTERM, signal.SIGKILL):
-        with running() as cluster:
-            rows.append(uvloop.run(recovery(cluster, options.waiters, stop)))
-    print(table(["leader gets", "queue back after, s", "extra terms", "served", "overtaken"], rows))
+    print_figures(
+        compare_with(options.against, options.rounds) if options.against else recoveries(options.waiters)
+    )
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import platform
+import re
 import statistics
 import subprocess
 import time
@@ -13,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, cast
 
+from benchmarks.figure import Figure
 from benchmarks.load.outage import Outage
 from benchmarks.load.stats import RunStats
 from benchmarks.plan import Subject
@@ -29,6 +31,8 @@ class Results:
         self.facts = facts or {"run": machine()}
         self.facts.setdefault("runs", [])
         self.facts.setdefault("failovers", [])
+        self.facts.setdefault("figures", [])
+        self.facts.setdefault("finished", {})
 
     @classmethod
     def read(cls, path: Path) -> Results:
@@ -37,24 +41,44 @@ class Results:
     @classmethod
     @contextlib.contextmanager
     def extend(cls, path: Path) -> Iterator[Results]:
-        """Yield the file's results, or empty ones, and write them back afterwards."""
+        """Yield the file's results, or empty ones, and write them back even after an error."""
         results = cls.read(path) if path.exists() else cls()
-        yield results
-        results.write(path)
+        try:
+            yield results
+        finally:
+            results.write(path)
 
     def write(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         lines = [f'"{name}": {_rows(content)}' for name, content in self.facts.items()]
         path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
-    def forget(self, suite: str) -> None:
-        """Drop a suite's runs before repeating it."""
-        self.facts["runs"] = [one for one in self.facts["runs"] if one["suite"] != suite]
+    def forget(self, part: str) -> None:
+        """Drop the results of a suite or another part before repeating it."""
+        self.facts["runs"] = [one for one in self.facts["runs"] if one["suite"] != part]
+        self.facts["figures"] = [one for one in self.facts["figures"] if one["part"] != part]
+        self.facts["finished"].pop(part, None)
+        if part == "failover":
+            self.facts["failovers"] = []
+
+    def finish(self, part: str) -> None:
+        """Record that a part is complete, and at which commit."""
+        self.facts["finished"][part] = _commit()
+
+    def add_figure(self, part: str, figure: Figure) -> None:
+        self.facts["figures"].append({"part": part, **figure._asdict()})
+
+    def figures(self, part: str) -> list[Figure]:
+        return [Figure(*map(one.get, Figure._fields)) for one in self.facts["figures"] if one["part"] == part]
+
+    def version(self, system: str) -> str:
+        """Return a third-party system's server and client versions, or an empty string."""
+        return str(self.facts["run"].get("versions", {}).get(system, ""))
 
     def note(self, suite: str, versions: dict[str, str], idle_share: float) -> None:
         """Record the versions and the idle CPU share of a suite's systems."""
         known = {name: version for name, version in versions.items() if version}
-        self.facts["run"] = machine() | {
+        self.facts["run"] |= {
             "versions": self.facts["run"].get("versions", {}) | known,
             "idle": self.facts["run"].get("idle", {}) | {suite: round(idle_share, 4)},
         }
@@ -90,15 +114,6 @@ class Results:
             for one in self.facts["runs"]
             if (one["suite"], one["workload"], one["system"], one["client"]) == (suite, workload, *subject)
         }
-
-    def arrivals(self, suite: str, workload: str, subject: Subject) -> float:
-        """Return an open loop's requested rate, which is the same in all rounds."""
-        (found,) = {
-            one["arrivals"]
-            for one in self.facts["runs"]
-            if (one["suite"], one["workload"], one["system"], one["client"]) == (suite, workload, *subject)
-        }
-        return float(found)
 
     def median_of(self, suites: Sequence[str], workload: str, subject: Subject, figure: str) -> float | None:
         """Return the median over the rounds of the first suite that has the subject, or None."""
@@ -144,10 +159,12 @@ def _rows(content: Any) -> str:
 
 def machine() -> dict[str, Any]:
     """Describe this machine and commit."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return {
         "date": time.strftime("%Y-%m-%d", time.gmtime()),
         "commit": _commit(),
         "cores": os.cpu_count(),
+        "cpu": model[1] if model else platform.machine(),
         "kernel": platform.release(),
         "python": platform.python_version(),
     }

@@ -6,6 +6,7 @@ Each runs in its own process with one key per task. They alternate, and the resu
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import statistics
 import subprocess
@@ -68,7 +69,7 @@ def built() -> str:
     if cargo is None:
         raise SystemExit("benchmarks.rust needs cargo, which is not installed (https://rustup.rs)")
     subprocess.run([cargo, "build", "--quiet", "--release", "--example", "bench"], cwd=CRATE, check=True)
-    return str(CRATE / "target" / "release" / "examples" / "bench")
+    return str(CRATE / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / "examples" / "bench")
 
 
 def measure(libraries: dict[str, Library], tasks: int, pairs: int, samples: int) -> list[list[str]]:

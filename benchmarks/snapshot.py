@@ -1,4 +1,4 @@
-"""Measure the duration of a snapshot of a million locks, and the event-loop stalls that it causes.
+"""Measure the duration of a snapshot of a million locks, and the delays that it causes for clients.
 
 `rejoin` kills and restarts a follower. `lag` pauses one until the log has moved on, so that it must also free its
 old state. A client acquires and releases every 10 ms throughout.
@@ -11,15 +11,15 @@ import asyncio
 import contextlib
 import signal
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import uvloop
 
+from benchmarks.figure import Figure, print_figures
 from benchmarks.rawclient import RawSession, connect_to_leader, frames, owner
 from benchmarks.sizing import HELD_S, ask_many
-from benchmarks.support.loop_watch import FORGOTTEN_S, LoopWatch
-from benchmarks.tables import percentile
+from benchmarks.support.loop_watch import LoopWatch
 from benchmarks.throughput import Load
 from ticketing.cli.local.cluster import DevCluster, DevNode
 from ticketing.protocol.decoder import Reply
@@ -34,6 +34,7 @@ LAG_BYTES = 40 * 1024 * 1024
 PAIR_BYTES = 130
 """A lower bound on the log bytes per pair."""
 LAG_WORKERS = 64
+LOCKS = 1_000_000 - KEYS_FREE - LAG_WORKERS
 
 
 class Probe:
@@ -123,18 +124,20 @@ async def probing(loaded: LoadedCluster) -> AsyncIterator[Probe]:
         session.close()
 
 
-async def rejoin(loaded: LoadedCluster) -> str:
+async def rejoin(loaded: LoadedCluster) -> Figure:
     node = loaded.follower()
     node.send(signal.SIGKILL)
     assert node.process is not None
     await asyncio.to_thread(node.process.wait)
     node.start()
-    return (
-        f"{await loaded.until(node, loaded.has_all):.1f} s from its start until it votes with the whole state"
+    return Figure(
+        f"Restarted follower votes again, {loaded.count:,} locks",
+        await loaded.until(node, loaded.has_all),
+        "s",
     )
 
 
-async def lag(loaded: LoadedCluster) -> str:
+async def lag(loaded: LoadedCluster) -> Figure:
     node = loaded.follower()
     node.send(signal.SIGSTOP)
     try:
@@ -157,40 +160,36 @@ async def lag(loaded: LoadedCluster) -> str:
 
     took = await loaded.until(node, caught_up)
     installed = node.log.read_text(errors="replace").count("snapshot installed")
-    return f"{took:.1f} s from its waking until it has caught up, {installed} snapshot(s) installed there"
+    return Figure(f"Paused follower catches up, with {installed} snapshot(s)", took, "s")
 
 
-async def measure(cluster: DevCluster, count: int) -> list[str]:
-    loaded = LoadedCluster(cluster, count)
-    lines = []
-    began = time.perf_counter()
-    with LoopWatch(cluster) as watch:
+async def measure(count: int, *faults: Callable[[LoadedCluster], Awaitable[Figure]]) -> list[Figure]:
+    with DevCluster(3) as cluster:
+        cluster.wait_for(cluster.view, "the election of a leader")
+        loaded = LoadedCluster(cluster, count)
         await loaded.fill()
-        await asyncio.to_thread(watch.poll)
-        lines.append(f"filled: {count:,} locks in {time.perf_counter() - began:.1f} s; {watch.summary()}")
-    for name, suite in (("rejoin", rejoin), ("lag", lag)):
-        await asyncio.sleep(FORGOTTEN_S)
-        with LoopWatch(cluster) as watch:
-            async with probing(loaded) as probe:
-                what = await suite(loaded)
-                # Include the stalls from freeing memory afterwards.
-                await asyncio.sleep(5)
-            await asyncio.to_thread(watch.poll)
-            lines.append(f"{name}: {what}; {watch.summary()}")
-            lines.append(
-                f"{name}: terms seen: {len(watch.terms)}; the probe's acquire takes at most"
-                f" {max(probe.latencies) * 1e3:.1f} ms, p99 {percentile(probe.latencies, 0.99) * 1e3:.1f} ms"
-            )
-    return lines
+        rows = []
+        for fault in faults:
+            with LoopWatch(cluster) as watch:
+                await asyncio.to_thread(watch.poll)
+                async with probing(loaded) as probe:
+                    rows.append(await fault(loaded))
+                    await asyncio.sleep(5)  # Include the stalls from freeing memory afterwards.
+                await asyncio.to_thread(watch.poll)
+            rows.append(Figure("Slowest acquire meanwhile", max(probe.latencies) * 1000, "ms"))
+            rows.append(Figure("Elections meanwhile", len(watch.terms) - 1))
+            print(f"{fault.__name__} and the preceding 20 s: {watch.summary()}")
+        return rows
+
+
+def figures(quick: bool) -> list[Figure]:
+    return uvloop.run(measure(1_000 if quick else LOCKS, rejoin))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--locks", type=int, default=1_000_000 - KEYS_FREE - LAG_WORKERS)
-    wanted = parser.parse_args()
-    with DevCluster(3) as cluster:
-        cluster.wait_for(cluster.view, "the election of a leader")
-        print("\n".join(uvloop.run(measure(cluster, wanted.locks))))
+    parser.add_argument("--locks", type=int, default=LOCKS)
+    print_figures(uvloop.run(measure(parser.parse_args().locks, rejoin, lag)))
 
 
 if __name__ == "__main__":

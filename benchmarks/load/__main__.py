@@ -17,8 +17,9 @@ import uvloop
 
 from benchmarks.load import closed, open_loop
 from benchmarks.load.burst import run_burst
+from benchmarks.load.forked import run_forked
 from benchmarks.load.outage import Threaded, run_outage
-from benchmarks.systems.system import AsyncClient, BlockingClient, CallbackClient
+from benchmarks.systems.system import AsyncClient, BlockingClient, CallbackClient, ForkedClient
 
 
 async def run_on_loop(client: Any, job: dict[str, Any]) -> Any:
@@ -76,6 +77,15 @@ def serve_on_threads(client: BlockingClient) -> None:
     client.close()
 
 
+def serve_on_processes(client: ForkedClient) -> None:
+    emit({})
+    while line := sys.stdin.readline():
+        job = json.loads(line)
+        if (name := job.pop("job")) != "closed":
+            raise ValueError(f"no such job for processes: {name}")
+        emit(run_forked(client, closed.ClosedLoop(**job)))
+
+
 def _innermost(error: BaseException) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -93,6 +103,8 @@ def main() -> None:
     try:
         if getattr(kind, "style", "") == "blocking":
             serve_on_threads(cast("BlockingClient", kind(target)))
+        elif getattr(kind, "style", "") == "forked":
+            serve_on_processes(kind(target))
         else:
             uvloop.run(serve())
     except Exception as error:

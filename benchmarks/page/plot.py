@@ -19,7 +19,7 @@ class Line(NamedTuple):
     dashed: bool = False
 
 
-def plot(title: str, x_name: str, y_name: str, lines: Sequence[Line], x_ticks: Sequence[float] = ()) -> str:
+def plot(title: str, x_name: str, y_name: str, lines: Sequence[Line]) -> str:
     """Return an SVG image. All coordinates must be positive."""
     figure = Figure(figsize=(10, 5), layout="constrained")
     axes = figure.add_subplot(title=title, xlabel=x_name, ylabel=y_name, xscale="log", yscale="log")
@@ -29,11 +29,10 @@ def plot(title: str, x_name: str, y_name: str, lines: Sequence[Line], x_ticks: S
     for axis in (axes.xaxis, axes.yaxis):
         axis.set_major_locator(LogLocator(subs=(1, 2, 5)))
         axis.set_major_formatter(EngFormatter(sep=""))
-    if x_ticks:
-        axes.set_xticks(x_ticks)
     axes.minorticks_off()
     axes.grid(alpha=0.3)
-    figure.legend(loc="outside right center", frameon=False, handlelength=3)
+    if lines:
+        figure.legend(loc="outside right center", frameon=False, handlelength=3)
     svg = io.StringIO()
     # A fixed salt and no date make the file depend only on the data.
     with matplotlib.rc_context({"svg.hashsalt": "ticketing", "svg.fonttype": "none"}):

@@ -9,14 +9,12 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from benchmarks.support.published import TOOLS
+from benchmarks.support.published import TOOLS, published_client
 
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 ENVIRONMENT = TOOLS / "peers"
 PYTHON = ENVIRONMENT / "bin" / "python"
 CLIENTS = ("redis==8.1.0", "grpcio==1.85.3", "kazoo==2.11.0", "pysyncobj==0.3.17", "uvloop>=0.21")
-DFLOCKD = "dflockd==0.5.0"
-"""It declares Python 3.13, but runs unchanged on 3.11."""
 
 
 class MissingError(Exception):
@@ -30,7 +28,7 @@ def install(without: Collection[str] = ()) -> None:
         subprocess.run([sys.executable, "-m", "venv", str(ENVIRONMENT)], check=True)
         pip = [str(PYTHON), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
         subprocess.run([*pip, *CLIENTS], check=True)
-        subprocess.run([*pip, "--ignore-requires-python", "--no-deps", DFLOCKD], check=True)
+    published_client()
 
 
 def _install_debian(without: Collection[str]) -> None:

@@ -6,16 +6,22 @@ each caller needs its own lease.
 
 from __future__ import annotations
 
+import contextlib
 import json
-import urllib.request
+from collections.abc import Iterator
+from functools import partial
+from http.client import HTTPConnection
 from typing import Any, ClassVar, NamedTuple
 
 from benchmarks.support.peers import package_version
-from benchmarks.systems.processes import HOST, ServerProcess, free_ports, wait_until
+from benchmarks.systems.processes import ServerProcess, free_ports, wait_until
+from benchmarks.systems.system import LockFactory
 from benchmarks.systems.third_party import ThirdPartySystem, first_line
 
 LEASE_S = 600
 MEMBERS = 3
+METHODS = ("/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/etcdserverpb.Lease/LeaseGrant")
+DIRECT = [("grpc.enable_http_proxy", 0)]
 
 
 class Etcd(ThirdPartySystem):
@@ -29,9 +35,11 @@ class Etcd(ThirdPartySystem):
     def __enter__(self) -> Etcd:
         ports = free_ports(2 * MEMBERS)
         self.ports, peers = ports[:MEMBERS], ports[MEMBERS:]
-        everybody = ",".join(f"node{n}=http://{HOST}:{port}" for n, port in enumerate(peers))
-        for number, (client, peer) in enumerate(zip(self.ports, peers, strict=True)):
-            here, there = f"http://{HOST}:{client}", f"http://{HOST}:{peer}"
+        self.addresses = [f"{host}:{port}" for host, port in zip(self.hosts, self.ports, strict=True)]
+        peer_urls = [f"http://{host}:{port}" for host, port in zip(self.hosts, peers, strict=True)]
+        everybody = ",".join(f"node{number}={url}" for number, url in enumerate(peer_urls))
+        for number, there in enumerate(peer_urls):
+            here = f"http://{self.addresses[number]}"
             self.run(
                 *("etcd", "--name", f"node{number}", "--data-dir", str(self.folder / f"node{number}")),
                 *("--listen-client-urls", here, "--advertise-client-urls", here),
@@ -43,18 +51,12 @@ class Etcd(ThirdPartySystem):
         return self
 
     def target(self) -> dict[str, Any]:
-        return {"ports": self.ports}
+        return {"addresses": self.addresses}
 
     def leader(self) -> ServerProcess | None:
         """Return the leader's process."""
-        for port, process in zip(self.ports, self.processes, strict=True):
-            try:
-                status = _post(port, "/v3/maintenance/status")
-            except OSError:
-                continue
-            if status.get("leader") and status["leader"] == status["header"]["member_id"]:
-                return process
-        return None
+        address = _leader(self.addresses)
+        return None if address is None else self.processes[self.addresses.index(address)]
 
     def version(self) -> str:
         server = first_line(["etcd", "--version"]).split(": ")[1]
@@ -70,10 +72,14 @@ class EtcdFsync(Etcd):
     on_disk = True
 
 
-def _post(port: int, path: str) -> Any:
-    request = urllib.request.Request(f"http://{HOST}:{port}{path}", data=b"{}", method="POST")
-    with urllib.request.urlopen(request, timeout=1) as answer:
-        return json.load(answer)
+def _leader(addresses: list[str]) -> str | None:
+    for address in addresses:
+        with contextlib.suppress(OSError), contextlib.closing(HTTPConnection(address, timeout=1)) as member:
+            member.request("POST", "/v3/maintenance/status", b"{}")
+            status = json.load(member.getresponse())
+            if status.get("leader") and status["leader"] == status["header"]["member_id"]:
+                return address
+    return None
 
 
 class Grant(NamedTuple):
@@ -89,17 +95,14 @@ class LockClient:
     style: ClassVar[str] = "async"
 
     def __init__(self, target: dict[str, Any]) -> None:
-        self._ports: list[int] = target["ports"]
+        self._addresses = ",".join(target["addresses"])
         self._leases: list[int] = []
 
     async def open(self) -> None:
         import grpc.aio
 
-        addresses = ",".join(f"{HOST}:{port}" for port in self._ports)
-        self._channel = grpc.aio.insecure_channel(f"ipv4:{addresses}")
-        self._lock = self._channel.unary_unary("/v3lockpb.Lock/Lock")
-        self._unlock = self._channel.unary_unary("/v3lockpb.Lock/Unlock")
-        self._grant = self._channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")
+        self._channel = grpc.aio.insecure_channel(f"ipv4:{self._addresses}", DIRECT)
+        self._lock, self._unlock, self._grant = map(self._channel.unary_unary, METHODS)
         await self.release(await self.acquire("first"))
 
     async def acquire(self, key: str) -> Grant:
@@ -121,6 +124,31 @@ class LockClient:
 
     async def close(self) -> None:
         await self._channel.close()
+
+
+class Blocking:
+    """etcd's best case: each process talks directly to the leader and reuses one lease."""
+
+    style: ClassVar[str] = "forked"
+
+    def __init__(self, target: dict[str, Any]) -> None:
+        import grpc
+
+        self._open = partial(grpc.insecure_channel, f"ipv4:{_leader(target['addresses'])}", DIRECT)
+
+    @contextlib.contextmanager
+    def connect(self) -> Iterator[LockFactory]:
+        with self._open() as channel:
+            acquire, release, grant = map(channel.unary_unary, METHODS)
+            lease = number_field(2, fields(grant(number_field(1, LEASE_S)))[2])
+
+            @contextlib.contextmanager
+            def lock(key: str) -> Iterator[None]:
+                held = fields(acquire(text_field(1, key.encode()) + lease))[2]
+                yield
+                release(text_field(1, held))
+
+            yield lock
 
 
 # The subset of the protobuf encoding that these messages need: varint and length-delimited fields.

@@ -19,6 +19,7 @@ from benchmarks.systems.processes import (
     wait_until,
 )
 from benchmarks.systems.system import System
+from tests.compiled.runs import COMPILED
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import NodeSpec
@@ -26,10 +27,6 @@ from ticketing.protocol.fields import split_address
 
 PEER_PORT, ADMIN_PORT, CLIENT_PORT = 6225, 7225, 5225
 """The ports when each node has its own host."""
-
-
-COMPILED = PROJECT / ".compiled"
-"""The output of `make compiled`."""
 
 
 class OurNodes(System):
@@ -111,14 +108,6 @@ class ThreeNodesTls(OurNodes):
     title = "ticketing, 3 nodes, TLS"
     promises = "as ticketing, 3 nodes; TLS to clients, mutual TLS between nodes"
     tls = True
-
-
-class StandaloneCompiled(Standalone):
-    """One node of the compiled build."""
-
-    name = "standalone-compiled"
-    title = "ticketing standalone, compiled"
-    sources = COMPILED
 
 
 class ThreeNodesCompiled(ThreeNodes):

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, ClassVar, cast
 
 from benchmarks.support.peers import package_version
 from benchmarks.systems.processes import HOST, free_ports, port_answers, wait_until
+from benchmarks.systems.system import LockFactory
 from benchmarks.systems.third_party import ThirdPartySystem, first_line
 
 LEASE_S = 60
@@ -26,15 +29,18 @@ class Redis(ThirdPartySystem):
 
     def __enter__(self) -> Redis:
         (self.port,) = free_ports(1)
+        host = self.hosts[0]
         self.run(
-            *("redis-server", "--bind", HOST, "--port", str(self.port)),
+            *("redis-server", "--bind", host, "--port", str(self.port)),
+            # Any other host is a private network namespace, whose clients Redis would refuse.
+            *(() if host == HOST else ("--protected-mode", "no")),
             *("--save", "", "--appendonly", "no", "--dir", str(self.folder)),
         )
-        wait_until(lambda: port_answers(self.port), self.title, self.processes)
+        wait_until(lambda: port_answers(self.port, host), self.title, self.processes)
         return self
 
     def target(self) -> dict[str, Any]:
-        return {"port": self.port}
+        return {"host": self.hosts[0], "port": self.port}
 
     def version(self) -> str:
         server = first_line(["redis-server", "--version"]).split("v=")[1].split()[0]
@@ -68,6 +74,23 @@ class LockClient:
 
     async def close(self) -> None:
         await self._redis.aclose()
+
+
+class Blocking:
+    """`with redis.lock(...)`, with the same defaults."""
+
+    style: ClassVar[str] = "forked"
+
+    def __init__(self, target: dict[str, Any]) -> None:
+        import redis
+
+        self._open = partial(redis.Redis, target["host"], target["port"])
+
+    @contextlib.contextmanager
+    def connect(self) -> Iterator[LockFactory]:
+        with self._open() as client:
+            client.ping()
+            yield partial(client.lock, timeout=LEASE_S)
 
 
 Grant = tuple[bytes, bytes]

@@ -89,4 +89,14 @@ class CallbackClient(Protocol):
     async def close(self) -> None: ...
 
 
-Client = AsyncClient | BlockingClient | CallbackClient
+LockFactory = Callable[[str], contextlib.AbstractContextManager[object]]
+
+
+class ForkedClient(Protocol):
+    """A blocking client that is created once, and then connected in each worker process."""
+
+    style: ClassVar[str] = "forked"
+
+    def connect(self) -> contextlib.AbstractContextManager[LockFactory]:
+        """Connect, and yield a function that returns the lock for a key."""
+        ...

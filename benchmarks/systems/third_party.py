@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from benchmarks.support.peers import PYTHON
-from benchmarks.systems.processes import ServerProcess, memory_folder
+from benchmarks.systems.processes import HOST, ServerProcess, memory_folder
 from benchmarks.systems.system import System
 
 
@@ -17,7 +17,12 @@ class ThirdPartySystem(System):
 
     on_disk = False
 
-    def __init__(self) -> None:
+    def __init__(
+        self, hosts: Sequence[str] = (HOST,) * 3, before: Callable[[str], Sequence[str]] = lambda _host: ()
+    ) -> None:
+        """`hosts` has one address per server, and `before` gives the command prefix for each."""
+        self.hosts = hosts
+        self._before = before
         self.processes: list[ServerProcess] = []
         self._folder = (
             tempfile.TemporaryDirectory(prefix="ticketing-bench-") if self.on_disk else memory_folder()
@@ -28,9 +33,10 @@ class ThirdPartySystem(System):
         return Path(self._folder.name)
 
     def run(self, *command: str) -> ServerProcess:
-        """Starts one more server."""
+        """Start a server on the next host."""
         log = self.folder / f"{len(self.processes)}.log"
-        process = ServerProcess(command, log, folder=self.folder)
+        prefix = self._before(self.hosts[len(self.processes)])
+        process = ServerProcess([*prefix, *command], log, folder=self.folder)
         self.processes.append(process)
         return process
 

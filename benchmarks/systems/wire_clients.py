@@ -6,14 +6,17 @@ A target is `{"addresses", "token", "authority"}`. `authority` is the path of a 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import importlib
 import os
 import ssl
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, ClassVar, cast
 
 from benchmarks.rawclient import connect_to_leader
+from benchmarks.systems.system import LockFactory
 from ticketing.protocol import frames
 from ticketing.protocol.fields import OWNER_BYTES, WAIT_MAX, split_address
 from ticketing.protocol.handshake import READY, ClientHandshake
@@ -80,6 +83,26 @@ class Published(Ours):
 
     async def close(self) -> None:
         """It has no close; its tasks end with the loop."""
+
+
+class Blocking:
+    """`with broker.lock(...)`, with its defaults."""
+
+    style: ClassVar[str] = "forked"
+
+    def __init__(self, target: dict[str, Any]) -> None:
+        from ticketing import TicketBroker
+
+        self._open = partial(
+            TicketBroker, target["addresses"], token=target["token"], tls=target["authority"] or "off"
+        )
+
+    @contextlib.contextmanager
+    def connect(self) -> Iterator[LockFactory]:
+        with self._open() as broker:
+            with broker.lock(f"first-{os.getpid()}"):
+                pass  # Connects, and waits for a leader.
+            yield broker.lock
 
 
 class Raw(asyncio.Protocol):

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
 from benchmarks import plan
+from benchmarks.figure import Figure
 from benchmarks.load.stats import summarize
-from benchmarks.page import render
-from benchmarks.page.goals import GOALS
+from benchmarks.page import render, tables
+from benchmarks.parts import MODULES, PARTS
 from benchmarks.results import Results
 
 
@@ -28,6 +30,9 @@ def filled() -> Results:
             result = summarize([0.002], 10 * share, 1.0, 0, 0, 0)
             results.add_run("open", f"open-{share}", *one, 0, result, arrivals=100.0 * share)
     results.add_failovers("cluster", "probe", "SIGKILL", [{"gap_s": 0.2, "failed": 0, "lost": 0}] * 3)
+    for part in (*MODULES, "network"):
+        results.add_figure(part, Figure("Stall", 26, "ms", at_most=25))
+        results.add_figure(part, Figure("Rate", 1234))
     return results
 
 
@@ -42,9 +47,7 @@ def test_blocks_are_replaced_and_other_text_stays() -> None:
     assert "Redis 7" in made
 
 
-def test_plots_have_a_line_for_every_system() -> None:
-    systems = {one.system for suite in (plan.SINGLE, plan.REPLICATED) for one in suite.subjects()}
-    assert render.throughput_plot(filled()).count('id="series-') == len(systems)
+def test_the_plot_has_a_line_for_every_system() -> None:
     assert render.open_loop_plot(filled()).count('id="series-') == len(plan.OPEN_SUBJECTS)
 
 
@@ -55,11 +58,34 @@ def test_unknown_block_is_refused() -> None:
 
 def test_goals_are_met_missed_or_not_measured() -> None:
     results = filled()
-    reached = {goal.title: goal.reached(results) for goal in GOALS}
-    assert reached["failover, leader's process killed, median"] is True
-    assert reached["failover, leader's host cut off, TLS, median"] is None
-    assert reached["the same, against etcd with its data in memory"] is False
-    assert "missed, by a factor of 10.00" in render.goals(results)
+    results.facts["runs"] = [run for run in results.facts["runs"] if run["system"] != "cluster-compiled"]
+    for run in results.facts["runs"]:
+        if run["system"] == "cluster":
+            run.update(rate=700, p50_us=1_800, server_cpu_us=2_300)
+    rows = [line.strip("| ").split(" | ") for line in tables.round_goals(results).splitlines()[2:]]
+    assert [row[2] for row in rows] == [
+        "0.7, met; 0.7, **missed**",
+        "1.8, met",
+        "0.7, **missed**; 0.7, **missed**",
+        "2.3, **missed**",
+    ]
+    assert rows[1][3] == "not measured"
+    assert "| SIGKILL | 3 | ≤ 150 | 200, **missed** |" in tables.failover(results)
+
+
+def test_rows_name_the_version_of_a_third_party_system():
+    assert "| Redis 7, one node | 1,000 |" in render.BLOCKS["blocking"](filled())
+
+
+def test_forgetting_every_part_leaves_no_measurement(tmp_path):
+    results = filled()
+    for part in (*PARTS, "ours"):
+        results.forget(part)
+    assert [results.facts[kind] for kind in ("runs", "failovers", "figures")] == [[], [], []]
+    render.write_pages(results, tmp_path)
+    page = (tmp_path / "docs/performance.md").read_text()
+    assert "Incomplete parts: `replicated`" in page
+    assert not re.search(r"\| [\d,.]+(, met)? \|", page)
 
 
 def test_results_come_back_from_their_file(tmp_path: Path) -> None:
