@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
+import importlib
 import subprocess
 import sys
+import typing
 
+import msgspec
 import pytest
 
 from tests.compiled.runs import COMPILED, PROJECT, differences, is_current, modules
@@ -14,6 +18,33 @@ from ticketing.native import is_compiled
 def test_logic_is_compiled_and_struct_definitions_are_not() -> None:
     assert {"ticketing/raft/core.py", "ticketing/locks/table/table.py"} <= set(modules())
     assert {"ticketing/raft/messages.py", "ticketing/locks/commands.py"}.isdisjoint(modules())
+
+
+def record_types(annotation, found):
+    """Collect the structs, named tuples and dataclasses that an annotation refers to."""
+    children = typing.get_args(annotation)
+    is_record = isinstance(annotation, type) and (
+        issubclass(annotation, (msgspec.Struct, tuple)) or dataclasses.is_dataclass(annotation)
+    )
+    if is_record and annotation not in found:
+        found.add(annotation)
+        children = typing.get_type_hints(annotation).values()
+    for child in children:
+        record_types(child, found)
+
+
+def test_no_type_that_msgspec_decodes_is_compiled():
+    """mypyc erases field annotations, so msgspec would reject valid messages or accept invalid ones."""
+    for name in ("server.run", "config.models", "admin.models"):
+        importlib.import_module(f"ticketing.{name}")
+    never_decoded = {"NodeSettings", "ServerSettings"}
+    found = set()
+    for struct in msgspec.Struct.__subclasses__():
+        if struct.__module__.startswith("ticketing.") and struct.__name__ not in never_decoded:
+            record_types(struct, found)
+    paths = {record.__module__.replace(".", "/") + ".py" for record in found}
+    assert "ticketing/node/peers/rollback_detection.py" in paths
+    assert not paths & set(modules())
 
 
 def test_a_default_install_compiles_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
