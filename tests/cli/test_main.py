@@ -24,12 +24,13 @@ pytestmark = pytest.mark.usefixtures("isolated")
         (["acquire", "--", "k"], "the key is missing", "--key"),
         (["acquire", "-k"], "no such option", "ticketing acquire --help"),
         (["acquire", "k", "--key", "-k"], "given twice", ""),
-        (["acquire", "a b"], "'a b'", ""),
+        (["acquire", "a b"], "'a b'", "1 to 128 bytes"),
         (["acquire", "k" * 129], "129 bytes", ""),
         (["acquire", "a\nb\x1b"], "'a\\", ""),
         (["release", "a b", "7"], "'a b'", ""),
         (["locks", "show", "a b"], "'a b'", ""),
-        (["acquire", "k", "--lease", "5m"], "--lease", "30s"),
+        (["acquire", "k", "--lease", "5m"], "--lease", "`ticketing run` extends"),
+        (["acquire", "k", "--lease", "long"], "--lease", "30s"),
         (["completion", "csh"], "'csh'", ""),
         (["acquire", ""], "empty", ""),
         (["acquire", "k", "--wait", "-1"], "--wait must be from 0 to 255 seconds, not '-1'", ""),
@@ -80,6 +81,8 @@ pytestmark = pytest.mark.usefixtures("isolated")
         (["dev", "--nodes", "2"], "--nodes", ""),
         (["frobnicate"], "no such command 'frobnicate'", "ticketing --help"),
         (["aquire", "k"], "no such command 'aquire'. Did you mean 'acquire'?", "ticketing --help"),
+        (["start"], "Did you mean 'node start'?", ""),
+        (["unlock", "k"], "Did you mean 'release'?", ""),
         (["--frobnicate"], "no such option", ""),
     ],
 )
@@ -105,6 +108,13 @@ def test_missing_command_shows_help_and_exits_2(
     code, out, err = run_cli()
     assert (code, out) == (2, "")
     assert err.startswith("Usage: ticketing")
+
+
+@pytest.mark.parametrize("line", ["help node stop", "node help stop", "help node stop --all --yes --reason"])
+def test_help_as_a_word_shows_help_and_runs_nothing(run_cli, line):
+    code, out, _ = run_cli(*line.split())
+    assert code == 0
+    assert out.startswith("Usage: ticketing node stop")
 
 
 def test_messages_contain_no_token(run_cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

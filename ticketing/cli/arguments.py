@@ -13,9 +13,10 @@ from ticketing.cli.errors import usage_error, warn
 from ticketing.cli.output import printable
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
 from ticketing.inputs.values import parse_duration
-from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
+from ticketing.protocol.fields import KEY_BYTES_MAX, TOKEN_LIMIT, key_problem
 
 _KEY_SHOWN_MAX = 160
+_KEY_RULE = f"use 1 to {KEY_BYTES_MAX} bytes of UTF-8 without spaces or line breaks"
 
 
 class Invocation(NamedTuple):
@@ -72,14 +73,14 @@ def seconds(text: str, option: str, low: float, high: float, *, above_zero: bool
 
     `above_zero` also accepts positive values below `low`, for durations that are later rounded up.
     """
+    hint = "write a duration as seconds or with a unit: 30, 500ms, 30s, 2m, 1h"
     with contextlib.suppress(ValueError):
         value = parse_duration(text)
         if (value > 0 if above_zero else value >= low) and value <= high:
             return value
-    raise usage_error(
-        f"{option} must be from {low} to {high} seconds, not {text!r}",
-        hint="write a duration as seconds or with a unit: 30, 500ms, 30s, 2m, 1h",
-    )
+        longer_lease = option == "--lease" and value > high
+        hint = "`ticketing run` extends a shorter lease for as long as a job runs" if longer_lease else ""
+    raise usage_error(f"{option} must be from {low} to {high} seconds, not {text!r}", hint=hint)
 
 
 def parse_key(argument: str | None, option: str | None) -> str:
@@ -88,10 +89,11 @@ def parse_key(argument: str | None, option: str | None) -> str:
         raise usage_error("the key is given twice, as an argument and with --key")
     key = argument if argument is not None else option
     if key is None:
-        raise usage_error("the key is missing", hint="if the key starts with a hyphen, write --key=KEY")
+        hint = "name the lock first, for example seat-17; if the key starts with a hyphen, write --key=KEY"
+        raise usage_error("the key is missing", hint=hint)
     if problem := key_problem(key.encode("utf-8", "surrogateescape")):
         shown = printable(key[:_KEY_SHOWN_MAX]) + "..." * (len(key) > _KEY_SHOWN_MAX)
-        raise usage_error(f"invalid key '{shown}': {problem}")
+        raise usage_error(f"invalid key '{shown}': {problem}", hint=_KEY_RULE)
     return key
 
 

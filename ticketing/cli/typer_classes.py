@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import importlib
+import itertools
 import sys
 from collections.abc import Collection, Mapping
 from typing import Annotated, Any
@@ -16,6 +17,18 @@ from ticketing.cli.errors import ExitCode, say, use_color
 from ticketing.cli.help import render_help
 from ticketing.cli.option_table import JSON
 from ticketing.cli.output import write_line
+
+_SUGGESTIONS = {
+    **{name: f"node {name}" for name in ("start", "stop", "restart", "replace")},
+    **{name: f"locks {name}" for name in ("list", "show", "revoke")},
+    "serve": "node start",
+    "lock": "acquire",
+    "unlock": "release",
+    "exec": "run",
+    "recover": "form",
+    "version": "--version",
+}
+"""Commands that new users guess. The closest spelling would mislead them: `start` is not `status`."""
 
 
 class _Help:
@@ -81,7 +94,9 @@ class Group(_Help, TyperGroup):
         return next((title for title, names in self.sections.items() if name in names), "Commands")
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Treat a missing subcommand as a usage error that shows the help."""
+        """Treat a missing subcommand as a usage error that shows the help, and `help X` as `X --help`."""
+        if args[:1] == ["help"] and not ctx.resilient_parsing:
+            args = [*itertools.takewhile(lambda word: not word.startswith("-"), args[1:]), "--help"]
         if not args and not ctx.resilient_parsing:
             say(render_help(ctx, color=use_color(sys.stderr.isatty())))
             raise typer.Exit(ExitCode.USAGE)
@@ -120,9 +135,10 @@ def lazy_group(table: Mapping[str, Mapping[str, str]]) -> type[Group]:
 
         def resolve_command(self, ctx: Any, args: list[str]) -> Any:
             # Typer can suggest only commands that are already imported.
-            close = difflib.get_close_matches(args[0], modules, n=1)
+            known = {**(_SUGGESTIONS if ctx.parent is None else {}), **{name: name for name in modules}}
+            close = difflib.get_close_matches(args[0], known, n=1)
             if close and args[0] not in modules and not ctx.resilient_parsing:
-                ctx.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
+                ctx.fail(f"No such command {args[0]!r}. Did you mean {known[close[0]]!r}?")
             return super().resolve_command(ctx, args)
 
     return LazyGroup

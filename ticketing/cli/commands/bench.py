@@ -71,7 +71,9 @@ def bench(
         _show(stats)
     if not result.acquire_ns:
         reasons = ", ".join(f"{kind}: {number}" for kind, number in result.failures.items())
-        raise CommandFailed(f"no lock was acquired ({reasons or 'no response in time'})")
+        raise CommandFailed(
+            f"no lock was acquired ({reasons or 'no response in time'})", hint="run `ticketing status`"
+        )
     return ExitCode.DONE
 
 

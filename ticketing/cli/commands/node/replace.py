@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import time
 from pathlib import Path
@@ -149,15 +150,9 @@ class Replacement:
                 target.destination, parse_address(spec.admin).host
             )
             target = target._replace(destination=destination)
-        if (
-            start
-            and old
-            and old.spec == spec
-            and node_pid(self._home) is not None
-            and node_pid(self.directory) is None
-        ):
+        if start and self._old_node_uses(spec) and node_pid(self.directory) is None:
             hint = f"stop it first with `ticketing node stop --node {self._name}`, or move it with --host"
-            raise CommandFailed(f"{self._name} is running on this machine with the same addresses", hint=hint)
+            raise CommandFailed(f"{self._name} is still running on these ports", hint=hint)
         if start and old:
             node_owner(old.file)  # Raises if the node could not run as its owner.
         if not resuming:
@@ -195,6 +190,8 @@ class Replacement:
         old_id = self._cluster.operations.replacements[self._name].old_node_id
         command = replacement.read_command(self.directory)
         runs_here = node_pid(self.directory) is not None
+        if not runs_here:
+            say("waiting until the new node runs and votes; after Ctrl-C, run this command again to resume")
         last_line, reannounced = "", 0
         while self.directory.exists():
             voter, change = self._membership()
@@ -271,6 +268,11 @@ class Replacement:
         """Return None if an interrupted `finish` has already moved the directory."""
         return load_node(self._home) if (self._home / NODE_FILE).is_file() else None
 
+    def _old_node_uses(self, spec: NodeSpec) -> bool:
+        """Return whether the old process runs on this machine with the new node's addresses."""
+        old = self._old_node()
+        return old is not None and old.spec == spec and node_pid(self._home) is not None
+
     def _membership(self) -> tuple[Member, dict[str, object] | None]:
         """Return the node's current voter, and the membership change in progress as the leader reports it."""
         body = self._leader.get("/v1/members")
@@ -304,7 +306,10 @@ class Replacement:
         elif target:
             say(f"start it on {host}: systemctl enable --now ticketing@{self._name}")
         elif is_loopback(host):
-            say(f"start it with --start, or run: ticketing node start --config {self.directory}")
+            if self._old_node_uses(spec):
+                say(f"stop the old node, which uses the same ports: ticketing node stop {self._name}")
+            directory = shlex.quote(str(self.directory))
+            say(f"start the new node in another terminal: ticketing node start --config {directory}")
         else:
             say(f"copy it to {host} and run there: ticketing node start --config {self.directory.name}")
 
