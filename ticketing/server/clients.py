@@ -26,7 +26,7 @@ from ticketing.server.settings import ShellLimits
 
 STARTS_PER_ITERATION = 16
 """The most TLS handshakes started per loop iteration. `ITERATION_CPU_S` also applies."""
-LOOP_CONNECTIONS: Final = 256
+LOOP_CONNECTIONS: Final = 128
 """The most authenticated connections that the loop reads itself. The others go through the `Poller`."""
 RETRY_S = 0.25
 """How often stalled handshakes are checked for eviction while others wait."""
@@ -120,6 +120,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         except OSError as error:
             self._timed_out |= is_timeout(error)
             self.abort()
+            self._end(None)
             return
         if nbytes:
             self.buffer_updated(nbytes)
@@ -211,7 +212,13 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         self.advance(bytes(first))
 
     def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
-        self.clients.log("warning", "TLS with a client failed", remote=self.remote, reason=reason_of(error))
+        self.clients.log(
+            "warning",
+            "TLS with a client failed",
+            message="TLS with a client failed. Check that client's CA file.",
+            remote=self.remote,
+            reason=reason_of(error),
+        )
 
     def opened(self) -> None:  # noqa: D102
         clients = self.clients

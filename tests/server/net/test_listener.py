@@ -57,7 +57,10 @@ def test_port_in_use_is_named() -> None:
     address = f"127.0.0.1:{port_of(first[0])}"
     with pytest.raises(ListenError) as caught:
         bind_all("peer", address)
-    assert str(caught.value) == f"peer address {address}: in use by another process"
+    assert (
+        str(caught.value)
+        == f"peer address {address}: in use by another process; stop it or choose other ports"
+    )
     assert not caught.value.configuration
     close_all(first)
 

@@ -95,11 +95,16 @@ def bind_all(purpose: str, address: str) -> list[socket.socket]:
 def _bind_error(purpose: str, address: str, error: OSError) -> ListenError:
     code = error.errno
     if code == errno.EADDRINUSE:
-        return ListenError(f"{purpose} address {address}: in use by another process", configuration=False)
+        return ListenError(
+            f"{purpose} address {address}: in use by another process; stop it or choose other ports",
+            configuration=False,
+        )
     if code == errno.EADDRNOTAVAIL:
         # Not permanent: a booting host may get the address later (DHCP, IPv6, a floating IP).
         return ListenError(
-            f"{purpose} address {address}: not an address of this machine", configuration=False
+            f"{purpose} address {address}: not an address of this machine; "
+            "start the node on its own host, or set [listen] in node.toml",
+            configuration=False,
         )
     if code == errno.EACCES:
         return ListenError(
@@ -213,7 +218,7 @@ class Acceptor:
                 continue  # The connection failed before it was accepted; see accept(2).
             if self._capacity() <= 0:
                 sock.close()
-                self._rejected("no descriptors left for more connections")
+                self._rejected("no descriptors left for more connections; raise the open-file limit")
                 full = True
                 continue
             self._accepted(sock, source_of(address[0]), join_address(address[0], address[1]))

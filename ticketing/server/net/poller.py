@@ -16,7 +16,7 @@ from typing import Final
 
 AVAILABLE: Final = hasattr(select, "epoll")
 """Without epoll, the loop watches all connections."""
-READS_PER_ITERATION: Final = 256
+READS_PER_ITERATION: Final = 128
 
 
 class Poller:
