@@ -11,6 +11,7 @@ from ticketing.raft.election import Role
 from ticketing.raft.log import ENTRY_OVERHEAD, Log
 from ticketing.raft.messages import decode_change
 from ticketing.raft.progress import Flow
+from ticketing.raft.quorum import Vote, outcome
 from ticketing.raft.replica import Replica
 from ticketing.raft.replication import Replication
 from ticketing.raft.types import Entry, EntryKind
@@ -88,6 +89,8 @@ def _check_role(raft: Raft) -> None:
 def _check_replication(replica: Replica, replication: Replication) -> None:
     log = replica.log
     assert tuple(replication.members) == replica.configurations.newest.members()
+    prompt = {member: not progress.batched for member, progress in replication.members.items()}
+    assert outcome(replica.configurations.newest, prompt) is Vote.WON, f"a commit needs a batch: {prompt}"
     for member, progress in replication.members.items():
         if member == replica.me:
             assert progress is replication.own

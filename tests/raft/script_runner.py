@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from tests.raft.driver import refusal_of
+from msgspec.structs import replace
+
 from tests.raft.formatting import show_configuration, show_entries, show_progress
 from tests.raft.scripted_cluster import Envelope, Process, ScriptedCluster, Snapshot
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner
@@ -89,7 +91,7 @@ def _settings(cluster: ScriptedCluster, _: list[str], options: Options) -> None:
     known = set(RaftSettings.__struct_fields__)
     if not known.issuperset(options):
         raise ValueError(f"unknown settings {sorted(set(options) - known)}")
-    cluster.settings = RaftSettings(**{name: int(value) for name, value in options.items()})
+    cluster.settings = replace(cluster.settings, **{name: int(value) for name, value in options.items()})
     options.clear()
 
 

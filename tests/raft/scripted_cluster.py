@@ -90,7 +90,7 @@ class ScriptedCluster:
 
     def __init__(self) -> None:
         self.now = 1000 * MS
-        self.settings = RaftSettings()
+        self.settings = RaftSettings(batch_ns=0, apply_batch_bytes=0)
         self.processes: dict[str, Process] = {}
         self.wire: list[Envelope] = []
         self.cuts: set[tuple[Member, Member]] = set()

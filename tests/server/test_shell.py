@@ -53,17 +53,16 @@ def test_the_timer_ticks_when_due_and_not_before(on_loop: Run, tmp_path: Path) -
     on_loop(scenario())
 
 
-def test_only_an_earlier_deadline_moves_the_timer(on_loop: Run, tmp_path: Path) -> None:
+def test_the_timer_follows_the_newest_deadline(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with scripted_server(tmp_path) as server:
             shell, node = server.shell, server.node
             begun_ns = shell.elapsed_ns()
-            for ahead_ms in (60_000, 20, 90_000):
+            for ahead_ms in (60_000, 20, 60):
                 node.deadline_ns = begun_ns + ahead_ms * MS
-                shell.request_flush()
-                await node.next("flush")
+                shell._flush()
             ticked_ns = await node.next("tick")
-            assert 19 * MS <= ticked_ns - begun_ns < 5_000 * MS
+            assert 55 * MS <= ticked_ns - begun_ns < 30_000 * MS
 
     on_loop(scenario())
 

@@ -64,7 +64,7 @@ class Node:
         self.shell = shell
         self._rng = Random(int.from_bytes(shell.random_bytes(16)))  # noqa: S311 - for timeouts only
         self.local = local = LocalProcess(settings, new_incarnation(shell.random_bytes(8)))
-        self._housekeeping_ns = shell.elapsed_ns()
+        self._housekeeping_ns = self._ticked_ns = shell.elapsed_ns()
         self._discarded: list[LockTable] = []
         """Lock tables that are being freed in slices."""
         self.events = events = EventLog(shell.wall_ns)
@@ -133,19 +133,22 @@ class Node:
         self.iteration.flush()
 
     def next_deadline_ns(self) -> int:
-        """Return the latest time for the next `tick`."""
+        """Return the latest time for the next `tick`, which may have passed.
+
+        Slices are paced from the last tick, not from the last iteration, so that steady input cannot postpone them.
+        """
         iteration, member, leader = self.iteration, self.local.member, self.leadership.leader
         if iteration.committed_left:
-            return iteration.seen_ns
+            return self._ticked_ns
         deadline_ns = self._housekeeping_ns
         if member is not None and (raft_ns := member.raft.next_deadline_ns) < deadline_ns:
             deadline_ns = raft_ns
         if leader is not None and leader.due_ns < deadline_ns:
             # Do not spin on overdue work that is waiting for proposal budget.
-            deadline_ns = min(deadline_ns, max(leader.due_ns, iteration.seen_ns + MS))
+            deadline_ns = min(deadline_ns, max(leader.due_ns, self._ticked_ns + MS))
         sliced = self.snapshots.busy or self.checksums.busy or self._discarded or self.leadership.closing
         return (
-            min(deadline_ns, iteration.seen_ns + NEXT_SLICE_NS)
+            min(deadline_ns, self._ticked_ns + NEXT_SLICE_NS)
             if sliced or iteration.work_left
             else deadline_ns
         )
@@ -164,6 +167,7 @@ class Node:
         if now_ns >= self._housekeeping_ns:
             self._housekeeping_ns = now_ns + HOUSEKEEPING_NS
             self._housekeeping(now_ns)
+        self._ticked_ns = self.shell.elapsed_ns()
 
     def _housekeeping(self, now_ns: int) -> None:
         local = self.local

@@ -176,7 +176,10 @@ class Raft:
     def next_deadline_ns(self) -> int:
         """When `tick` is due."""
         leader_state = self._election.leader_state
-        return self._election.deadline_ns if leader_state is None else leader_state.next_deadline_ns
+        if leader_state is None:
+            return self._election.deadline_ns
+        timer_ns, batch_ns = leader_state.next_deadline_ns, leader_state.replication.batch_due_ns
+        return timer_ns if timer_ns < batch_ns else batch_ns
 
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""
@@ -406,11 +409,13 @@ class Raft:
         replica = self._replica
         election = self._election
         output = Output()
+        apply = True
         if election.leader_state is None:
+            apply = not self._follower.delays_apply()
             self._follower.flush()
         elif not election.leader_state.flush(now_ns):
             election.become_follower(now_ns)
-        if replica.applied_index < replica.commit_index:
+        if apply and replica.applied_index < replica.commit_index:
             output.committed = replica.take_committed()
             output.committed_left = replica.applied_index < replica.commit_index
         leader_state = election.leader_state

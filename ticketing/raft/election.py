@@ -14,6 +14,7 @@ from ticketing.raft.messages import (
 from ticketing.raft.quorum import Vote, outcome
 from ticketing.raft.replica import Replica
 from ticketing.raft.types import Member
+from ticketing.units import MS
 
 
 class Role(Enum):
@@ -27,6 +28,9 @@ class Role(Enum):
 
 _FOLLOWER = Role.FOLLOWER
 _LEADER = Role.LEADER
+
+CAMPAIGN_STAGGER_NS = 5 * MS
+"""Long enough for a PreVote and a vote request between the zones of one region."""
 
 
 class Election:
@@ -203,14 +207,23 @@ class Election:
     # --- voting; learners and members outside the configuration also vote when asked
 
     def on_pre_vote_request(self, sender: Member, message: PreVoteRequest, now_ns: int) -> None:
-        """Say whether we would grant the vote, without changing term, vote or timer (thesis 9.6)."""
+        """Say whether we would grant the vote, without changing term or vote (thesis 9.6)."""
         replica = self._replica
-        granted = (
-            message.term >= replica.term
-            and not self._leader_is_alive(now_ns)
-            and not self._is_behind(message.last_index, message.last_term)
-        )
+        granted = message.term >= replica.term and not self._leader_is_alive(now_ns)
+        if granted and self._is_behind(message.last_index, message.last_term):
+            granted = False
+            self._campaign_instead_of(sender, now_ns)
         replica.send(sender, PreVoteAnswer(replica.term, message.term + 1, granted))
+
+    def _campaign_instead_of(self, lagging: Member, now_ns: int) -> None:
+        """Campaign soon, because the first member to time out lacks entries, as a batched one usually does.
+
+        Several voters may refuse the same request. They start one after another, so that they do not split the vote.
+        """
+        me = self._replica.me
+        others = [voter for voter in self._replica.configurations.newest.voters if voter != lagging]
+        if me in others and self.role is not Role.CANDIDATE:
+            self.deadline_ns = min(self.deadline_ns, now_ns + (others.index(me) + 1) * CAMPAIGN_STAGGER_NS)
 
     def on_vote_request(self, sender: Member, message: VoteRequest, now_ns: int) -> None:
         """Vote for the term's first candidate whose log is at least as up to date as ours (thesis 3.4, 3.6.1)."""

@@ -10,7 +10,7 @@ from ticketing.raft.types import Base, Member
 class Follower:
     """Merges an iteration's acknowledgements into one, which is dropped if the term changes first."""
 
-    __slots__ = ("_last_index", "_leader", "_match", "_replica", "_round", "_term")
+    __slots__ = ("_last_index", "_leader", "_match", "_replica", "_round", "_streaming", "_term")
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -20,6 +20,8 @@ class Follower:
         self._round = 0
         self._match = 0
         self._last_index = 0
+        self._streaming = False
+        """The pending acknowledgement is for new entries, and not for a new round."""
 
     def on_append(self, leader: Member, message: AppendEntries, now_ns: int) -> None:
         """Handle an append from the current leader."""
@@ -32,6 +34,7 @@ class Follower:
             self._term = response.term
             self._round = self._match = 0
         self._leader = leader
+        self._streaming = response.round == self._round and response.match > self._match
         # A match stays true for the whole term, so the highest values cover all earlier ones.
         if response.round > self._round:
             self._round = response.round
@@ -53,11 +56,27 @@ class Follower:
         """Whether `flush` will queue an acknowledgement."""
         return self._leader is not None
 
+    def delays_apply(self) -> bool:
+        """Return whether committed entries wait for a later output, because applying several together is cheaper.
+
+        Invariant: they wait at most until the next round or the next output without an append. A configuration or
+        a term's first entry never waits, because the node acts on those.
+        """
+        replica = self._replica
+        applied = replica.applied_index
+        return (
+            self._streaming
+            and replica.configurations.newest_index <= applied
+            and replica.log.term_at(applied) == replica.term
+            and replica.log.bytes_between(applied, replica.commit_index) < replica.settings.apply_batch_bytes
+        )
+
     def flush(self) -> None:
         """Queue the pending acknowledgement."""
         leader = self._leader
         if leader is None:
             return
         self._leader = None
+        self._streaming = False
         if self._term == self._replica.term:
             self._replica.send(leader, AppendReply(self._term, self._round, self._match, self._last_index))

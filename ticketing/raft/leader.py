@@ -52,7 +52,7 @@ class LeaderState:
         self._quorum_check_ns = now_ns + replica.settings.quorum_check_every_ns
         self.replication = Replication(replica, now_ns)
         self.next_deadline_ns = min(self._heartbeat_ns, self._quorum_check_ns)
-        """When `tick` is next due."""
+        """When `tick` is next due, apart from `replication.batch_due_ns`."""
         self.term_start_index = replica.log.last_index + 1
         self.append(EntryKind.EMPTY, b"", now_ns, None)
 
@@ -113,6 +113,7 @@ class LeaderState:
                 return
             assert index <= replica.log.last_index, (index, replica.log.last_index)
             replica.commit_index = index
+            self.replication.committed(index, now_ns)
             if self._changing:
                 self._continue_change(now_ns)
 
@@ -170,8 +171,10 @@ class LeaderState:
     # --- time
 
     def tick(self, now_ns: int) -> bool:
-        """Run the heartbeat, CheckQuorum (thesis 6.2) and transfer timers. Return False to step down."""
+        """Run the batch, heartbeat, CheckQuorum (thesis 6.2) and transfer timers. Return False to step down."""
         settings = self._replica.settings
+        if now_ns >= self.replication.batch_due_ns:
+            self.replication.release_batch(now_ns)
         if now_ns >= self._heartbeat_ns:
             self._heartbeat_ns = now_ns + settings.heartbeat_ns
             self._round_wanted = True
@@ -217,6 +220,7 @@ class LeaderState:
 
     def _transfer_to(self, target: Member, now_ns: int) -> None:
         self.transfer = Transfer(target, now_ns + self._replica.settings.transfer_timeout_ns)
+        self.replication.release_batch(now_ns)
         self._schedule()
 
     def _furthest_voter(self) -> Member:

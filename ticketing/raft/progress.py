@@ -41,6 +41,8 @@ class Progress:
         "acknowledged",
         "acknowledged_round",
         "answered_ns",
+        "batched",
+        "delayed_through",
         "flow",
         "heard_ns",
         "match",
@@ -63,6 +65,10 @@ class Progress:
         self.acked_round = 0
         """The newest acknowledged round. The member followed this leader after that round began."""
         self.sent_round = 0
+        self.batched = False
+        """The last commit did not need this member, so new entries may wait for the next batch."""
+        self.delayed_through = 0
+        """The last index that was left for the next batch."""
         self.waiting = False
         """PROBE: an append is in flight, and the next one waits for the next round."""
         self.acknowledged = 0

@@ -2,6 +2,10 @@
 
 Messages may be lost, duplicated or reordered. The next heartbeat repairs that, because it names the previous entry
 like any other append. Messages for a member without a link are still produced, and the node drops them.
+
+The voters that completed the last commit get new entries at once. The other members get a batch every `batch_ns`,
+and take over as soon as one of them completes a commit. Invariants: the members that are not batched form a quorum,
+no uncommitted entry is delayed for more than `fallback_ns`, and no round is delayed at all.
 """
 
 from __future__ import annotations
@@ -34,15 +38,18 @@ class Replication:
     """
 
     __slots__ = (
+        "_batch_bytes_max",
         "_built",
         "_built_first",
         "_built_last",
         "_marks",
+        "_next_batch_ns",
         "_outgoing",
         "_peers",
         "_replica",
         "_sent_whole_bytes",
         "_voters",
+        "batch_due_ns",
         "given_up",
         "members",
         "own",
@@ -56,6 +63,11 @@ class Replication:
         self._replica = replica
         settings = replica.settings
         self._sent_whole_bytes = min(settings.message_bytes_max, settings.inflight_bytes_max)
+        # A delayed entry must not be compacted, or its member would need a snapshot.
+        self._batch_bytes_max = min(self._sent_whole_bytes, settings.log_keep_bytes)
+        self._next_batch_ns = now_ns
+        self.batch_due_ns = EVERYTHING
+        """When to call `release_batch`, or EVERYTHING if no entry is delayed."""
         self.round = 1
         self._marks: deque[tuple[int, int]] = deque(((1, now_ns),), MARKS_MAX)
         """(round, start time), oldest first, with at most one item per `MARK_EVERY_NS`."""
@@ -106,6 +118,9 @@ class Replication:
         self._voters = [self.members[member] for member in configuration.voters]
         self._outgoing = [self.members[member] for member in configuration.outgoing]
         self.sole_voter = configuration.voters == (me,)
+        for progress in self._peers:
+            progress.batched = not configuration.is_voter(progress.member)
+        self.release_batch(now_ns)
 
     def majority_match(self) -> int:
         """Return the highest index that a quorum has. A rolled-back member counts as having none."""
@@ -281,16 +296,37 @@ class Replication:
                 base = max(progress.pin, log.base_index)
         return base
 
+    # --- batching
+
+    def committed(self, index: int, now_ns: int) -> None:
+        """Prefer the voters that have just committed `index`. They are the fastest quorum, even a joint one."""
+        for progress in self._voters + self._outgoing:
+            progress.batched = progress.match < index
+        if self.batch_due_ns != EVERYTHING:
+            log = self._replica.log
+            oldest_ns = now_ns if index == log.last_index else log.entries(index + 1, index + 1)[0].stamp_ns
+            self.batch_due_ns = max(self.batch_due_ns, oldest_ns + self._replica.settings.fallback_ns)
+
+    def release_batch(self, now_ns: int) -> None:
+        """Make the next `send` bring every member up to date."""
+        self._next_batch_ns = now_ns
+        self.batch_due_ns = EVERYTHING
+        for progress in self._peers:
+            progress.delayed_through = 0
+
     # --- sending
 
     @property
     def has_output(self) -> bool:
-        """False if every member is replicating and has been sent everything, and there is nothing to report."""
+        """False if every member is replicating and has been sent all that is due, and there is nothing to report."""
         last_index, round_ = self._replica.log.last_index, self.round
         for progress in self._peers:
             if (
                 progress.flow is not _REPLICATE
-                or progress.next <= last_index
+                or (
+                    progress.next <= last_index
+                    and not (progress.batched and progress.delayed_through == last_index)
+                )
                 or progress.sent_round < round_
                 or progress.rolled_back
             ):
@@ -299,9 +335,10 @@ class Replication:
 
     def send(self, now_ns: int) -> None:
         """Send what flow control allows, and a heartbeat to each member that has had nothing in this round."""
-        log = self._replica.log
+        log, settings = self._replica.log, self._replica.settings
         round_ = self.round
         self._built = None
+        may_delay = now_ns < self._next_batch_ns
         for progress in self._peers:
             if progress.rolled_back:
                 continue
@@ -310,7 +347,19 @@ class Replication:
                 progress.sent_round = 0
             if progress.flow is _REPLICATE:
                 if progress.next <= log.last_index:
+                    if progress.batched and progress.sent_round == round_:
+                        if progress.delayed_through == log.last_index:
+                            continue
+                        if (
+                            may_delay
+                            and log.bytes_between(progress.match, log.last_index) <= self._batch_bytes_max
+                        ):
+                            progress.delayed_through = log.last_index
+                            self.batch_due_ns = min(self.batch_due_ns, now_ns + settings.fallback_ns)
+                            continue
                     self._send_pipelined(progress, now_ns)
+                    if not may_delay:
+                        self._next_batch_ns = now_ns + settings.batch_ns
                 if progress.sent_round < round_:
                     self._send_append(progress, progress.next, progress.next - 1, now_ns)
             elif progress.flow is _PROBE:

@@ -120,6 +120,12 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     quorum_check_every_ns: int = 50 * MS
     orphan_campaign_max_ns: int = 100 * MS
     """The longest wait before campaigning once the leader's process is known to have exited."""
+    batch_ns: int = 10 * MS
+    """The interval between appends to members outside the fastest majority. 0 sends to all members at once."""
+    fallback_ns: int = 3 * MS
+    """Those members get their batch early if an entry stays uncommitted, or no entry follows, for this long."""
+    apply_batch_bytes: int = 4096
+    """While entries keep arriving, a follower collects this much before it applies them."""
     transfer_timeout_ns: int = 800 * MS
     uncommitted_bytes_max: int = 16 * MIB
     uncommitted_bytes_reserved: int = 1 * MIB

@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 WINDOW_NS = 10_000_000_000
 """The reported maximum covers the current window and the previous one."""
+SAMPLE_NS = 1_000_000
+"""Reading CPU time takes a system call, so iterations that end within this time are measured together."""
 
 
 class IterationTime(NamedTuple):
@@ -16,13 +18,22 @@ class IterationTime(NamedTuple):
     elapsed_ns: int
     """From the first call into the node to the end of the flush."""
     cpu_ns: int
-    """Thread CPU time since the previous iteration ended, so it includes work outside the node."""
+    """Thread CPU time since the previous sample, so it includes work outside the node."""
 
 
 class LongestIteration:
     """Tracks the longest iteration of the last 10 to 20 seconds."""
 
-    __slots__ = ("_began_ns", "_clock", "_cpu_clock", "_cpu_ns", "_current", "_previous", "_window_ends_ns")
+    __slots__ = (
+        "_began_ns",
+        "_clock",
+        "_cpu_clock",
+        "_cpu_ns",
+        "_current",
+        "_previous",
+        "_sampled_ns",
+        "_window_ends_ns",
+    )
 
     def __init__(
         self,
@@ -33,6 +44,7 @@ class LongestIteration:
         self._cpu_clock = cpu_clock
         self._cpu_ns = cpu_clock()
         self._began_ns = clock()
+        self._sampled_ns = self._began_ns - SAMPLE_NS
         self._window_ends_ns = self._began_ns + WINDOW_NS
         self._previous = self._current = IterationTime(0, 0)
 
@@ -42,7 +54,10 @@ class LongestIteration:
 
     def ended(self) -> None:
         """Mark the end of its flush."""
-        now_ns, cpu_ns = self._clock(), self._cpu_clock()
+        now_ns = self._clock()
+        if now_ns - self._sampled_ns < SAMPLE_NS:
+            return
+        self._sampled_ns, cpu_ns = now_ns, self._cpu_clock()
         current = self._current
         if now_ns >= self._window_ends_ns:
             self._window_ends_ns = now_ns + WINDOW_NS

@@ -148,11 +148,10 @@ class PeerLinks:
 
     def next_iteration(self) -> None:
         """Resume paused snapshot connections after a flush."""
-        if self.paused:
-            for connection in self.paused:
-                if connection.transport is not None:
-                    connection.transport.resume_reading()
-            self.paused.clear()
+        for connection in self.paused:
+            if connection.transport is not None:
+                connection.transport.resume_reading()
+        self.paused.clear()
 
     # --- called by the node
 

@@ -106,7 +106,8 @@ class AsyncioShell:
         self._node.flush()
         self._arm()
         self.iterations.ended()
-        self.peers.next_iteration()
+        if self.peers.paused:
+            self.peers.next_iteration()
         self.clients.read_budget.next_iteration()
 
     def _arm(self) -> None:
@@ -120,9 +121,14 @@ class AsyncioShell:
             self._timer_ns = due_ns
 
     def _due(self) -> None:
+        self._timer = None
+        if self._node.next_deadline_ns() > self._timer_ns:
+            # Every commit postpones the fallback deadline. Following it here is cheaper than an iteration.
+            self._timer_ns = NEVER_NS
+            self._arm()
+            return
         # After a stall, the node must read its sockets before it checks timeouts. That takes two rounds of
         # callbacks, because on uvloop the first still runs before the next poll.
-        self._timer = None
         self.loop.call_soon(self.loop.call_soon, self._tick)
 
     def _tick(self) -> None:

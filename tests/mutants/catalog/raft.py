@@ -38,8 +38,8 @@ MUTANTS = (
     Mutant(
         "pre-vote-ignores-lease",
         "ticketing/raft/election.py",
-        "            and not self._leader_is_alive(now_ns)\n",
-        "            and self.leader_state is None\n",
+        " and not self._leader_is_alive(now_ns)\n",
+        " and self.leader_state is None\n",
         "a member grants a PreVote although it hears the leader",
         "leader lease",
     ),
@@ -58,6 +58,22 @@ MUTANTS = (
         "            progress.next, progress.match = last + 1, last\n",
         "the leader counts sent entries as replicated",
         "state machine safety",
+    ),
+    Mutant(
+        "delayed-is-acknowledged",
+        "ticketing/raft/replication.py",
+        "progress.delayed_through = log.last_index\n",
+        "progress.acknowledge(log.last_index, self.round)\n",
+        "the leader counts entries that wait for a batch as replicated",
+        "a majority has what is committed",
+    ),
+    Mutant(
+        "batched-voters-not-counted",
+        "ticketing/raft/replication.py",
+        "list(map(_match_of, self._voters))",
+        "[EVERYTHING if p.batched else p.match for p in self._voters]",
+        "a batched voter counts as having every entry",
+        "a majority has what is committed",
     ),
     Mutant(
         "acknowledged-before-appended",

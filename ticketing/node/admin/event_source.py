@@ -32,6 +32,8 @@ _COUNTERS = {
     "lock": ("granted", "handed_over", "released", "extended", "expired", "cancelled", "timeout", "not_free"),
     "overload": (
         "busy_session",
+        "busy_max_held",
+        "busy_max_waiting",
         "busy_key",
         "busy_waiters",
         "busy_keys",

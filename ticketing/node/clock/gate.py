@@ -36,7 +36,7 @@ _READ_TOGETHER_TRIES = 10_000
 _FAR = 1 << 62
 
 
-class ClocksApartError(RuntimeError):
+class ClocksApartError(Exception):
     """The wall and elapsed clocks could not be read close enough together."""
 
 
