@@ -15,6 +15,7 @@ import sys
 from pathlib import Path
 from types import TracebackType
 
+from benchmarks.figure import Figure
 from benchmarks.tables import table
 
 JOB = Path("benchmarks/turn_job.py")
@@ -81,6 +82,13 @@ def rows_of(workload: str, mine: list[dict[str, float]], theirs: list[dict[str, 
     return rows
 
 
+def figures(quick: bool) -> list[Figure]:
+    """Count the node's Python calls from request to response. The median omits timers and batched appends."""
+    with Nodes(OURS, 3, "calls") as nodes:
+        calls = nodes.sample("acquire", 50 if quick else ROUNDS["one"])["leader"]
+    return [Figure("Leader calls per uncontended acquire, median", calls, at_most=120)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("workloads", nargs="*", choices=[*ROUNDS, []], help="default: all")
@@ -106,6 +114,9 @@ def main() -> None:
                     ]
                     rows += rows_of(workload, [mine for mine, _ in pairs], [theirs for _, theirs in pairs])
     print(table(header, rows))
+    if arguments.measure == "calls" and arguments.nodes == 3:
+        (calls,) = figures(quick=False)
+        print(f"\n{calls.name}: {calls.value:.0f} (goal {calls.at_most})")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,8 @@ median cost of each part of a round, read from `time.perf_counter_ns`. Keep this
 because `--against` runs the copy in another checkout.
 
 The workloads are `one` (1 worker), `many` (64 workers with their own keys) and `queue` (16 workers on each of 4
-keys). A round is one acquire and release by every worker, or for `queue` one hand-over of every key.
+keys). A round is one acquire and release by every worker, or for `queue` one hand-over of every key. `acquire` is
+`one` without the cost of the release.
 """
 
 from __future__ import annotations
@@ -286,7 +287,7 @@ def steps(client: Client, keys: list[bytes], workers: int) -> Iterator[tuple[byt
 
 
 def measure(world: World, workload: str, rounds: int) -> dict[str, float]:
-    workers = 1 if workload == "one" else 64
+    workers = 1 if workload in ("one", "acquire") else 64
     count = 4 if workload == "queue" else workers
     mark = elapsed_ns()  # new keys avoid the waiters of earlier runs
     keys = [b"%d-%d" % (mark, number) for number in range(count)]
@@ -303,7 +304,7 @@ def measure(world: World, workload: str, rounds: int) -> dict[str, float]:
         if number == steps_a_round * rounds:
             break
         client.send(data)
-        world.answered(answers, going)
+        world.answered(answers, {} if workload == "acquire" and number % 2 else going)
     return {part: statistics.median(each) for part, each in taken.items()}
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.node.fake_shell import OWNER, Cluster, FakeLink, Machine, formed
 from ticketing.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.locks.table.table import LockTable
+from ticketing.native import is_compiled
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.peers.links import LinkState
 from ticketing.node.snapshots import stream as snapshots
@@ -313,6 +314,8 @@ def test_snapshot_of_another_domain_is_refused() -> None:
 
 def send_snapshot(to: Machine, sender: Machine, message: snapshots.Begin) -> None:
     """Send an empty snapshot on a new link."""
+    if is_compiled():
+        pytest.skip("replaces a method")
     link = sender.dial(to.spec.peer, "snapshot")
     node = sender.up
     node.iteration.begin()

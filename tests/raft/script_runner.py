@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from tests.raft.driver import refusal_of
 from msgspec.structs import replace
 
+from tests.raft.driver import refusal_of
 from tests.raft.formatting import show_configuration, show_entries, show_progress
 from tests.raft.scripted_cluster import Envelope, Process, ScriptedCluster, Snapshot
 from ticketing.raft.membership import ChangeRefused, swapping, with_learner, without_learner

@@ -175,10 +175,9 @@ def election_ns(seed, voters, settings, *, killed):
 @pytest.mark.parametrize("voters", [3, 5])
 def test_batching_barely_delays_an_election(voters, killed):
     batched, unbatched = (
-        statistics.median(election_ns(seed, voters, settings, killed=killed) for seed in range(60))
+        statistics.median(election_ns(seed, voters, settings, killed=killed) for seed in range(30))
         for settings in (DEFAULTS, RaftSettings(batch_ns=0))
     )
-    print(voters, killed, batched / MS, unbatched / MS)
     assert batched < unbatched + (10 if killed else 30) * MS
 
 

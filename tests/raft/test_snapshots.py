@@ -43,6 +43,7 @@ def test_acknowledgement_also_completes_a_snapshot() -> None:
     driver.raft.snapshot_begun(D, base, driver.now)
     driver.propose(b"a")
     messages = driver.acknowledge(D, match=base.index)
+    messages += [sent for sent in driver.wait(RaftSettings().fallback_ns) if sent[0] == D]
     assert [len(m.entries) for _, m in only(AppendEntries, messages)] == [1]
     driver.raft.snapshot_done(D, driver.now)
     assert progress(driver, D).state is Flow.REPLICATE

@@ -332,6 +332,9 @@ class Process:
         if self._timer_ns != due or not self.alive or self.paused:
             return
         self._timer_ns = None
+        if self.node.next_deadline_ns() > self._deadline_ns:
+            self._arm()  # Like the real shell, follow a postponed deadline without a tick.
+            return
         self._read(len(self._inbox))
         if self.alive:
             self.node.tick()

@@ -90,7 +90,10 @@ class Iteration:
         stall_ns, member = now_ns - self.seen_ns, self._local.member
         self.stalls += 1
         self._shell.log(
-            "warning", "the loop stood still", message="The event loop stalled.", ms=stall_ns // MS
+            "warning",
+            "the loop stood still",
+            message="The event loop stalled. If this repeats, check the host's CPU load.",
+            ms=stall_ns // MS,
         )
         self._peers.after_stall(stall_ns, now_ns)
         if member is not None:
@@ -118,8 +121,8 @@ class Iteration:
             self.work_left = True
         if self._local.member is not None:
             self._run_raft(self._local.member, now_ns)
-        self.work_left |= clients.run_announcement()
-        self.work_left |= clients.run_probes(now_ns)
+        if clients.background:
+            self.work_left |= clients.run_background(now_ns)
         if not clients.mute and (clients.dirty or clients.verify_grants_against is not None):
             clients.write_out(now_ns)
 
@@ -147,9 +150,7 @@ class Iteration:
                 break
             if leader is not None and leader.serving:
                 manager = leader.lock_manager
-                again = (
-                    again or manager.proposals.pending_bytes > 0 or manager.barriers.wanted or not was_serving
-                )
+                again = again or manager.proposals.has_pending or manager.barriers.wanted or not was_serving
             if not (again or output.barriers):
                 break
         else:

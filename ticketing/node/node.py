@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Any
@@ -367,7 +368,13 @@ class Node:
         }
 
     def reload(self, settings: NodeSettings) -> None:
-        """Use new client tokens and peer secrets. Existing sessions and links stay open."""
+        """Use new client tokens and peer secrets. Only sessions whose scope shrank or was renamed are closed."""
+        self.iteration.begin()
         self.local.settings = settings
         self.clients.reload(settings)
         self.peers.secrets = settings.peer_secrets
+
+    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:
+        """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
+        self.iteration.begin()
+        return self.clients.disconnect_removed(selects)

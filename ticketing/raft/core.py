@@ -178,8 +178,7 @@ class Raft:
         leader_state = self._election.leader_state
         if leader_state is None:
             return self._election.deadline_ns
-        timer_ns, batch_ns = leader_state.next_deadline_ns, leader_state.replication.batch_due_ns
-        return timer_ns if timer_ns < batch_ns else batch_ns
+        return min(leader_state.next_deadline_ns, leader_state.replication.batch_due_ns)
 
     def progress(self, member: Member) -> ProgressView | None:
         """Return a member's replication progress. Return None for a non-member, or if this is not the leader."""

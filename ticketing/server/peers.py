@@ -81,7 +81,14 @@ class PeerConnection(Connection):
         self.peers.handshakes.add(self, data)
 
     def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
-        self.peers.log("warning", "TLS with a peer failed", remote=self.link.address, reason=reason_of(error))
+        message = "TLS with a peer failed. If this repeats, run `ticketing doctor`."
+        self.peers.log(
+            "warning",
+            "TLS with a peer failed",
+            message=message,
+            remote=self.link.address,
+            reason=reason_of(error),
+        )
 
     def opened(self) -> None:  # noqa: D102
         link, peers = self.link, self.peers

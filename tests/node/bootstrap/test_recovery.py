@@ -66,6 +66,7 @@ def rejoin(cluster, machine):
 def test_clean_stop_without_locks_serves_at_once(size):
     cluster = formed(size)
     client, token = acquire(cluster, 200)
+    cluster.world.until(lambda: all(follower.up.state.table.held for follower in cluster.followers))
     cluster.request(client, frames.encode_release(token, b"seat"), b"R")
     # The followers have not applied the release yet, so the leader's bound must supersede theirs.
     assert all(follower.up.state.table.held for follower in cluster.followers)

@@ -153,6 +153,7 @@ def test_5_1_1_commits_continue_during_a_snapshot() -> None:
     write(driver, 3)
     assert driver.raft.snapshot_begun(D, base, driver.now)
     messages = driver.acknowledge(D, match=base.index)
+    messages += [sent for sent in driver.wait(RaftSettings().fallback_ns) if sent[0] == D]
     assert [(m.prev_index, len(m.entries)) for _, m in only(AppendEntries, messages)] == [(base.index, 3)]
 
 

@@ -148,7 +148,7 @@ class Acceptor:
         if state.cluster != settings.cluster or state.delta_ns != settings.delta_ns:
             return "the initial state has a different configuration"
         if state.quarantine_s not in (0, QUARANTINE_S):
-            return f"the initial state has a quarantine of {state.quarantine_s} s"
+            return f"the initial state has an invalid lease wait of {state.quarantine_s} s"
         lowest = max(first_token(0, process.earlier, 0), 1)
         if not lowest <= state.first_token <= FIRST_TOKEN_MAX:
             return "the first token does not rise above an earlier one, or is out of range"

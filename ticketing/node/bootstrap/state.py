@@ -138,7 +138,8 @@ class BootstrapState:
                 found.append("has a live leader")
             elif self.member and self.leaderless_ns < LEADERLESS_NS:
                 found.append(
-                    f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s"
+                    f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s; "
+                    "it takes part after that time"
                 )
         elif self.member:
             found.append("is a member of a domain")

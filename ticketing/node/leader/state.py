@@ -42,6 +42,7 @@ class ServingLeader:
     __slots__ = (
         "_clock",
         "_entries",
+        "_gate_open",
         "_slack",
         "_standalone",
         "due_ns",
@@ -81,6 +82,7 @@ class ServingLeader:
         self.lock_manager = LockManager(
             member.state.table, limits, legacy_resend=settings.legacy_resend, stats=stats, dirty=dirty
         )
+        self._gate_open = self.lock_manager.gate_open
 
     def serve(self, now_ns: int, wall_ns: int) -> None:
         """Start or resume handling requests."""
@@ -98,7 +100,9 @@ class ServingLeader:
         if self._slack <= 0:
             self.update_budget()
         self.lock_manager.proposals.wall_ms = wall_ns // MS
-        self.lock_manager.gate_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
+        is_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
+        if is_open is not self._gate_open:
+            self.lock_manager.gate_open = self._gate_open = is_open
 
     def update_budget(self) -> None:
         """Read Raft's budget. Call this when something other than a proposal may have reduced it."""
@@ -121,18 +125,14 @@ class ServingLeader:
 
     def end_iteration(self) -> bool:
         """Update `due_ns`. Return whether sliced work can continue at once."""
-        if self.serving and self.lock_manager.more:
-            self.due_ns = 0
-            return True
-        due_ns = self.lock_manager.next_deadline_ns if self.serving else None
-        self.due_ns = NEVER_NS if due_ns is None else due_ns
-        return False
+        self.due_ns = self.lock_manager.next_due_ns() if self.serving else NEVER_NS
+        return self.due_ns == 0
 
     def propose(self, now_ns: int) -> None:
         """Pass the collected commands and read barriers to Raft."""
         manager, raft, entries = self.lock_manager, self.raft, self._entries
         # During a transfer, commands stay in the lock manager, which can then refuse them as never proposed.
-        if (entries or manager.proposals.pending_bytes > 0) and raft.transferring is None:
+        if (entries or manager.proposals.has_pending) and raft.transferring is None:
             if not entries:
                 fits = manager.proposals.pending_bytes <= ENTRY_BYTES_MAX
                 pending = manager.proposals.take_pending(now_ns)
