@@ -10,7 +10,7 @@ import msgspec
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.admin.models import ClockStatus, NodeStatus
+from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus
 
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
@@ -107,6 +107,7 @@ def cluster_health(replies: Sequence[Reply]) -> ClusterHealth:
         *_service_findings(leader, diagnosis, len(replies)),
         *_size_findings(leader, statuses, len(replies)),
         *_credential_findings(statuses),
+        *_named_token_findings(statuses),
         *(finding for status in statuses for finding in _process_findings(status)),
     ]
     # Passed through unparsed, so that the output keeps the keys of newer nodes.
@@ -259,6 +260,24 @@ def _credential_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
                 "credentials_differ",
                 f"the nodes use different {label} ({details}); finish the rotation or run `ticketing config push`",
             )
+
+
+def _named_token_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    loaded = {status.place: status.process.loaded for status in statuses if status.process.loaded}
+    entries = {
+        node: {(kind, entry) for kind in NAMED_CREDENTIALS for entry in own.get(kind, ())}
+        for node, own in loaded.items()
+        if own.keys() >= {*NAMED_CREDENTIALS}
+    }
+    if not any(entries.values()):
+        return
+    if older := [node for node in loaded if node not in entries]:
+        message = f"the older version on {', '.join(older)} rejects named tokens; finish the upgrade"
+        yield Finding("named_tokens_unsupported", message, "warning")
+    if differing := set.union(*entries.values()) - set.intersection(*entries.values()):
+        names = ", ".join(sorted({entry.partition(":")[0] for _, entry in differing}))
+        message = f"the nodes disagree on the named tokens {names}; run `ticketing config push`"
+        yield Finding("credentials_differ", message)
 
 
 def _process_findings(status: NodeStatus) -> Iterator[Finding]:

@@ -322,6 +322,13 @@ class Checksum(Model, frozen=True):
     held: Count | None = None
 
 
+class Disconnected(Model, frozen=True):
+    """The response of `POST /v1/disconnect`."""
+
+    sessions: Count = 0
+    admin_connections: Count = 0
+
+
 class StreamEvent(Model, frozen=True):
     """One line of `GET /v1/events`. Which fields are set depends on `kind` and `what`."""
 

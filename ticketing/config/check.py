@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.certificates import CertificateCheck, NodeCertificate
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.models import NodeFile
+from ticketing.config.models import NodeFile, TokensFile
+from ticketing.config.named_tokens import node_path, tokens_path
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.client_models import AdminFile, ClientFile
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.inputs.reader import TomlFile, field_names, is_secret, read_toml
+from ticketing.inputs.values import parse_token
 
 _MODELS: dict[str, type] = {"node": NodeFile, "client": ClientFile, "admin": AdminFile}
 
@@ -42,7 +44,7 @@ class Value(NamedTuple):
 def check_path(path: Path) -> list[Checked]:
     """Check a file, or all files of a node or cluster directory and their consistency."""
     if not path.is_dir():
-        return [_check_file(path)[0]]
+        return [_check_file(node_path(path))[0]]
     files = [path / name for name in (NODE_FILE, CLIENT_FILE, ADMIN_FILE) if (path / name).is_file()]
     files += node_files(path).values()
     if not files:
@@ -51,7 +53,7 @@ def check_path(path: Path) -> list[Checked]:
         )
     found = [_check_file(file) for file in files]
     nodes = [loaded for _, loaded in found if loaded is not None]
-    return [_check_agreement(checked, loaded, nodes[0]) if nodes else checked for checked, loaded in found]
+    return [_check_agreement(checked, loaded, nodes) if nodes else checked for checked, loaded in found]
 
 
 def file_kind(path: Path) -> str:
@@ -70,11 +72,18 @@ def effective_values(path: Path) -> list[Value]:
     """
     if path.is_dir():
         path /= NODE_FILE if (path / NODE_FILE).exists() else CLIENT_FILE
-    checked, _ = _check_file(path)
+    path = node_path(path)
+    checked, node = _check_file(path)
     if checked.problems:
         raise ConfigError(checked.problems)
     file = read_toml(path)
-    return list(_values(file.read(_MODELS[checked.kind]), file, ""))
+    values = list(_values(file.read(_MODELS[checked.kind]), file, ""))
+    if node is not None and node.named_tokens:
+        named = _values(TokensFile(tokens=node.named_tokens), read_toml(tokens_path(path)), "")
+        values += [
+            row._replace(source=row.source.replace("line", f"{tokens_path(path).name} line")) for row in named
+        ]
+    return values
 
 
 def _check_file(path: Path) -> tuple[Checked, LoadedNode | None]:
@@ -90,10 +99,27 @@ def _check_file(path: Path) -> tuple[Checked, LoadedNode | None]:
         return Checked(path, kind, error.problems), None
 
 
-def _check_agreement(checked: Checked, node: LoadedNode | None, first: LoadedNode) -> Checked:
+def promoted_tokens(node: LoadedNode, nodes: Iterable[LoadedNode]) -> tuple[Problem, ...]:
+    """Report each token that has full rights on `node` although another node limits it."""
+    full = set(map(parse_token, (*node.settings.node.client_tokens, *node.settings.admin_tokens)))
+    tokens = {token for other in nodes for token in other.named_tokens}
+    return tuple(
+        Problem(node.file, "secrets", f"gives full rights to the secret of the token {name}; remove it here")
+        for name in sorted({token.name for token in tokens if full & set(map(parse_token, token.secrets))})
+    )
+
+
+def _check_agreement(checked: Checked, node: LoadedNode | None, nodes: list[LoadedNode]) -> Checked:
+    first = nodes[0]
     if node is not None and node.settings.node.cluster != first.settings.node.cluster:
         message = f"differs from that of {first.file}: these nodes would not form a domain together"
         return checked._replace(problems=(Problem(checked.file, "cluster", message),))
+    if node is not None and (differing := {*node.named_tokens} ^ {*first.named_tokens}):
+        names = ", ".join(sorted({token.name for token in differing}))
+        message = f"differs from {tokens_path(first.file)} in {names}; copy the right file to every node"
+        checked = checked._replace(warnings=(*checked.warnings, Problem(tokens_path(node.file), "", message)))
+    if node is not None:
+        return checked._replace(problems=promoted_tokens(node, nodes))
     if checked.kind == "admin" and not checked.problems:
         listed, size = len(read_admin_file(checked.file).nodes), len(first.settings.node.places)
         if listed != size:

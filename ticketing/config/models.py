@@ -213,7 +213,6 @@ class NamedToken(msgspec.Struct, frozen=True, kw_only=True):
     """Keys and permits held at once; unlimited if omitted."""
     max_waiting: Annotated[int | None, msgspec.Meta(ge=0, le=COUNT_MAX)] = None
     """Queued acquires; unlimited if omitted."""
-    # Written last, so that a truncated entry is invalid rather than less restricted.
     secrets: tuple[str, ...]
     """One secret of at least 16 characters, or the old and the new one during a rotation."""
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, TokensFile
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import TOKENS_SUFFIX
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.reader import TomlFile, read_toml
@@ -28,6 +29,18 @@ SECRETS_MAX = 2
 def tokens_path(node_file: Path) -> Path:
     """Return the file of named tokens that belongs to a node's configuration file."""
     return node_file.with_suffix(TOKENS_SUFFIX)
+
+
+def node_path(file: Path) -> Path:
+    """Reverse `tokens_path`, because named tokens are valid only together with their node. Other paths stay."""
+    is_tokens = file.name.endswith(TOKENS_SUFFIX) and file.exists()
+    return file.with_name(f"{file.name.removesuffix(TOKENS_SUFFIX)}.toml") if is_tokens else file
+
+
+def tokens_content(node_file: Path) -> bytes | None:
+    """Return the content of a node's file of named tokens, or None if it has none."""
+    path = tokens_path(node_file)
+    return read_bytes(path) if path.exists() else None
 
 
 def name_problem(name: str) -> str | None:

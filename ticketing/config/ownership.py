@@ -8,6 +8,7 @@ import pwd
 import stat
 from pathlib import Path
 
+from ticketing.inputs.layout import NODE_FILE, TOKENS_FILE
 from ticketing.inputs.problems import config_error
 
 
@@ -22,6 +23,8 @@ def permissions_for(path: Path) -> tuple[int, tuple[int, int] | None]:
     """
     if not os.access(path.parent, os.W_OK | os.X_OK):
         raise config_error("cannot write: its directory is missing or read-only", file=path)
+    if path.name == TOKENS_FILE and not path.exists():
+        path = path.with_name(NODE_FILE)  # The node must be able to read both.
     exists = path.exists()
     old = (path if exists else path.parent).stat()
     group_reads = exists and old.st_mode & 0o047 == 0o040

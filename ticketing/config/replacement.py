@@ -19,6 +19,7 @@ from ticketing.config.directory.create import make_folder, write_secret
 from ticketing.config.directory.journal import Changes
 from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.named_tokens import tokens_content
 from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.topology import certificate_hosts, node_addresses, parse_host, wildcard_listeners
 from ticketing.inputs.addresses import Address, parse_address
@@ -32,6 +33,7 @@ from ticketing.inputs.layout import (
     REPLACEMENTS_FOLDER,
     STATE_FOLDER,
     TLS_FOLDER,
+    TOKENS_FILE,
 )
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec, OperatorCommand
@@ -113,6 +115,7 @@ def refresh_credentials(cluster: ClusterDirectory, source: LoadedNode, target: P
     """Bring a prepared directory up to date, so that resuming cannot revive a revoked credential."""
     for kind in KINDS:
         cluster.commit(set_secrets(load_node(target), kind, secrets_of(source, kind)))
+    cluster.commit({target / TOKENS_FILE: tokens_content(source.file)})
     if source.settings.tls is not None:
         from ticketing.config.credentials.certificate_files import (
             is_issued_by,
@@ -218,6 +221,8 @@ def _write_configuration(draft: Path, root: Path, source: LoadedNode, spec: Node
         ):
             edits[f"tls.{key}"] = f"{TLS_FOLDER}/{name}"
             write_secret(draft / TLS_FOLDER / name, content)
+    if (named := tokens_content(source.file)) is not None:
+        write_secret(draft / TOKENS_FILE, named)
     write_secret(draft / NODE_FILE, edited(source.file, edits))
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
+from ticketing.config.check import promoted_tokens
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
 
 
@@ -38,4 +39,6 @@ def read_cluster(path: Path) -> ClusterDirectory:
             raise config_error(f"has no configuration for {spec.name}; restore its directory", file=path)
         if node.settings.node.cluster != first.settings.node.cluster:
             raise config_error(f"differs from {first.file}; make them equal", file=node.file, key="cluster")
+        if problems := promoted_tokens(node, nodes.values()):
+            raise ConfigError(problems)
     return ClusterDirectory(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})

@@ -12,7 +12,7 @@ from ticketing.inputs.problems import config_error
 Files = dict[str, str]
 """File contents by file name."""
 
-SECRET_FILES = ("secrets.yaml", "admin-token")
+SECRET_FILES = ("secrets.yaml", "read-only-token")
 
 
 def render(template: str, **values: object) -> str:

@@ -10,10 +10,12 @@ from pathlib import Path
 import tomli_w
 
 from ticketing.config.load import LoadedNode
+from ticketing.config.named_tokens import tokens_content
 from ticketing.deploy.cluster import ClusterDirectory
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
+from ticketing.inputs.layout import TOKENS_SUFFIX
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.node.settings import NodeSpec
@@ -90,6 +92,8 @@ def _node_files(name: str, node: LoadedNode, ports: dict[str, int]) -> dict[str,
         files = {file: getattr(settings.tls, key).read_bytes() for key, file in config["tls"].items()}
     if (permit := settings.state_dir / PERMIT).exists():
         files[f"{name}.{PERMIT}"] = permit.read_bytes()
+    if (named := tokens_content(node.file)) is not None:
+        files[name + TOKENS_SUFFIX] = named
     return files | {f"{name}.toml": tomli_w.dumps(config).encode()}
 
 

@@ -128,6 +128,10 @@ def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Pat
         return read_admin_file(_in_folder(Path(flags.admin_config), ADMIN_FILE))
     client = _client_file(flags, environment, here)
     if client is None:
+        # The users of a read-only token have only admin.toml.
+        beside = (path for path in _search_path(environment, here) if path.with_name(ADMIN_FILE).is_file())
+        client = next(beside, None)
+    if client is None:
         raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_ADMIN_HINT)
     path = client.parent / ADMIN_FILE
     if not path.exists():

@@ -23,7 +23,7 @@ from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access
-from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.problems import ConfigError, Problem
 
 app = new_app(no_args_is_help=True)
 
@@ -133,7 +133,7 @@ def push_files(
         if result is None:
             text = f"would push {', '.join(plan.changed) or 'nothing'} to {plan.target}"
         elif result.outcome == "reloaded":
-            text = "up to date, credentials verified"
+            text = f"up to date, but {result.detail}" if result.detail else "up to date, credentials verified"
         elif result.outcome in ("unreachable", "unknown"):
             text = f"up to date, not verified ({result.detail})"
         else:
@@ -168,10 +168,19 @@ def _check_running_node(checked: Checked) -> Checked:
     return checked._replace(problems=tuple(size_problems([load_node(checked.file)])))
 
 
+def _problem_json(problem: Problem) -> dict[str, object]:
+    return {
+        "file": str(problem.file),
+        "key": problem.key,
+        "line": problem.line or None,
+        "message": problem.message,
+    }
+
+
 def _as_json(checked: Checked) -> dict[str, object]:
     return {
         "file": str(checked.file),
         "kind": checked.kind,
-        "problems": [{"key": p.key, "line": p.line or None, "message": p.message} for p in checked.problems],
-        "warnings": [{"key": p.key, "line": p.line or None, "message": p.message} for p in checked.warnings],
+        "problems": list(map(_problem_json, checked.problems)),
+        "warnings": list(map(_problem_json, checked.warnings)),
     }

@@ -125,13 +125,17 @@ def monitoring(
 ) -> int:
     """Write Prometheus and Grafana configuration.
 
-    The files are a scrape job with its credentials, alert rules and a dashboard.
+    The files are a scrape job, alert rules and a dashboard. The job uses the read-only token named prometheus,
+    which is added to the nodes' local files if it is missing.
     """
+    from ticketing.cli.credentials.named import read_only_secret
     from ticketing.deploy.monitoring import monitoring_files
 
+    wants_json(output)  # Rejects a bad value before a token is added.
     cluster, out = _read(directory, out, "monitoring")
     steps = [f"prometheus --config.file {_quote(out / 'prometheus.yml')}"]
-    return _write(monitoring_files(cluster, job), out, steps, force, output)
+    files = monitoring_files(cluster, job, lambda: read_only_secret(cluster.path, "prometheus"))
+    return _write(files, out, steps, force, output)
 
 
 def _read(directory: Path | None, out: Path | None, target: str) -> tuple[ClusterDirectory, Path]:

@@ -68,7 +68,8 @@ def examine(
     if folder is not None:
         found += checks.files(folder)
         found += checks.unfinished_operations(folder)
-        nodes = _nodes(folder)
+        if nodes := _nodes(folder):
+            found += checks.exports(folder, nodes[0])
     addresses = [*access.addrs, *(address for _, address in (admin.nodes if admin else ()))]
     found += checks.names(addresses)
     found += checks.client_ports(access)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
-import secrets
 from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.completers import choices
 from ticketing.cli.confirm import confirm
-from ticketing.cli.credentials import tokens
+from ticketing.cli.credentials import named, tokens
+from ticketing.cli.credentials.delivery import Delivery, deliver
 from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
 from ticketing.cli.credentials.reload import reload_node, report_reloads
 from ticketing.cli.credentials.rollout import distribute, require_no_replacement, run_rotation
@@ -21,17 +22,20 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.remote.push import ssh_targets
+from ticketing.config.credentials.exports import export_directory, prepare_export
+from ticketing.config.credentials.named_files import ROTATION_PREFIX, token_names
 from ticketing.config.credentials.secret_files import (
     KINDS,
     add_secret,
     by_fingerprint,
     partly_added,
     remove_secrets,
+    require_unnamed,
     secrets_of,
     user_file,
 )
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
-from ticketing.config.models import SECRET_CHARS_MIN
+from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import trim
@@ -48,17 +52,32 @@ Kind = Annotated[
         autocompletion=choices(*KINDS),
     ),
 ]
+Name = Annotated[str | None, typer.Option("--name", metavar="NAME", help="The name of a named token.")]
+Prefixes = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--prefix", metavar="PREFIX", help="Allow only keys that start with this. Repeat for several."
+    ),
+]
+MaxHeld = Annotated[
+    str | None,
+    typer.Option("--max-held", metavar="N", help="Limit on keys and permits held at once, or none."),
+]
+MaxWaiting = Annotated[
+    str | None, typer.Option("--max-waiting", metavar="N", help="Limit on queued acquires, or none.")
+]
 _FINGERPRINT_HELP = "A prefix of the fingerprint that `token list` shows."
 
 
 @app.callback(epilog=example("ticketing token rotate"))
 def token() -> None:
-    """Rotate client, peer and admin tokens."""
+    """Add, limit, rotate and remove tokens."""
 
 
 @app.command(epilog=example("ticketing token rotate", "Afterwards: ticketing token rotate --finish"))
 def rotate(
     kind: Kind = "client",
+    name: Name = None,
     finish: Finish = False,
     yes: NoPause = False,
     folder: Dir = None,
@@ -69,9 +88,15 @@ def rotate(
     Adds a new token, pauses while you distribute client.toml or admin.toml, then removes the old token.
     Exits with 9 if a node has not loaded a step. Run it again to resume.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder)
-    command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
-    advance = partial(tokens.advance_rotation, cluster, kind)
+    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    if name is None:
+        command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
+        advance = partial(tokens.advance_rotation, cluster, kind)
+    else:
+        kind, command = ROTATION_PREFIX + name, ["token", "rotate", "--name", name]
+        advance = partial(named.advance_rotation, cluster, name)
+        with cluster.lock():
+            named.require(cluster, name)
     return run_rotation(
         cluster, kind, advance, command_line(command, folder), finish=finish, yes=yes, as_json=as_json
     )
@@ -79,7 +104,7 @@ def rotate(
 
 @app.command("list", epilog=example("ticketing token list --dir ticketing-cluster"))
 def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "text") -> int:
-    """List each node's tokens by fingerprint."""
+    """List tokens by fingerprint, with names and limits."""
     as_json, cluster = wants_json(output), _open(kind, folder)
     current = tokens.current_secret(cluster, kind)
     rows = [
@@ -87,22 +112,34 @@ def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "tex
         for node in cluster.nodes()
         for value in secrets_of(node, kind)
     ]
+    named_rows = [] if kind == "peer" else named.listing(cluster)
     if as_json:
         write_json(
             {
                 "kind": kind,
                 "tokens": [{"place": node, "fingerprint": name, "used": used} for node, name, used in rows],
+                "named": named_rows,
             }
         )
     else:
         write_table(
             ("NODE", "TOKEN", "IN USE"), [(node, name, "yes" if used else "") for node, name, used in rows]
         )
+        if named_rows:
+            write_line("")
+            named.write_listing(named_rows, len(cluster.nodes()))
     return ExitCode.DONE
 
 
-@app.command(epilog=example("ticketing token add", "Afterwards: ticketing token remove --old"))
+@app.command(epilog=example("ticketing token add --name billing --prefix billing/ --max-held 1000"))
 def add(
+    name: Name = None,
+    prefixes: Prefixes = None,
+    max_held: MaxHeld = None,
+    max_waiting: MaxWaiting = None,
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Create an admin token that can inspect but change nothing.")
+    ] = False,
     kind: Kind = "client",
     source: Annotated[
         Path | None,
@@ -114,21 +151,44 @@ def add(
     folder: Dir = None,
     output: Output = "text",
 ) -> int:
-    """Add a token to the nodes' files and reload them.
+    """Add a token to every node.
 
-    If every node accepts the token, client.toml (or admin.toml) switches to it. Remote nodes need
-    `config push` and then `token use`.
+    With --name, the token can be limited. It is pushed over SSH, and its users get the directory tokens/NAME.
+
+    Without --name, it has full rights, and client.toml (or admin.toml) switches to it if every node accepts it.
+    Remote nodes then need `config push` and `token use`.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder)
+    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    named_kind = READ_ONLY if read_only else CLIENT
+    limits = named.parse_limits(named_kind, prefixes, max_held, max_waiting)
+    if name is None:
+        if limits or read_only:
+            raise usage_error("a limited token needs a name", hint="add --name NAME")
+        return _add_unnamed(cluster, kind, source, out, folder, as_json=as_json)
+    if kind == "admin" and not read_only:
+        raise usage_error("only read-only admin tokens have names", hint="add --read-only, or omit --name")
+    wanted = NamedToken(
+        name=name, kind=named_kind, secrets=(_read_token(source),) if source else (), **limits
+    )
+    with cluster.lock():
+        return named.publish(cluster, named.create(cluster, wanted), "added", out, as_json=as_json)
+
+
+def _add_unnamed(
+    cluster: ClusterDirectory,
+    kind: str,
+    source: Path | None,
+    out: Path | None,
+    folder: Path | None,
+    *,
+    as_json: bool,
+) -> int:
     with cluster.lock():
         require_no_replacement(cluster)
         nodes, file = cluster.nodes(), user_file(cluster.root, kind)
         tokens.current_secret(cluster, kind)  # Validates `file` before anything changes.
-        secret = (
-            _read_token(source)
-            if source
-            else partly_added(nodes, kind) or secrets.token_urlsafe(tokens.TOKEN_BYTES)
-        )
+        secret = _read_token(source) if source else partly_added(nodes, kind) or tokens.new_secret()
+        require_unnamed(cluster.all_nodes(), secret)
         name = fingerprint(secret)
         changed = [node.name for node in nodes if secret not in secrets_of(node, kind)]
         changes = add_secret(nodes, kind, secret)
@@ -172,6 +232,48 @@ def add(
     return report_reloads(results)
 
 
+@app.command(epilog=example("ticketing token update --name billing --max-held 5000"))
+def update(
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="The token to change.")],
+    prefixes: Prefixes = None,
+    max_held: MaxHeld = None,
+    max_waiting: MaxWaiting = None,
+    folder: Dir = None,
+    output: Output = "text",
+) -> int:
+    """Change a named token's prefixes or quotas.
+
+    Omitted limits stay, and --prefix replaces all prefixes. The change also applies to open sessions.
+    """
+    as_json, cluster = wants_json(output), _open(CLIENT, folder, name)
+    with cluster.lock():
+        current = named.require(cluster, name)
+        if not (limits := named.parse_limits(current.kind, prefixes, max_held, max_waiting)):
+            raise usage_error("nothing to change", hint="pass --prefix, --max-held or --max-waiting")
+        return named.publish(cluster, replace(current, **limits), "updated", as_json=as_json)
+
+
+@app.command(epilog=example("ticketing token export --name billing"))
+def export(name: Name = None, folder: Dir = None, output: Output = "text") -> int:
+    """Rewrite the connection settings of named tokens.
+
+    Writes tokens/NAME in the cluster directory, by default for every name. Run this when the CA or a node's
+    address changes.
+    """
+    as_json, cluster = wants_json(output), _open(CLIENT, folder).whole()
+    with cluster.lock():
+        names = token_names(cluster.nodes()) if name is None else [name]
+        for each in names:
+            cluster.commit(prepare_export(cluster, named.require(cluster, each)))
+    directories = {each: str(export_directory(cluster, each)) for each in names}
+    if as_json:
+        write_json({"directories": directories})
+    else:
+        for line in [f"Wrote {path}" for path in directories.values()] or ["There are no named tokens."]:
+            write_line(line)
+    return ExitCode.DONE
+
+
 @app.command(epilog=example("ticketing token use 3fa1c2d4"))
 def use(
     name: Annotated[str, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP)],
@@ -205,54 +307,84 @@ def use(
     return ExitCode.DONE
 
 
-@app.command(epilog=example("ticketing token remove --old"))
+@app.command(epilog=example("ticketing token remove billing --disconnect"))
 def remove(
-    name: Annotated[
-        str | None, typer.Argument(metavar="TOKEN", help=_FINGERPRINT_HELP, show_default=False)
+    which: Annotated[
+        str | None,
+        typer.Argument(metavar="TOKEN", help="A name, or a prefix of a fingerprint.", show_default=False),
     ] = None,
+    name: Name = None,
     old: Annotated[
-        bool, typer.Option("--old", help="Remove all but the newest token, which must be in use.")
+        bool, typer.Option("--old", help="Remove all unnamed tokens but the newest, which must be in use.")
+    ] = False,
+    disconnect: Annotated[
+        bool,
+        typer.Option(
+            "--disconnect", help="Also close its sessions. On its own: those of all removed tokens."
+        ),
     ] = False,
     kind: Kind = "client",
     folder: Dir = None,
     yes: Yes = False,
     output: Output = "text",
 ) -> int:
-    """Remove a token from the nodes' files and reload them.
+    """Remove a token from every node.
 
-    Open sessions continue. Remote nodes need `config push`. Exits with 9 if the new token is not in use yet,
-    and with 10 if there is nothing to remove.
+    Open sessions continue unless you pass --disconnect. Held locks are not revoked. With --disconnect or a
+    named token, the change is pushed over SSH; otherwise remote nodes need `config push`.
+
+    Exits with 9 if the new token is not in use yet or if pushing or disconnecting fails, and with 10 if there
+    is nothing to remove.
     """
-    as_json, cluster = wants_json(output), _open(kind, folder)
-    if (name is not None) == old:
-        raise usage_error("pass either TOKEN or --old")
+    as_json, cluster = wants_json(output), _open(kind, folder, name)
+    selectors = (which is not None) + (name is not None) + old
+    if selectors > 1 or not (selectors or disconnect):
+        raise usage_error("pass one of TOKEN, --name and --old")
+    if disconnect and kind == "peer":
+        raise usage_error("--disconnect cannot close peer links", hint="restart the nodes one by one instead")
     with cluster.lock():
+        if not selectors:
+            confirm("Nodes will close the sessions of every token that was removed or rotated out.", yes=yes)
+            return deliver(cluster, "closing removed tokens' sessions", disconnect=()).report(
+                {}, (), as_json=as_json
+            )
         require_no_replacement(cluster)
-        removed = tokens.old_secrets(cluster, kind) if name is None else [_find(cluster, kind, name)]
+        if target := (name, None) if name is not None else _find_named(cluster, kind, which):
+            return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes, as_json=as_json)
+        removed = tokens.old_secrets(cluster, kind) if which is None else [_find(cluster, kind, which)]
         names = [fingerprint(secret) for secret in removed]
         changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
-        if changed:
-            _remove(cluster, kind, removed, keep_current=old, yes=yes)
+        fields: dict[str, object] = {"kind": kind, "fingerprints": names, "changed": changed}
+        if not changed:
+            Delivery(()).report(fields, (), as_json=as_json)
+            raise CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
+        _remove(cluster, kind, removed, keep_current=old, disconnect=disconnect, yes=yes)
         reason = f"{kind} token {', '.join(names)} removed"
-        results = [reload_node(node, reason) for node in cluster.nodes()] if changed else []
-    if as_json:
-        write_json(
-            {
-                "kind": kind,
-                "fingerprints": names,
-                "changed": changed,
-                "nodes": [result._asdict() for result in results],
-            }
-        )
-    elif changed:
-        write_line(f"{reason} from the files of {', '.join(changed)}")
-    if not changed:
-        raise CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
-    return report_reloads(results)
+        if disconnect:
+            delivery = deliver(cluster, reason, disconnect=removed)
+        else:
+            delivery = Delivery([reload_node(node, reason) for node in cluster.nodes()])
+    return delivery.report(fields, [f"{reason} from the files of {', '.join(changed)}"], as_json=as_json)
+
+
+def _find_named(cluster: ClusterDirectory, kind: str, which: str | None) -> tuple[str, str | None] | None:
+    """Return the named token that TOKEN selects, if it selects one."""
+    nodes = cluster.nodes()
+    if which is None or kind == "peer" or not (matches := named.select(nodes, which)):
+        return None
+    if len(matches) > 1 or any(other.startswith(which.lower()) for other in by_fingerprint(nodes, kind)):
+        raise usage_error("TOKEN matches several fingerprints", hint="give more of its characters")
+    return matches[0]
 
 
 def _remove(
-    cluster: ClusterDirectory, kind: str, removed: list[str], *, keep_current: bool, yes: bool
+    cluster: ClusterDirectory,
+    kind: str,
+    removed: list[str],
+    *,
+    keep_current: bool,
+    disconnect: bool,
+    yes: bool,
 ) -> None:
     nodes, current = cluster.nodes(), tokens.current_secret(cluster, kind)
     keep = current if keep_current else None
@@ -266,7 +398,7 @@ def _remove(
         )
     remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
     names = [fingerprint(secret) for secret in removed]
-    confirm(f"Nodes will reject new connections that use the {kind} token {', '.join(names)}.", yes=yes)
+    confirm(tokens.removal_question(f"{kind} token {', '.join(names)}", disconnect=disconnect), yes=yes)
     rotations = cluster.operations.rotations
     if kind == "peer" and keep:
         tokens.require_peer_secret_loaded(cluster.all_nodes(), keep)
@@ -283,10 +415,13 @@ def _remove(
     cluster.commit(remove_secrets(cluster.nodes(), kind, removed, keep))
 
 
-def _open(kind: str, folder: Path | None) -> ClusterDirectory:
+def _open(kind: str, folder: Path | None, name: str | None = None) -> ClusterDirectory:
     if kind not in KINDS:
         raise usage_error(f"--kind must be one of {', '.join(KINDS)}, not {kind!r}")
-    return ClusterDirectory.find(folder, os.environ)
+    if name is not None and kind == "peer":
+        raise usage_error("peer secrets have no names; omit --name or --kind")
+    cluster = ClusterDirectory.find(folder, os.environ)
+    return cluster if name is None else cluster.whole()
 
 
 def _file_key(kind: str) -> str:
@@ -308,6 +443,7 @@ def _find(cluster: ClusterDirectory, kind: str, prefix: str) -> str:
     if len(matches) != 1:
         # The argument is not echoed, because people paste the token itself here.
         raise usage_error(
-            f"TOKEN must be a prefix of exactly one fingerprint: {', '.join(known) or 'there are none'}"
+            f"TOKEN must be a prefix of exactly one fingerprint: {', '.join(known) or 'there are none'}",
+            hint="`ticketing token list` shows all tokens",
         )
     return matches[0]

@@ -36,14 +36,14 @@ def local_fingerprints(node: LoadedNode) -> dict[str, list[str]]:
 
 def node_status(node: LoadedNode) -> NodeStatus:
     """Fetch the status of the node that a file configures, or raise `AdminError`."""
-    return parse(NodeStatus, _call(node, "GET", "/v1/status"))
+    return parse(NodeStatus, call_node(node, "GET", "/v1/status"))
 
 
 def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
     """Ask a node to reload its credentials. `reason` goes to its audit log."""
     try:
         loaded = parse(
-            ProcessStatus, _call(node, "POST", "/v1/reload", {"id": new_id(), "reason": reason})
+            ProcessStatus, call_node(node, "POST", "/v1/reload", {"id": new_id(), "reason": reason})
         ).loaded
     except AdminError as error:
         return ReloadResult(
@@ -75,7 +75,7 @@ def report_reloads(results: Sequence[ReloadResult]) -> int:
     return ExitCode.FAILURE if any(result.outcome == "refused" for result in results) else ExitCode.DONE
 
 
-def _call(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:
+def call_node(node: LoadedNode, method: str, path: str, body: object = None) -> dict[str, Any]:
     """Try each admin token of the node's file, because the running node may not have all of them."""
     tls = "off" if node.settings.tls is None else str(node.tls.ca)
     failure = AdminError("unauthorized", f"{node.file} has no admin token")

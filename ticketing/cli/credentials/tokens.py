@@ -34,6 +34,17 @@ from ticketing.server.fingerprints import fingerprint
 TOKEN_BYTES = 32
 
 
+def new_secret() -> str:
+    """Generate a token or a peer secret."""
+    return secrets.token_urlsafe(TOKEN_BYTES)
+
+
+def removal_question(subject: str, *, disconnect: bool) -> str:
+    """Say what removing a token does."""
+    sessions = "Its open sessions will be closed." if disconnect else "Open connections continue."
+    return f"Nodes will reject new connections that use the {subject}. {sessions}"
+
+
 def current_secret(cluster: ClusterDirectory, kind: str) -> str | None:
     """Return the token that `client.toml` or `admin.toml` uses, or the newest peer secret."""
     nodes = cluster.nodes()
@@ -145,7 +156,7 @@ def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
         raise usage_error(
             f"none of the nodes' {kind} tokens is in use here, so there is none to rotate", hint=hint
         )
-    new = secrets.token_urlsafe(TOKEN_BYTES)
+    new = new_secret()
     changes = add_secret(nodes, kind, new)
     distribute(cluster, "Checking the nodes")
     rotation = cluster.operations.rotations[kind] = Rotation(fingerprint(old), fingerprint(new))

@@ -16,11 +16,14 @@ from ticketing.cli.diagnostics.port_probe import connection_error, probe
 from ticketing.client.errors import TicketError
 from ticketing.client.tls import context
 from ticketing.config.check import check_certificate, check_path
+from ticketing.config.credentials.exports import export_directory, exported_files
+from ticketing.config.credentials.named_files import ROTATION_PREFIX
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.addresses import is_name, parse_address
 from ticketing.inputs.client_file import Access, AdminSettings
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import JOURNAL_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.values import parse_token, token_spellings
@@ -78,6 +81,8 @@ def unfinished_operations(folder: Path) -> Iterator[Finding]:
         command = {"ca": "cert rotate --ca", "certificate": "cert rotate"}.get(
             kind, f"token rotate --kind {kind}"
         )
+        if kind.startswith(ROTATION_PREFIX):
+            command = f"token rotate --name {kind.removeprefix(ROTATION_PREFIX)}"
         yield Finding(
             "config", f"{kind} rotation", WARN, "is unfinished", f"resume with `ticketing {command}`"
         )
@@ -179,15 +184,39 @@ def secrets(nodes: Sequence[LoadedNode], access: Access, admin: AdminSettings | 
         hint = "make them equal with `ticketing token add` or `ticketing token remove`"
         yield Finding("tokens", subject, verdict, f"differ between the nodes' files ({listing})", hint)
     users = [
-        (Path(access.token_from).name, access.token, {n.name: n.settings.node.client_tokens for n in nodes})
+        (
+            Path(access.token_from).name,
+            access.token,
+            {n.name: (*n.settings.node.client_tokens, *dict(n.settings.node.named_tokens)) for n in nodes},
+        )
     ]
     if admin is not None:
-        users.append(("admin.toml", admin.token, {node.name: node.settings.admin_tokens for node in nodes}))
+        users.append(
+            (
+                "admin.toml",
+                admin.token,
+                {n.name: (*n.settings.admin_tokens, *dict(n.settings.read_only_tokens)) for n in nodes},
+            )
+        )
     for source, token, accepted in users:
         missing = [name for name, own in accepted.items() if parse_token(token) not in map(parse_token, own)]
         if source and missing:
             detail = f"{source}'s token is not in the files of {', '.join(missing)}"
             yield Finding("tokens", source, FAIL, detail, "compare with `ticketing token list`")
+
+
+def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
+    """Warn about a named token's exported files if they have an old secret, CA or address."""
+    for token in node.named_tokens:
+        try:
+            cluster = ClusterDirectory(folder)
+            wanted = exported_files(cluster, node, token)
+            if any(path.exists() and read_bytes(path) != content for path, content in wanted.items()):
+                detail = f"{export_directory(cluster, token.name)} is out of date"
+                hint = "run `ticketing token export`, and give the directory to the token's users"
+                yield Finding("tokens", token.name, WARN, detail, hint)
+        except ConfigError as error:
+            yield Finding("tokens", token.name, WARN, f"cannot check the exported files: {error}", error.hint)
 
 
 def statuses(replies: Sequence[Reply]) -> Iterator[Finding]:

@@ -17,9 +17,10 @@ from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode, referenced_files
+from ticketing.config.named_tokens import tokens_content
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER
+from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER, TOKENS_FILE
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.state_files import PERMIT, RECORD
 
@@ -85,7 +86,11 @@ def plan_host(
             hint = "use a relative path inside the node directory and outside its state directory"
             raise config_error(f"refers to {name}, which cannot be pushed", file=node.file, hint=hint)
         files[name] = read_bytes(path)
-    plan = HostPlan(node, target, files, ssh.inspect(target, files, node.model.node.state))
+    remote = ssh.inspect(target, (*files, TOKENS_FILE), node.model.node.state)
+    # Deleting the local file revokes its tokens, so the host's copy is emptied.
+    if (named := tokens_content(node.file)) is not None or remote.digests[TOKENS_FILE] != digest(None):
+        files[TOKENS_FILE] = named or b""
+    plan = HostPlan(node, target, files, remote)
     known = {digest(None), *cluster.operations.pushes.get(node.name, PushHistory()).digests}
     if not force and (foreign := [name for name in plan.changed if plan.remote.digests[name] not in known]):
         raise CommandFailed(

@@ -66,10 +66,12 @@ stage() {
     mkdir -p "$(dirname "$file")"
     rm -f "$file.pushing"
     printf %s "$2" | base64 -d >"$file.pushing"
-    if [ -r "$file" ]; then
-        [ "$(id -u)" != 0 ] || chown --reference="$file" "$file.pushing"
-        case $(stat -c %a "$file") in
-            ?40) chgrp --reference="$file" "$file.pushing"; chmod 640 "$file.pushing";;
+    like=$file
+    [ -e "$file" ] || [ "$1" != ./node.tokens.toml ] || like=$(resolve ./node.toml)
+    if [ -r "$like" ]; then
+        [ "$(id -u)" != 0 ] || chown --reference="$like" "$file.pushing"
+        case $(stat -c %a "$like") in
+            ?40) chgrp --reference="$like" "$file.pushing"; chmod 640 "$file.pushing";;
         esac
     fi
     sync "$file.pushing"

@@ -54,7 +54,7 @@ class Operations(msgspec.Struct):
     """The content of `operations.json`. It holds no secrets."""
 
     rotations: dict[str, Rotation] = msgspec.field(default_factory=dict)
-    """Keyed by `client`, `peer`, `admin`, `certificate` or `ca`."""
+    """Keyed by `client`, `peer`, `admin`, `certificate`, `ca`, or `name:` and a token's name."""
     replacements: dict[str, PendingReplacement] = msgspec.field(default_factory=dict)
     pushes: dict[str, PushHistory] = msgspec.field(default_factory=dict)
 
@@ -98,6 +98,10 @@ class ClusterDirectory:
         if selected := [node for node in nodes if node.name == parse_node_name(only)]:
             return selected
         raise config_error(f"there is no {parse_node_name(only)} in {self.path}", key="--node")
+
+    def whole(self) -> ClusterDirectory:
+        """Return a view that selects every node, for changes that must be equal on all."""
+        return ClusterDirectory(self.root)
 
     def all_nodes(self) -> list[LoadedNode]:
         """Load every node of the cluster directory, even if `path` selects one."""
