@@ -19,7 +19,8 @@ def test_output_is_complete_repeatable_and_keeps_secrets_private(tmp_path, comma
     assert files == {path: path.read_text() for path in deploy(directory, *command.split()).iterdir()}
     for path, text in files.items():
         assert ">>" not in text
-        secret = admin_token in text or "kind: Secret" in text
+        assert admin_token not in text
+        secret = path.name == "read-only-token" or "kind: Secret" in text
         assert (path.stat().st_mode & 0o077 == 0) is secret
 
 

@@ -134,8 +134,8 @@ class Prometheus:
 async def monitored(make_cluster):
     need_prometheus()
     cluster = make_cluster(3, ("--tls",))
-    cluster.start()
     out = deploy(cluster.folder, "monitoring")
+    cluster.start()
     for path in out.glob("*.yml"):
         path.write_text(re.sub(r"(interval|for): 1?5s", r"\1: 1s", path.read_text()))
     prometheus, log = Prometheus(out), out / "log"

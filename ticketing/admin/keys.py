@@ -18,3 +18,12 @@ def display_key(key: str) -> str:
         return f"{display_key(composed)} (NFD)"
     shown = escaped(key.encode("utf-8", "surrogateescape"))
     return shown if key == composed else shown.encode("ascii", "backslashreplace").decode()
+
+
+def with_token_name(client: str, token_name: str | None) -> str:
+    """Put a token's name before a client's name, where a narrow column does not cut it off.
+
+    Clients choose their own names, so one that imitates this form is quoted.
+    """
+    client = f'"{client}"' if client.lstrip().startswith("[") else client
+    return f"[{display_key(token_name)}] {client}" if token_name else client

@@ -227,6 +227,8 @@ class Lock(Model, frozen=True):
     """For a semaphore, its number of slots."""
     in_use: Count | None = None
     """For a semaphore, the number of permits held."""
+    token_name: str | None = None
+    """The name of the holder's client token, if it has one."""
 
     @property
     def identity(self) -> tuple[str, int | None]:
@@ -252,6 +254,7 @@ class Waiter(Model, frozen=True):
     lease_s: Number | None = None
     keys: tuple[str, ...] = ()
     """For a key set, all of its keys."""
+    token_name: str | None = None
 
 
 class LockPage(Model, frozen=True):

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from ticketing.node.admin.commands import Operations
@@ -68,6 +69,9 @@ class NodeApi(Protocol):
 
     def reload(self, settings: NodeSettings) -> None:
         """Use new client tokens and peer secrets."""
+
+    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:
+        """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
 
     events: EventLog
     reports: Reports

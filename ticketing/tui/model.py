@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from ticketing.admin.client import Reply
 from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.health import clock_faults, cluster_health
+from ticketing.admin.keys import with_token_name
 from ticketing.admin.models import Change, Lock, LockDetail, NodeStatus, PeerClock
 from ticketing.tui.query import Query
 from ticketing.units import MS
@@ -108,4 +109,4 @@ def held_ms(lock: Lock, wall_ms: float | None) -> float | None:
 
 def holder_name(lock: Lock) -> str:
     """Return the holder's own name for itself, or its owner id."""
-    return (lock.name or f"owner {lock.owner}") if lock.token else "nobody"
+    return with_token_name(lock.name or f"owner {lock.owner}", lock.token_name) if lock.token else "nobody"

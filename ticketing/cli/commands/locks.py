@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ticketing.admin.keys import display_key
+from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.models import LOCK_ORDERS, PAGE_MAX, Lock, LockDetail, LockPage, objects, parse
 from ticketing.cli.arguments import fencing_token, parse_key, wants_json, whole_number
@@ -231,7 +231,7 @@ def _write_locks(rows: Sequence[Lock]) -> None:
             (
                 display_key(lock.key),
                 text(lock.token),
-                text(lock.name),
+                with_token_name(text(lock.name), lock.token_name),
                 seconds(lock.lease_left_ms),
                 cell(lock.lease_s, "{} s"),
                 cell(lock.waiting),
@@ -277,7 +277,7 @@ def _show_detail(found: dict[str, Any]) -> None:
             [
                 (
                     str(position),
-                    text(waiter.name),
+                    with_token_name(text(waiter.name), waiter.token_name),
                     text(waiter.remote),
                     seconds(waiter.waited_ms),
                     seconds(waiter.wait_left_ms),
@@ -297,7 +297,8 @@ def _describe(key: str, lock: Lock) -> str:
     subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
     if lock.limit:
         subject = f"slot {lock.slot} of {subject}"
+    holder = with_token_name(text(lock.name or "an unnamed client"), lock.token_name)
     return (
-        f"{subject} is held by {text(lock.name or 'an unnamed client')} (token {text(lock.token)}){since},"
+        f"{subject} is held by {holder} (token {text(lock.token)}){since},"
         f" {seconds(lock.lease_left_ms)} of its lease left"
     )

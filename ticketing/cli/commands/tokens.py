@@ -22,7 +22,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.remote.push import ssh_targets
-from ticketing.config.credentials.exports import export_directory, prepare_export
+from ticketing.config.credentials.exports import export_directory, prepare_exports
 from ticketing.config.credentials.named_files import ROTATION_PREFIX, token_names
 from ticketing.config.credentials.secret_files import (
     KINDS,
@@ -253,19 +253,16 @@ def update(
         return named.publish(cluster, replace(current, **limits), "updated", as_json=as_json)
 
 
-@app.command(epilog=example("ticketing token export --name billing"))
-def export(name: Name = None, folder: Dir = None, output: Output = "text") -> int:
+@app.command(epilog=example("ticketing token export"))
+def export(folder: Dir = None, output: Output = "text") -> int:
     """Rewrite the connection settings of named tokens.
 
-    Writes tokens/NAME in the cluster directory, by default for every name. Run this when the CA or a node's
-    address changes.
+    Writes tokens/NAME in the cluster directory for every name. Run this when a node's address changes.
     """
     as_json, cluster = wants_json(output), _open(CLIENT, folder).whole()
     with cluster.lock():
-        names = token_names(cluster.nodes()) if name is None else [name]
-        for each in names:
-            cluster.commit(prepare_export(cluster, named.require(cluster, each)))
-    directories = {each: str(export_directory(cluster, each)) for each in names}
+        cluster.commit(prepare_exports(cluster))
+        directories = {name: str(export_directory(cluster, name)) for name in token_names(cluster.nodes())}
     if as_json:
         write_json({"directories": directories})
     else:

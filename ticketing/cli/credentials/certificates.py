@@ -5,11 +5,13 @@ from __future__ import annotations
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.reload import local_fingerprints, node_status
 from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
-from ticketing.cli.errors import CommandFailed, ExitCode
+from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.remote.push import plan_push, push
 from ticketing.config.credentials.ca_files import CA_BUNDLE, add_ca, next_ca, remove_old_cas, use_ca
 from ticketing.config.credentials.certificate_files import is_issued_by, renew_certificates, signing_ca
+from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+from ticketing.inputs.layout import EXPORTS_FOLDER
 
 
 def require_loaded(cluster: ClusterDirectory, kind: str) -> None:
@@ -53,7 +55,11 @@ def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
         distribute(cluster, f"{'Checking' if rotation.announced else 'Trusting'} CA {name}")
         if not (confirmed and rotation.announced):
             rotation.announced = True
-            cluster.commit()
+            cluster.commit(exports := prepare_exports(cluster))
+            if exports:
+                say(
+                    f"Give the users of each named token their directory in {cluster.root / EXPORTS_FOLDER} again."
+                )
             return Progress(name, cluster.root / CA_BUNDLE)
         cluster.commit(use_ca(cluster)[1])
     ca = signing_ca(cluster.root)
@@ -63,5 +69,5 @@ def advance_ca_rotation(cluster: ClusterDirectory, confirmed: bool) -> Progress:
     cluster.commit(remove_old_cas(cluster)[1])
     distribute(cluster, "Removing the old CA")
     del cluster.operations.rotations["ca"]
-    cluster.commit()
+    cluster.commit(prepare_exports(cluster))
     return Progress(rotation.new)

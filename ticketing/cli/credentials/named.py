@@ -79,7 +79,7 @@ def store(cluster: ClusterDirectory, token: NamedToken, out: Path | None = None)
     nodes = cluster.nodes()
     if changes := put_named(nodes, token):
         require_no_replacement(cluster)
-    changes |= prepare_export(cluster, token)
+    changes |= prepare_export(cluster, nodes[0], token)
     if out is not None:
         changes[out] = f"{secret_in_use(cluster, token)}\n".encode()
     cluster.commit(changes)

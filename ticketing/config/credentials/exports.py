@@ -6,7 +6,7 @@ from pathlib import Path
 
 import tomli_w
 
-from ticketing.config.credentials.named_files import secret_in_use
+from ticketing.config.credentials.named_files import find_named, secret_in_use, token_names
 from ticketing.config.credentials.secret_files import user_file
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import Changes
@@ -51,15 +51,22 @@ def exported_files(cluster: ClusterDirectory, node: LoadedNode, token: NamedToke
     return files | {directory / name: text.encode()}
 
 
-def prepare_export(cluster: ClusterDirectory, token: NamedToken) -> Changes:
+def prepare_export(cluster: ClusterDirectory, node: LoadedNode, token: NamedToken) -> Changes:
     """Create a token's export directory, and return the files to commit."""
-    files = exported_files(cluster, cluster.all_nodes()[0], token)
+    files = exported_files(cluster, node, token)
     directory = export_directory(cluster, token.name)
     for path in (directory.parent, directory):
         if not path.is_dir():
             path.mkdir(mode=0o700)
             give_folder_to_owner(path, cluster.root)
     return files
+
+
+def prepare_exports(cluster: ClusterDirectory) -> Changes:
+    """Apply `prepare_export` to every named token."""
+    nodes = cluster.all_nodes()
+    tokens = filter(None, [find_named(nodes, name) for name in token_names(nodes)])
+    return {path: data for token in tokens for path, data in prepare_export(cluster, nodes[0], token).items()}
 
 
 def remove_export(cluster: ClusterDirectory, name: str) -> Changes:

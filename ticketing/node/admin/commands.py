@@ -199,12 +199,13 @@ class Operations:
 def audit_revocations(table: LockTable, shell: Shell, events: EventLog) -> None:
     """Write an audit line and an event for each applied revocation. Every node does this."""
     revocations, table.revocations = table.revocations, []
-    for command, owner, name, next_token in revocations:
+    for revocation in revocations:
+        command, next_token = revocation.command, revocation.next_token
         fields = {
             "key": command.change.key.partition(b" ")[0].decode("utf-8", "replace"),
             "token": str(command.change.expect),
-            "owner": str(owner),
-            "name": name,
+            "owner": str(revocation.owner),
+            "name": revocation.name,
             "next_token": str(next_token) if next_token else None,
             "who": command.who,
             "why": command.why,

@@ -123,6 +123,7 @@ class Reports:
             models.Waiter(
                 owner=str(waiter.owner),
                 name=waiter.name,
+                token_name=waiter.token_name or None,
                 remote=waiter.source,
                 waited_ms=max(0, now_ns - waiter.since_ns) // MS,
                 wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
@@ -160,6 +161,7 @@ class Reports:
             token=str(held.token),
             owner=str(held.owner),
             name=held.name,
+            token_name=held.token_name or None,
             lease_s=held.lease,
             lease_left_ms=max(0, held.stamp_ns + held.lease * SECOND - now_ns) // MS,
             renewal=held.renewal,
@@ -207,6 +209,7 @@ class Reports:
         """Return the statistics that the metrics need beyond the status. Queue values are None on a follower."""
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
         manager = None if leader is None else leader.lock_manager
+        member, access = self._local.member, self._clients.access
         return {
             "waits": self._leadership.stats.waits,
             "holds": self._leadership.stats.holds,
@@ -216,6 +219,14 @@ class Reports:
             "keys_waited_for": None if manager is None else manager.keys_waited_for,
             "longest_queue": None if manager is None else manager.longest_queue,
             "longest_wait_s": None if manager is None else manager.longest_wait_ns(now_ns) / SECOND,
+            "removed_token_sessions": access.removed_sessions,
+            "by_token_name": {
+                "held": None if member is None else member.state.table.held.by_token_name,
+                "waiting": None if manager is None else manager.waiting_by_token_name,
+                "quota_refusals": self._leadership.stats.quota_refusals,
+                "sessions": access.sessions_by_name(),
+                "denied": access.denied,
+            },
         }
 
     def clock(self) -> dict[str, Any]:

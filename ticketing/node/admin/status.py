@@ -18,7 +18,8 @@ from ticketing.node.admin.preconditions import contact
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockHealth, ClockView, read_together
+from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.view import ClockView
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.liveness import redundancy

@@ -5,12 +5,14 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Annotated
 
+import msgspec
 from aiohttp import web
 
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
-from ticketing.server.admin.access import authorize, caller_of
+from ticketing.server.admin.access import authorize, caller_of, find_caller
 from ticketing.server.admin.commands import (
     CommandBody,
     CommandRunner,
@@ -31,6 +33,7 @@ from ticketing.server.admin.messages import (
 from ticketing.server.admin.metrics import MetricsPage
 from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
+from ticketing.server.fingerprints import FINGERPRINT_CHARS, fingerprint
 from ticketing.server.log import Log
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
@@ -51,6 +54,15 @@ class FormBody(CommandBody):
 
     first: bool = False
     first_token: str | int = 0
+
+
+Fingerprint = Annotated[str, msgspec.Meta(pattern=f"^[0-9a-f]{{{FINGERPRINT_CHARS}}}$")]
+
+
+class DisconnectBody(CommandBody):
+    """The body of `POST /v1/disconnect`. Without fingerprints, it selects every removed token."""
+
+    fingerprints: frozenset[Fingerprint] = frozenset()
 
 
 class AdminServer:
@@ -86,9 +98,10 @@ class AdminServer:
         app.router.add_get("/v1/checksum", self._checksum)
         app.router.add_post("/v1/form", self._form)
         app.router.add_post("/v1/reload", self._reload_all)
+        app.router.add_post("/v1/disconnect", self._disconnect)
         LockRoutes(node, self._commands).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
-        MetricsPage(node, process_status).add_to(app.router)
+        MetricsPage(node, process_status, settings).add_to(app.router)
         self._stream.add_to(app.router)
         self._runner = web.AppRunner(
             app,
@@ -183,6 +196,23 @@ class AdminServer:
         async def action() -> Result:
             _refuse_if(await self._reload(), "no_reload")
             return {"reloaded": True, "loaded": self._loaded()}
+
+        return await self._commands.run(request, body, action)
+
+    async def _disconnect(self, request: web.Request) -> web.Response:
+        body = await read_body(request, DisconnectBody)
+
+        def selected(secret: str) -> bool:
+            return not body.fingerprints or fingerprint(secret) in body.fingerprints
+
+        def removed_admin(secret: str) -> bool:
+            return selected(secret) and find_caller(self._settings(), secret) is None
+
+        async def action() -> Result:
+            return {
+                "sessions": self._node.disconnect_removed(selected),
+                "admin_connections": self._connections.disconnect(removed_admin),
+            }
 
         return await self._commands.run(request, body, action)
 

@@ -276,6 +276,13 @@ class AdminConnections:
         for connection in list(self._connections):
             connection.abort()
 
+    def disconnect(self, selects: Callable[[str], bool]) -> int:
+        """Close the connections whose token `selects` accepts, and return their number."""
+        selected = [each for each in self._connections if each.caller and selects(each.caller.secret)]
+        for connection in selected:
+            connection.abort()
+        return len(selected)
+
     def _accepted(self, sock: socket.socket, source: str, remote: str) -> None:
         network = network_of(source)
         if len(self._connections) >= CONNECTIONS_MAX:

@@ -1,7 +1,7 @@
 """`GET /metrics` for Prometheus. docs/reference/metrics.md is generated from `METRICS`.
 
-Values are read at scrape time, so metrics add nothing to the request path. Labels are node names and counter
-names, never keys or clients, which keeps the number of series bounded.
+Values are read at scrape time, so metrics add nothing to the request path. Labels are the names of nodes, counters
+and configured tokens, never keys or clients, which keeps the number of series bounded.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from aiohttp import web
 
 from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.server.node_api import NodeApi
+from ticketing.server.settings import ServerSettings
 from ticketing.units import SECOND
 
 if TYPE_CHECKING:
@@ -76,6 +77,14 @@ METRICS = {
     "longest_queue": MetricSpec("Length of the longest queue (leader only)"),
     "longest_wait_seconds": MetricSpec("Age of the oldest queued request (leader only)"),
     "sessions": MetricSpec("Client sessions, open or unauthenticated", label="state"),
+    "token_held": MetricSpec("Keys and permits held with a named token", label="token_name"),
+    "token_max_held": MetricSpec("The token's max-held quota, if it has one", label="token_name"),
+    "token_waiting": MetricSpec("The token's queued requests (leader only)", label="token_name"),
+    "token_max_waiting": MetricSpec("The token's max-waiting quota, if it has one", label="token_name"),
+    "token_sessions": MetricSpec("The token's open sessions", label="token_name"),
+    "token_quota_refusals": MetricSpec("Acquires refused because of a quota", "counter", "token_name"),
+    "token_denied": MetricSpec("Requests for keys outside the token's prefixes", "counter", "token_name"),
+    "removed_token_sessions": MetricSpec("Open sessions whose token has been removed"),
     "loop_busy_ratio": MetricSpec("Share of one core used by the event loop in the last 10 s"),
     "loop_cpu_seconds": MetricSpec("CPU time of the event loop's thread", "counter"),
     "process_cpu_seconds": MetricSpec("CPU time of the process", "counter"),
@@ -98,7 +107,10 @@ METRICS = {
 class MetricsPage:
     """The `/metrics` handler, which is also the Prometheus collector."""
 
-    def __init__(self, node: NodeApi, process_status: Callable[[], Values]) -> None:
+    def __init__(
+        self, node: NodeApi, process_status: Callable[[], Values], settings: Callable[[], ServerSettings]
+    ) -> None:
+        self._settings = settings
         self._node = node
         self._process_status = process_status
 
@@ -116,7 +128,9 @@ class MetricsPage:
     def collect(self) -> Iterator[Metric]:
         """Yield every metric that has a value, from one reading of the node."""
         status: Values = self._node.status()
-        values = _node_values(status, self._node.reports.figures()) | _clock_values(status["clock"])
+        stats = self._node.reports.figures()
+        values = _node_values(status, stats) | _clock_values(status["clock"])
+        values |= _token_values(stats, self._settings())
         values |= _process_values(self._process_status(), status["wall_ms"])
         if status["raft"] is not None:
             values |= _raft_values(status["raft"])
@@ -166,6 +180,19 @@ def _node_values(status: Values, stats: Values) -> Values:
         "longest_wait_seconds": stats["longest_wait_s"],
         "sessions": {state: status["sessions"][state] for state in ("open", "unauthenticated")},
         "loop_gaps": status["loop"]["gaps"],
+    }
+
+
+def _token_values(stats: Values, settings: ServerSettings) -> Values:
+    tokens = [rights for _, rights in settings.node.named_tokens]
+    return {
+        f"token_{metric}": {token.name: counts.get(token.name, 0) for token in tokens}
+        for metric, counts in stats["by_token_name"].items()
+        if counts is not None
+    } | {
+        "token_max_held": {t.name: t.max_held for t in tokens if t.max_held is not None},
+        "token_max_waiting": {t.name: t.max_waiting for t in tokens if t.max_waiting is not None},
+        "removed_token_sessions": stats["removed_token_sessions"],
     }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ticketing.admin.keys import with_token_name
 from ticketing.admin.models import Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
 from ticketing.tui.render.columns import Column, header_line, row_line
@@ -109,9 +110,10 @@ def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) 
 def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
     """Return the row for a queue position and its waiter."""
     position, waiter = entry
+    client = glyphs.safe(with_token_name(waiter.name or "", waiter.token_name) or waiter.name)
     cells = [
         Cell(str(position), Tone.DIM),
-        Cell(glyphs.safe(waiter.name) + (f" (set of {len(waiter.keys)})" if waiter.keys else "")),
+        Cell(client + (f" (set of {len(waiter.keys)})" if waiter.keys else "")),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
         Cell(duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN),
