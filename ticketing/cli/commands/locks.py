@@ -187,7 +187,11 @@ def revoke(
     elif revoked:
         write_line("revoked")
     if not revoked:
-        raise CommandFailed(f"fencing token {token} does not hold {display_key(name)}", ExitCode.NOTHING_HELD)
+        raise CommandFailed(
+            f"fencing token {token} does not hold {display_key(name)}",
+            ExitCode.NOTHING_HELD,
+            hint="`ticketing locks show KEY` prints the current one",
+        )
     warn("the holder was not notified; only fencing stops its writes")
     return ExitCode.DONE
 

@@ -123,7 +123,8 @@ def list_tokens(kind: Kind = "client", folder: Dir = None, output: Output = "tex
         )
     else:
         write_table(
-            ("NODE", "TOKEN", "IN USE"), [(node, name, "yes" if used else "") for node, name, used in rows]
+            ("NODE", "TOKEN", "CURRENT" if kind == "peer" else f"IN {kind}.toml"),
+            [(node, name, "yes" if used else "") for node, name, used in rows],
         )
         if named_rows:
             write_line("")
