@@ -80,7 +80,8 @@ def plan_addresses(root: Path, name: str, target: Path, host: str | None) -> Nod
         try:
             source = load_node(root / name / NODE_FILE)
         except ConfigError as error:
-            raise ConfigError(error.problems, "run this in the cluster directory that `init` wrote") from None
+            hint = "run this in the cluster directory; if the file is lost, see docs/operations/replace-a-node.md"
+            raise ConfigError(error.problems, hint) from None
         return _move(source.spec, host)
     if read_command(target) is None and not (target / STATE_FOLDER / RECORD).is_file():
         hint = "move it, or choose another directory with --dir"

@@ -64,7 +64,7 @@ def show(
     file: Annotated[
         Path | None,
         typer.Argument(
-            metavar="FILE", help="A TOML file or its directory. Default: the connection settings."
+            metavar="[FILE]", help="A TOML file or its directory. Default: the connection settings."
         ),
     ] = None,
     config: Config = None,

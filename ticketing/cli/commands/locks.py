@@ -66,7 +66,7 @@ def list_locks(
     prefix: Annotated[
         str,
         typer.Argument(
-            metavar="PREFIX", help="List only keys with this prefix.", autocompletion=complete_key
+            metavar="[PREFIX]", help="List only keys with this prefix.", autocompletion=complete_key
         ),
     ] = "",
     sort: Sort = "key",

@@ -23,14 +23,13 @@ from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.remote.push import ssh_targets
 from ticketing.config.credentials.exports import export_directory, prepare_exports
-from ticketing.config.credentials.named_files import ROTATION_PREFIX, token_names
+from ticketing.config.credentials.named_files import ROTATION_PREFIX, name_of_secret, token_names
 from ticketing.config.credentials.secret_files import (
     KINDS,
     add_secret,
     by_fingerprint,
     partly_added,
     remove_secrets,
-    require_unnamed,
     secrets_of,
     user_file,
 )
@@ -187,9 +186,14 @@ def _add_unnamed(
     with cluster.lock():
         require_no_replacement(cluster)
         nodes, file = cluster.nodes(), user_file(cluster.root, kind)
-        tokens.current_secret(cluster, kind)  # Validates `file` before anything changes.
+        current = tokens.current_secret(cluster, kind)  # Also validates `file` before anything changes.
+        if file and (limited := name_of_secret(nodes, current or "")):
+            warn(f"{file.name} keeps the token {limited}; `ticketing token use` would give it full rights")
+            file = None
         secret = _read_token(source) if source else partly_added(nodes, kind) or tokens.new_secret()
-        require_unnamed(cluster.all_nodes(), secret)
+        if limited := name_of_secret(cluster.all_nodes(), secret):
+            message = f"that secret belongs to the token {limited}, which would get full rights"
+            raise usage_error(message, hint="omit --from to generate a new one")
         name = fingerprint(secret)
         changed = [node.name for node in nodes if secret not in secrets_of(node, kind)]
         changes = add_secret(nodes, kind, secret)
@@ -309,7 +313,7 @@ def use(
 def remove(
     which: Annotated[
         str | None,
-        typer.Argument(metavar="TOKEN", help="A name, or a prefix of a fingerprint.", show_default=False),
+        typer.Argument(metavar="[TOKEN]", help="A name, or a prefix of a fingerprint.", show_default=False),
     ] = None,
     name: Name = None,
     old: Annotated[
@@ -349,7 +353,11 @@ def remove(
         require_no_replacement(cluster)
         if target := (name, None) if name is not None else _find_named(cluster, kind, which):
             return named.remove(cluster.whole(), *target, disconnect=disconnect, yes=yes, as_json=as_json)
-        removed = tokens.old_secrets(cluster, kind) if which is None else [_find(cluster, kind, which)]
+        removed = (
+            tokens.old_secrets(cluster, kind)
+            if which is None
+            else [_find(cluster, kind, which, or_name=True)]
+        )
         names = [fingerprint(secret) for secret in removed]
         changed = [node.name for node in cluster.nodes() if set(removed) & set(secrets_of(node, kind))]
         fields: dict[str, object] = {"kind": kind, "fingerprints": names, "changed": changed}
@@ -435,13 +443,14 @@ def _read_token(path: Path) -> str:
     return secret
 
 
-def _find(cluster: ClusterDirectory, kind: str, prefix: str) -> str:
+def _find(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: bool = False) -> str:
     known = by_fingerprint(cluster.nodes(), kind)
     matches = [secret for name, secret in known.items() if prefix and name.startswith(prefix.lower())]
     if len(matches) != 1:
+        expected = "a token's name or a prefix" if or_name else "a prefix"
         # The argument is not echoed, because people paste the token itself here.
         raise usage_error(
-            f"TOKEN must be a prefix of exactly one fingerprint: {', '.join(known) or 'there are none'}",
+            f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",
             hint="`ticketing token list` shows all tokens",
         )
     return matches[0]

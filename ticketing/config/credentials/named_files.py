@@ -44,6 +44,12 @@ def find_named(nodes: Sequence[LoadedNode], name: str) -> NamedToken | None:
     return next(iter(found), None)
 
 
+def name_of_secret(nodes: Sequence[LoadedNode], secret: str) -> str | None:
+    """Return the name of the token that has this secret, if it is a named token."""
+    tokens = (token for node in nodes for token in node.named_tokens)
+    return next((t.name for t in tokens if parse_token(secret) in map(parse_token, t.secrets)), None)
+
+
 def secret_in_use(cluster: ClusterDirectory, token: NamedToken) -> str:
     """Return the secret to hand out. During a rotation, that is the old one until every node has the new one."""
     rotation = cluster.operations.rotations.get(ROTATION_PREFIX + token.name)

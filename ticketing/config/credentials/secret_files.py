@@ -62,14 +62,6 @@ def use_token(file: Path, token: str) -> Changes:
     return {file: edited(file, {"token": token})}
 
 
-def require_unnamed(nodes: Sequence[LoadedNode], secret: str) -> None:
-    """Refuse to give full rights to the secret of a named token."""
-    for token in (token for node in nodes for token in node.named_tokens):
-        if parse_token(secret) in map(parse_token, token.secrets):
-            message = f"that secret belongs to the token {token.name}, which would get full rights"
-            raise config_error(message, hint="omit --from to generate a new one")
-
-
 def add_secret(nodes: Sequence[LoadedNode], kind: str, secret: str) -> Changes:
     """Append a secret wherever it is missing. Peers keep presenting their first secret."""
     changes: Changes = {}

@@ -73,7 +73,12 @@ def _choose_from(folder: Path, files: dict[str, Path], node: str | None) -> Chos
     if node is not None:
         name = parse_node_name(node)
         if name not in files:
-            raise config_error(f"has no {name}; its nodes are {', '.join(files)}", file=folder, key="--node")
+            raise config_error(
+                f"has no {name}; its nodes are {', '.join(files)}",
+                file=folder,
+                key="--node",
+                hint="if its directory is lost, see docs/operations/replace-a-node.md",
+            )
         return Chosen(files[name])
     running = [name for name, file in files.items() if is_running(file)]
     free = [name for name in files if name not in running]

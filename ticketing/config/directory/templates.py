@@ -58,7 +58,7 @@ state = "state"
 # delta_ms = 500
 
 # The lowest fencing token of a new domain (one cluster lifetime). Set it only if a database already holds
-# tokens above Unix seconds x 2^20. Raising it is safe.
+# tokens above Unix seconds x 2^20. Clients refuse a value that is more than 60 days ahead.
 {"" if first_token else "# "}{_keys(first_token=first_token)}
 {entries}
 # Listen addresses, if they differ from this node's addresses above. Wildcards are allowed only here.
@@ -67,7 +67,7 @@ state = "state"
 # Change these with `ticketing token rotate`. To keep them in separate files, use client_tokens_file,
 # peer_secrets_file and admin_token_file.
 [secrets]
-# Clients authenticate with any of these. An empty list disables client authentication.
+# Each of these has full rights to all keys. An empty list disables client authentication.
 {_keys(client_tokens=[client_token] if client_token else [])}
 # Nodes authenticate to each other with the first secret and accept either of two.
 {_keys(peer_secrets=[peer_secret] if node.peer else [])}
