@@ -68,3 +68,13 @@ def test_shared_credentials_must_be_equal_as_sets(kind, loaded, differ):
     first = LEADER | {"process": {"loaded": {kind: ["a", "b"], "certificate": ["1"]}}}
     second = SECOND | {"process": {"loaded": {kind: list(loaded), "certificate": ["2"]}}}
     assert codes(first, second, THIRD) == ["credentials_differ"] * differ
+
+
+def test_named_tokens_must_be_equal_and_supported():
+    def having(status, *tokens):
+        return status | {"process": {"loaded": {"named_tokens": list(tokens), "read_only_tokens": []}}}
+
+    leader, older = having(LEADER, "a:1:1"), THIRD | {"process": {"loaded": {"client_tokens": []}}}
+    assert codes(having(LEADER), having(SECOND), older) == []
+    assert codes(leader, having(SECOND, "a:1:1"), older) == ["named_tokens_unsupported"]
+    assert codes(leader, having(SECOND, "a:1:2"), THIRD) == ["credentials_differ"]

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 
 from tests.admin.statuses import corrupted, outsider, replies, voter
 from ticketing.admin.health import clock_report, cluster_health
-from ticketing.admin.keys import display_key
+from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.models import LockDetail, NodeStatus, parse
 
 
@@ -41,3 +41,8 @@ def test_canonically_equivalent_keys_never_look_the_same():
     parts = ["좌", "\u110c\u116a", "\xc5", "A\u030a", "\u212b", "\\u212b", "\u11a8", "(NFD)"]
     keys = {"".join(chosen) for size in (1, 2, 3) for chosen in itertools.product(parts, repeat=size)}
     assert len({unicodedata.normalize("NFC", display_key(key)) for key in keys}) == len(keys)
+
+
+def test_client_name_cannot_imitate_a_token_name():
+    assert with_token_name("worker", "billing") == "[billing] worker"
+    assert with_token_name("[billing] worker", None) == '"[billing] worker"'

@@ -10,7 +10,11 @@ import yaml
 from tests.deploy.containers import Pod
 from tests.deploy.generate import deploy, init, pod_hosts
 from tests.e2e.waiting import until
+from ticketing.cli.credentials.named import store
+from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
+from ticketing.config.models import NamedToken
+from ticketing.protocol.rights import Rights
 
 
 def manifests(directory):
@@ -23,6 +27,9 @@ def manifests(directory):
 @pytest.mark.parametrize(("count", "version"), [(1, "1.31"), (3, "1.29"), (5, "1.31")])
 def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
     directory = init(tmp_path, pod_hosts(count, "locks.shop.svc"))
+    billing = NamedToken(name="billing", kind="client", prefixes=("b/",), max_held=5, secrets=("s" * 16,))
+    store(ClusterDirectory(directory), billing)
+    scraper = (deploy(directory, "monitoring") / "read-only-token").read_text()
     objects = manifests(directory)
     for item in objects.values():
         kubernetes_validate.validate(item, version, strict=True)
@@ -37,6 +44,8 @@ def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
         load_node(path).settings for path in (tmp_path / "node-1.toml", directory / "node-1")
     )
     assert (mounted.node, mounted.admin_tokens) == (original.node, original.admin_tokens)
+    assert mounted.node.named_tokens == (("s" * 16, Rights("billing", (b"b/",), 5)),)
+    assert mounted.read_only_tokens == ((scraper, Rights("prometheus")),)
 
 
 def test_kubernetes_cannot_cost_the_cluster_its_majority(tmp_path):

@@ -82,6 +82,7 @@ def load(operator, tmp_path):
 def test_rotations_fail_no_acquire(operator, load):
     machines = operator.machines
     operator.follow("set-up", "Change the configuration")
+    operator.follow("share-a-cluster")
     node = machines.hosts["a.example"].path("/var/lib/ticketing/node-1")
     record = (node / "state/record.json").read_bytes()
     revoked = {
@@ -101,6 +102,7 @@ def test_rotations_fail_no_acquire(operator, load):
         if title in revoked:
             operator.run(revoked.pop(title), REFUSED)
     assert not revoked
+    operator.run("status --config ticketing-cluster/tokens/support")
     findings = operator.run("doctor")["findings"]
     assert [finding["verdict"] for finding in findings if finding["check"] == "state"] == ["ok"]
     load.finish()

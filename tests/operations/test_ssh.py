@@ -83,7 +83,8 @@ def test_replacement_is_atomic_and_keeps_links_and_group_access(remote):
     with file.open("rb") as reader:
         write(TARGET, {"node.toml": b"new"}, {"node.toml": digest(b"old")})
         assert (reader.read(), file.read_bytes()) == (b"old", b"new")
-    assert permissions(file) == (0, SERVICE_UID, 0o640)
+    write(TARGET, {"node.tokens.toml": b""}, {})
+    assert permissions(file) == permissions(remote / "node.tokens.toml") == (0, SERVICE_UID, 0o640)
 
 
 def test_unusable_targets_fail_the_inspection(remote):

@@ -29,6 +29,7 @@ def clean(svg: str) -> str:
         "font-family: 'DejaVu Sans Mono', Menlo, Consolas, monospace;",
         svg,
     )
+    svg = svg.replace("<svg ", '<svg xml:space="preserve" ', 1)  # librsvg would drop leading spaces.
     return "\n".join(line.rstrip() for line in svg.splitlines()) + "\n"
 
 

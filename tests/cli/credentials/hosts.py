@@ -95,6 +95,7 @@ class Hosts:
         assert code in (None, self.code), (command, self.code, self.output)
         for process in self.running.values():
             assert not any(secret in self.output for values in process.secrets.values() for secret in values)
+            assert not any(secret in self.output for secret in process.named)
         return json.loads((out.getvalue().splitlines() or ["{}"])[-1])
 
     def refuses(self, command, code):
@@ -120,6 +121,7 @@ class Hosts:
         node = load_node(self.directories[name])
         process = SimpleNamespace(spec=node.spec, fingerprints=local_fingerprints(node))
         process.secrets = {kind: secrets_of(node, kind) for kind in KINDS}
+        process.named = dict(node.settings.node.named_tokens)
         if node.settings.tls:
             if check_certificate(node).error:
                 return

@@ -1,0 +1,29 @@
+import os
+
+import pytest
+
+from tests.e2e.conftest import make_cluster, pytest_runtest_makereport
+from tests.e2e.wire import WireSession
+
+__all__ = ["make_cluster", "pytest_runtest_makereport"]
+
+
+@pytest.fixture(autouse=True)
+def own_configuration(monkeypatch):
+    for name in ("CONFIG", "ADDRS", "TOKEN", "TLS"):
+        monkeypatch.delenv(f"TICKETING_{name}", raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", os.devnull)
+
+
+@pytest.fixture
+async def log_in():
+    """Open sessions with any token. They close with the test."""
+    sessions = []
+
+    async def open_session(node, token):
+        sessions.append(await WireSession.open(node.client, token, tls=node.tls(), within_s=20))
+        return sessions[-1]
+
+    yield open_session
+    for session in sessions:
+        await session.close()

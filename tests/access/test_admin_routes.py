@@ -1,0 +1,150 @@
+"""Every admin route against every kind of token, on a real node."""
+
+import asyncio
+import contextlib
+import json
+import re
+
+import pytest
+from msgspec.structs import replace
+
+from tests.server.admin.raw_http import TOKEN, EventReader, request
+from tests.server.admin.test_routes import CLIENT_TOKEN, standalone
+from ticketing.protocol.rights import Rights
+from ticketing.server.fingerprints import fingerprint
+
+TOKENS = {
+    "admin": TOKEN,
+    "read-only": "a read-only token",
+    "removed read-only": "a removed token",
+    "client": CLIENT_TOKEN,
+    "scoped client": "a scoped token",
+    "peer": "a peer secret",
+    "a token's name": "viewer",
+    "empty": "",
+    "none": None,
+}
+ANYONE, READERS, ADMIN = set(TOKENS), {"admin", "read-only"}, {"admin"}
+
+# Who may use each route, and the status that they get. Commands get an invalid body, so that none takes effect.
+ROUTES = {
+    "GET /livez": (ANYONE, 200),
+    "GET /readyz": (ANYONE, 200),
+    "GET /metrics": (READERS, 200),
+    "GET /v1/status": (READERS, 200),
+    "GET /v1/clock": (READERS, 200),
+    "GET /v1/checksum": (READERS, 200),
+    "GET /v1/events": (READERS, 200),
+    "GET /v1/locks": (READERS, 200),
+    "GET /v1/locks/{key}": (READERS, 200),
+    "GET /v1/members": (READERS, 200),
+    "GET /v1/can-stop": (READERS, 400),
+    "POST /v1/locks/{key}/revoke": (ADMIN, 400),
+    "POST /v1/members/{place}/replace": (ADMIN, 400),
+    "DELETE /v1/members/{place}/replace": (ADMIN, 400),
+    "POST /v1/transfer": (ADMIN, 400),
+    "POST /v1/leave": (ADMIN, 400),
+    "POST /v1/form": (ADMIN, 400),
+    "POST /v1/reload": (ADMIN, 400),
+    "POST /v1/disconnect": (ADMIN, 400),
+}
+
+
+async def reload(server, **changes):
+    server.service._load = lambda: replace(server.service.settings, **changes)
+    assert await server.service.reload() is None
+
+
+@pytest.fixture
+async def server(request, tmp_path, monkeypatch):
+    monkeypatch.setattr("ticketing.server.admin.access.REFUSAL_DELAY_S", 0.0)
+    removed = ((TOKENS["removed read-only"], Rights("former")),)
+    async with standalone(tmp_path, read_only_tokens=removed, **getattr(request, "param", {})) as server:
+        node = replace(
+            server.service.settings.node,
+            named_tokens=((TOKENS["scoped client"], Rights("billing", (b"billing/",))),),
+            peer_secrets=(TOKENS["peer"].encode(),),
+        )
+        await reload(server, node=node, read_only_tokens=((TOKENS["read-only"], Rights("viewer")),))
+        await server.get("/livez")
+        yield server
+
+
+@contextlib.asynccontextmanager
+async def connection(server):
+    """Yield a function that sends a request on one connection and returns the status."""
+    reader, writer = await asyncio.open_connection(*server.admin.split(":"))
+
+    async def send(method, path, token):
+        body = "" if method in ("GET", "HEAD") else json.dumps({"unknown": 1})
+        bearer = "" if token is None else f"Authorization: Bearer {token}\r\n"
+        writer.write(
+            f"{method} {path} HTTP/1.1\r\nHost: x\r\n{bearer}Content-Length: {len(body)}\r\n\r\n{body}".encode()
+        )
+        await reader.readuntil(b"HTTP/1.1 ")
+        return int(await reader.readexactly(3))
+
+    with contextlib.closing(writer):
+        yield send
+
+
+@pytest.mark.parametrize("server", [{}, {"metrics_open": True}], indirect=True)
+async def test_every_route_against_every_kind_of_token(server):
+    routes = {
+        (route.method, route.resource.canonical) for route in server.service.admin._runner.app.router.routes()
+    }
+    entries = {(method, path): f"{method.replace('HEAD', 'GET')} {path}" for method, path in routes}
+    assert set(entries.values()) == set(ROUTES), "decide in ROUTES who may use each route"
+    for (method, path), entry in entries.items():
+        allowed, success = ROUTES[entry]
+        if path == "/metrics" and server.service.settings.metrics_open:
+            allowed = ANYONE
+        for kind, token in TOKENS.items():
+            async with connection(server) as send:
+                status = await send(method, re.sub(r"\{\w+\}", "node-1", path), token)
+            assert status == (success if kind in allowed else 403 if kind in READERS else 401), (entry, kind)
+
+
+async def test_denied_command_changes_nothing_and_cannot_read_an_earlier_result(server):
+    body = {"id": "1", "token": await server.hold("key"), "reason": "test"}
+    revoke = (server.admin, "POST", "/v1/locks/key/revoke", body)
+    status, response = await request(*revoke, token=TOKENS["read-only"])
+    assert (status, response["error"]["code"]) == (403, "denied")
+    assert (await request(*revoke))[1]["revoked"] is True
+    assert await request(*revoke, token=TOKENS["read-only"]) == (status, response)
+
+
+async def test_rights_belong_to_the_request_and_not_to_the_connection(server):
+    async with connection(server) as send:
+        statuses = [await send("POST", "/v1/reload", TOKENS[kind]) for kind in ("admin", "read-only")]
+    assert statuses == [400, 403]
+
+
+async def test_read_only_token_gets_no_fingerprints(server):
+    _, status = await request(server.admin, "GET", "/v1/status", token=TOKENS["read-only"])
+    assert fingerprint(CLIENT_TOKEN) not in json.dumps(status)
+    assert fingerprint(CLIENT_TOKEN) in json.dumps(await server.get("/v1/status"))
+
+
+async def test_read_only_connections_cannot_lock_out_an_operator(server):
+    async with contextlib.AsyncExitStack() as stack:
+        for _ in range(70):
+            send = await stack.enter_async_context(connection(server))
+            assert await send("HEAD", "/v1/clock", TOKENS["read-only"]) == 200
+        assert (await server.get("/v1/status"))["serving"]
+
+
+async def test_disconnect_closes_only_the_streams_of_the_selected_removed_token(server):
+    async def disconnect(*secrets):
+        body = {"fingerprints": list(map(fingerprint, secrets))}
+        return (await request(server.admin, "POST", "/v1/disconnect", body))[1]
+
+    secret, nothing = TOKENS["read-only"], {"sessions": 0, "admin_connections": 0}
+    with contextlib.closing(await EventReader.follow(server.admin, token=secret)) as stream:
+        assert await disconnect(secret, TOKEN, CLIENT_TOKEN) == nothing
+        await reload(server, read_only_tokens=())
+        assert await disconnect("another") == nothing
+        assert await disconnect(secret) == nothing | {"admin_connections": 1}
+        with contextlib.suppress(ConnectionResetError):
+            await asyncio.wait_for(stream._reader.read(), 20)
+    assert (await request(server.admin, "POST", "/v1/disconnect", {"fingerprints": ["viewer"]}))[0] == 400

@@ -1,0 +1,129 @@
+"""Named tokens from the operator's side, on a real node process."""
+
+import asyncio
+import json
+import re
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from tests.access.commands import exported_secret, run
+from tests.e2e.cluster import Cluster, run_ticketing
+from tests.e2e.waiting import until
+from tests.e2e.wire import SessionClosedError
+from tests.operations.runbook import PAGES
+from tests.server.admin.raw_http import request_raw
+from tests.tui.harness import run_dashboard
+from ticketing.admin.client import AdminAccess
+from ticketing.inputs.client_file import read_admin_file
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture
+def root(tmp_path):
+    return tmp_path / "ticketing-cluster"
+
+
+@pytest.fixture
+async def node(root):
+    cluster = Cluster(root, 1, ["--tls"])
+    try:
+        cluster.start()
+        yield await cluster.leader()
+    finally:
+        cluster.end()
+
+
+async def logged(node, event):
+    def find():
+        lines = [json.loads(line) for line in re.findall(r"(?m)^\{.*\n", node.log.read_text())]
+        return next((line for line in lines if line["event"] == event), None)
+
+    return await until(find, event)
+
+
+async def token_metrics(node, token):
+    status, _, page = await request_raw(node.admin, "GET", "/metrics", token=token, tls=node.tls())
+    assert status == 200
+    rows = re.findall(r'ticketing_token_(\w+)\{token_name="(.*)"\} (.*)', page.decode())
+    return {f"{name} {metric}": float(value) for metric, name, value in rows}
+
+
+async def test_guide(node, tmp_path):
+    page = (PAGES / "share-a-cluster.md").read_text()
+    steps = re.findall(r"(?m)^ops\$ ticketing (.*)\n((?:(?!ops\$|```).*\n)*)", page)
+    assert len(steps) == page.count("ops$") > 0
+    for command, expected in steps:
+        result = run_ticketing(*command.split(), folder=tmp_path, within_s=60)
+        assert result.status == 0, result
+        assert re.search(".*".join(map(re.escape, expected.split("..."))), re.sub(" +", " ", result.out)), (
+            result
+        )
+
+
+async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, tmp_path, log_in):
+    run(root, "token add --name billing --prefix billing/ --max-held 2 --max-waiting 1")
+    run(root, "token add --name support --read-only")
+    home = shutil.move(root / "tokens/support", tmp_path / "home")
+    admin = read_admin_file(home / "admin.toml")
+    session = await log_in(node, exported_secret(root, "billing"))
+    held = await session.acquire(b"billing/1", 5, 200)
+    waiter = session.acquire(b"billing/1", 200, 200)
+    assert (await session.acquire(b"billing/1", 5, 5)).what == "B"
+    assert (await session.acquire_group([b"other"], 5, 5)).what == "D"
+
+    run(home, "status --check")
+    assert run(home, "locks show billing/1").count("[billing]") == 2
+    assert run(home, "locks list -o json")["locks"][0]["token_name"] == "billing"
+    ones = ("held", "waiting", "max_waiting", "sessions", "quota_refusals_total", "denied_total")
+    assert await token_metrics(node, admin.token) == {f"billing {name}": 1 for name in ones} | {
+        "billing max_held": 2
+    }
+
+    revoke = f"locks revoke billing/1 {held.token} --reason test --yes"
+    assert "support is read-only" in run(home, revoke, 8)
+    access = AdminAccess(admin.nodes, admin.token, admin.tls)
+    async with run_dashboard(SimpleNamespace(access=lambda: access), admin=True) as top:
+        await top.until_shown("[billing]")
+        await top.press("X", "r", "enter")
+        await top.until(lambda: "support is read-only, so nothing was changed" in str(top.notifications()))
+        assert not top.shows("ACCESS DENIED")
+    assert not waiter.done()
+
+    run(root, revoke)
+    assert (await waiter).what == "G"
+    assert (await logged(node, "reloaded"))["token_names"] == ["billing"]
+    assert (await logged(node, "admin command denied"))["token_name"] == "support"
+    run(root, "token remove billing --yes")
+    assert await token_metrics(node, admin.token) == {}
+
+
+async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, log_in):
+    run(root, "token add --name billing --prefix billing/ --max-held 1")
+    old_secret = exported_secret(root, "billing")
+    unnamed = await log_in(node, node.client_token)
+    run(root, "token rotate --name billing")
+    old, new = [await log_in(node, secret) for secret in (old_secret, exported_secret(root, "billing"))]
+    assert (await old.acquire(b"billing/1", 5, 200)).what == "G"
+    assert (await new.acquire(b"billing/2", 5, 200)).what == "B"
+    run(root, "token update --name billing --max-held none")
+    run(root, "token rotate --name billing --finish")
+    assert (await old.acquire(b"billing/2", 5, 200)).what == "G"
+    assert (await old.acquire_group([b"other"], 5, 5)).what == "D"
+    with pytest.raises(SessionClosedError, match="auth_failed"):
+        await log_in(node, old_secret)
+
+    file = node.folder / "node.tokens.toml"
+    valid = file.read_text()
+    file.write_text(valid.replace("prefixes", "# prefixes"))
+    with pytest.raises(ConnectionError, match="prefixes: is missing"):
+        await node.admin_request("POST", "/v1/reload")
+    assert (await new.acquire_group([b"other"], 5, 5)).what == "D"
+    file.write_text(valid)
+
+    run(root, "token add")
+    for which, session in (("--old", unnamed), ("", old), ("billing", new)):
+        assert run(root, f"token remove {which} --disconnect --yes -o json")["closed"] == 1
+        assert await asyncio.wait_for(session.over, 20) == "Eauth_failed"
