@@ -22,9 +22,3 @@ def owner_id_of(owner: int, token_name: str) -> int:
     if not token_name:
         return owner
     return int.from_bytes(blake2b(owner.to_bytes(8) + token_name.encode(), digest_size=8).digest())
-
-
-def add_count(counts: dict[str, int], token_name: str, change: int) -> None:
-    """Change a token name's count. Zero counts are dropped, so that removed tokens leave nothing behind."""
-    if count := counts.pop(token_name, 0) + change:
-        counts[token_name] = count

@@ -250,3 +250,78 @@ def test_groups_drain_while_a_member_is_too_old(harness, client):
     harness.release(client, FIRST_TOKEN)
     assert sorted(replies(harness, client)) == ["G4", f"R{FIRST_TOKEN}", "U2", "U3"]
     assert not harness.table.held.groups
+
+
+def test_semaphore_with_free_permits_is_not_paused_by_a_leader_change(client):
+    harness = after_failover(limit=5)
+    harness.release(client, FIRST_TOKEN)
+    harness.want(client, 2, limit=5, wait=0)
+    harness.want(client, 3, limit=5)
+    assert replies(harness, client) == [f"R{FIRST_TOKEN}", "P2", "P3"]
+
+
+def test_permits_fill_the_key_limit_exactly(client):
+    harness = Harness(ManagerLimits(keys=2))
+    for owner in (1, 2, 3):
+        harness.want(client, owner, limit=5)
+    assert replies(harness, client) == ["B3", "P1", "P2"]
+
+
+def test_held_semaphores_and_sets_can_be_awaited_at_the_key_limit(client):
+    harness = Harness(ManagerLimits(keys=3))
+    harness.want(client, 1, limit=1, lease=1)
+    harness.want(client, 2, b"a b", lease=1)
+    assert replies(harness, client) == ["P1", "G2"]
+    harness.want(client, 3, limit=1)
+    harness.want(client, 4, b"a b")
+    harness.wait(1)
+    assert replies(harness, client) == ["P3", "G4"]
+
+
+def test_permit_hand_over_needs_no_extra_iteration(harness, client):
+    for owner in (1, 2, 3):
+        harness.want(client, owner, limit=1)
+    harness.drain()
+    harness.release(client, FIRST_TOKEN)
+    assert not harness.more()
+
+
+def test_reordered_queue_drops_its_search_index_although_it_stays_long(harness, client):
+    harness.hold(client, 1)
+    for owner in range(2, 102):
+        harness.want(client, owner, age_ms=owner)
+    for owner in range(102, 202):
+        harness.want(client, owner)
+        harness.release(client, harness.table.held[b"k"].token)
+        harness.drain()
+    assert queue(harness) == list(range(102, 202))
+    assert not harness.lock_manager._waiters._sorted
+
+
+@pytest.mark.parametrize("released", [None, 0, 1, 2])
+def test_cancel_ends_every_permit_of_a_reused_owner(harness, client, released):
+    for _ in range(3):
+        harness.want(client, 1, limit=3)
+    harness.drain()
+    if released is not None:
+        harness.release(client, FIRST_TOKEN + released)
+    replies(harness, client)
+    harness.cancel(client, 1)
+    assert [reply for _slice in range(3) for reply in replies(harness, client)] == ["R1"]
+    assert not harness.table.held
+
+
+@pytest.mark.parametrize(
+    ("keys", "limit", "hand_over"), [(b"k j", 0, False), (b"k", 1, False), (b"k", 1, True)]
+)
+def test_cancel_of_a_queued_copy_also_ends_the_grant_in_flight(harness, client, keys, limit, hand_over):
+    if hand_over:
+        harness.want(client, 9, keys, limit=limit)
+        harness.drain()
+    harness.want(client, 1, keys, limit=limit)
+    if hand_over:
+        harness.release(client, FIRST_TOKEN)
+    harness.want(client, 1, keys, limit=limit)
+    harness.cancel(client, 1)
+    assert replies(harness, client)[-1] == "R1"
+    assert not harness.table.held

@@ -5,7 +5,7 @@
 - `admission`: proposes, queues or refuses a new acquire.
 - `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
 - `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
-- `active_keys`, `wait_queue`, `groups`, `resend`: hold the working state, made of the records in `keystate`.
+- `active_keys`, `wait_queue`, `groups`, `quotas`, `resend`: hold the working state, made of `keystate` records.
 - `proposals`, `barriers`, `replies`: collect the output of one event-loop iteration.
 
 A command is *in flight* from the moment it is buffered until it is applied. A key is *deferred* while its next

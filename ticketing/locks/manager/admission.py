@@ -166,7 +166,9 @@ class Admission:
             return
         states = [keys.activate(each, free=each not in self._held) for each in group.keys]
         reason = self._limit_reached(waiter, max(state.waiting for state in states), len(states))
-        if reason or groups.keys_left() < 0:
+        # Waiting for what is already held takes no further key.
+        held = groups.is_full(key) or all(each in self._held for each in group.keys)
+        if reason or (groups.keys_left() < 0 and not held):
             self._replies.busy(waiter, key, reason or "busy_keys")
             for state in states:
                 keys.drop_if_idle(state)

@@ -6,6 +6,7 @@ from collections import deque
 
 from ticketing.locks.codec import size_of
 from ticketing.locks.commands import Grant
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import NOTHING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
@@ -15,7 +16,7 @@ from ticketing.locks.token_names import holder_label
 
 
 class GroupGrants:
-    """Reserves keys and permits from the proposal of a `Grant` until it is applied. Callers may set only `enabled`."""
+    """Reserves keys and permits from the proposal of a `Grant` until it is applied."""
 
     def __init__(
         self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, quotas: HeldQuotas, key_limit: int
@@ -24,6 +25,8 @@ class GroupGrants:
         """Every member can apply `Grant`. Until then, requests for key sets and permits receive `U`."""
         self.in_flight: deque[KeyState] = deque()
         """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
+        self.grantees: dict[int, int] = {}
+        """The number of sets and permits in flight by owner id. The scheduler adds its hand-overs of permits."""
         self.permits_in_flight = 0
         self.pending: dict[bytes, tuple[int, int]] = {}
         """By semaphore name: its limit and its number of permits in flight."""
@@ -68,6 +71,7 @@ class GroupGrants:
         grant = KeyState(group.keys[0], free=False)
         grant.grantee, grant.batch = waiter, proposals.batch
         self.in_flight.append(grant)
+        add_count(self.grantees, waiter.owner_id, 1)
         self._reserve(command, +1)
         if waiter.session.rights.name:
             self._quotas.charge(grant, waiter, None)
@@ -76,9 +80,11 @@ class GroupGrants:
     def applied(self, command: Grant) -> KeyState:
         """End the reservation of the oldest grant in flight, and return its entry in `in_flight`."""
         self._reserve(command, -1)
-        if self._quotas.charges:
-            self._quotas.applied(self.in_flight[0])
-        return self.in_flight.popleft()
+        grant = self.in_flight.popleft()
+        assert grant.grantee is not None
+        add_count(self.grantees, grant.grantee.owner_id, -1)
+        self._quotas.applied(grant)
+        return grant
 
     def _reserve(self, command: Grant, change: int) -> None:
         for key in command.keys:

@@ -129,7 +129,7 @@ class Request:
         self.key = key
         self.lease = lease
         self.dequeued = False
-        """CANCEL: applying the cancel removed a waiter of this key."""
+        """CANCEL: it has removed a waiter or a grant of this key."""
         self.merged: tuple[Request, ...] = ()
         """EXTEND: other extensions that the same command answers."""
 

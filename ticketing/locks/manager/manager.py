@@ -188,6 +188,7 @@ class LockManager:
             isinstance(waiter, Waiter)
             and waiter.session is session
             and request.owner_id not in self.proposals.cancelling
+            and request.owner_id not in self.groups.grantees
             and waiter.state is not None
             and waiter.state.key == key
             and (waiter.state.grantee is None or waiter.state.grantee.owner != owner)

@@ -6,6 +6,7 @@ from collections import deque
 
 from ticketing.locks.codec import INTEGER_BYTES_MAX, size_of
 from ticketing.locks.commands import Cancel, LockCommand
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import Batch, Request
 
 CANCELS_PER_BATCH = 6_000
@@ -104,7 +105,7 @@ class ProposalBuffer:
 
     def add_cancel(self, request: Request) -> None:
         """Buffer a cancel, or defer it until there is budget."""
-        self.cancelling[request.owner_id] = self.cancelling.get(request.owner_id, 0) + 1
+        add_count(self.cancelling, request.owner_id, 1)
         if self.deferred_cancels or not self._collect(request):
             self.deferred_cancels.append(request)
 
@@ -131,6 +132,4 @@ class ProposalBuffer:
 
     def finish_cancel(self, owner_id: int) -> None:
         """Record that one cancel has been applied and has removed all of its owner's waiters."""
-        self.cancelling[owner_id] -= 1
-        if not self.cancelling[owner_id]:
-            del self.cancelling[owner_id]
+        add_count(self.cancelling, owner_id, -1)

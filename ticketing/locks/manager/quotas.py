@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.record import LockRecord, stored_keys
-from ticketing.locks.token_names import add_count
 
 
 class HeldQuotas:

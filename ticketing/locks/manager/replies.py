@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import CANCEL, EXTEND, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import GroupRecord
-from ticketing.locks.token_names import add_count
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 

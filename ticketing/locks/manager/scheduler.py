@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ticketing.locks.codec import CHANGE_FIXED, size_of
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.groups import GroupGrants
@@ -233,10 +234,17 @@ class KeyScheduler:
                 state, replace(request.command, change=ChangeOwner(state.key, request.ident)), None, request
             )
         if request.kind == CANCEL:
-            self._replies.result(request, succeeded=request.dequeued)
+            self._finish_cancel(request)
         else:
             self._barriers.add(request)
         return True
+
+    def _finish_cancel(self, request: Request) -> None:
+        """Reply to a cancel, unless its owner was reused and holds another permit that must end first."""
+        if request.key in self._held.semaphores and self.target(request):
+            self._waiters.unblocked[self.enqueue(request)] = None
+        else:
+            self._replies.result(request, succeeded=request.dequeued)
 
     def _grant_next(self, state: KeyState, now_ns: int) -> None:
         if self._groups.is_full(state.key):
@@ -279,7 +287,7 @@ class KeyScheduler:
                 return True
         if not groups.enabled:
             self._replies.unsupported(first, group.keys[0])
-        elif group.limit and groups.keys_left() <= 0:
+        elif group.limit and groups.keys_left() + self._keys.states[group.keys[0]].free <= 0:
             self._replies.busy(first, group.keys[0], "busy_keys")
         elif not groups.propose(first, group):
             return False
@@ -315,9 +323,11 @@ class KeyScheduler:
             # A revocation can fail, and a permit's waiter cannot be put back. A set is never handed over.
             direct = held.limit and self._groups.enabled and (request is None or request.kind != REVOKE)
             related, queue = held.keys, self._keys.states.get(held.keys[0]) if direct else None
-        if held.token < self._inherited_below and now_ns < self._pause_until_ns:
+        if now_ns < self._pause_until_ns and held.token < self._inherited_below:
             for key in related or (held.key,):
-                self._keys.pause(key, self._pause_until_ns)
+                # Nobody was waiting for a semaphore with free permits.
+                if key not in self._held.semaphores or self._groups.is_full(key):
+                    self._keys.pause(key, self._pause_until_ns)
         waiter = None
         if self.gate_open and queue is not None and queue.first is not None:
             waiter = self.head(queue, now_ns, held)
@@ -342,6 +352,8 @@ class KeyScheduler:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
         if related:
             state.related = related
+            if waiter is not None:
+                add_count(self._groups.grantees, waiter.owner_id, 1)
             if queue is not None:
                 self._waiters.unblocked.pop(queue, None)  # `related` settles it, without an extra iteration
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
@@ -427,6 +439,8 @@ class KeyScheduler:
                 self._resends.forget(command.expect)
         granted = False
         if waiter is not None:
+            if waiter.group is not None:
+                add_count(self._groups.grantees, waiter.owner_id, -1)
             if succeeded:
                 granted = self._deliver(
                     state, waiter, outcome, "handed_over" if command.expect else "granted"
@@ -440,8 +454,11 @@ class KeyScheduler:
         if request is not None and request.kind == REVOKE:
             self._stats.counters["revoked"] += succeeded
             request.done(outcome)
+        elif request is not None and request.kind == CANCEL:
+            request.dequeued |= succeeded
+            self._finish_cancel(request)
         elif request is not None:
-            self._replies.result(request, succeeded=succeeded or request.dequeued)
+            self._replies.result(request, succeeded=succeeded)
             for other in request.merged:
                 self._replies.result(other, succeeded=succeeded)
         if granted and state.first is not None and self._resends is None:

@@ -14,9 +14,9 @@ from collections import OrderedDict
 from itertools import islice
 from operator import attrgetter
 
+from ticketing.locks.counts import add_count
 from ticketing.locks.manager.keystate import NEVER_NS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.locks.token_names import add_count
 from ticketing.protocol.fields import WAIT_MAX
 
 OWNER_SEARCH_MAX = 64
@@ -47,7 +47,7 @@ class WaitQueues:
         self.try_keys: OrderedDict[KeyState, None] = OrderedDict()
         """The keys that have a `try_waiter`."""
         self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
-        """Keys that a waiter for a set or permit has left. They may be free, so the manager pops and settles them."""
+        """Keys for the manager to settle in its next slice, such as those that a waiting set or permit has left."""
         # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
         # were appended since are not copied, so a busy key returns to constant-time hand-overs.
         self._sorted: dict[KeyState, list[Waiter]] = {}

@@ -10,9 +10,10 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
+from ticketing.locks.counts import add_count
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel, stored_keys
 from ticketing.locks.table.semaphore import Semaphore
-from ticketing.locks.token_names import SEPARATOR, add_count
+from ticketing.locks.token_names import SEPARATOR
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
