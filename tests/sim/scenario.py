@@ -14,6 +14,8 @@ import msgspec
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.clients.client import Client
 from tests.sim.clients.lock_client import LockClient
+from tests.sim.clients.scoped_client import ScopedClient
+from tests.sim.clients.session import SECRET
 from tests.sim.failover import change_leader_under_a_queue
 from tests.sim.faults import Faults
 from tests.sim.history import History
@@ -133,10 +135,12 @@ class Scenario:
         for number in range(swarm.clients):
             self.clients.append(self._client(number))
         self.lock_clients: list[LockClient] = []
-        for _ in range(swarm.lock_clients):
-            client = self.new_lock_client()
+        for kind in [LockClient] * swarm.lock_clients + [ScopedClient] * swarm.scoped_clients:
+            client = self.new_lock_client(kind)
             client.generating = True
             client.generate()
+            if isinstance(client, ScopedClient):
+                client.interfere()
         self._settings = self._raft_settings()
         snapshots.SLICE_RECORDS = swarm.slice_records
         self.network.kernel_bytes, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX = (
@@ -239,10 +243,10 @@ class Scenario:
         """Add a client, by default with the same behaviour as the others."""
         self.clients.append(self._client(len(self.clients), behaviour))
 
-    def new_lock_client(self) -> LockClient:
+    def new_lock_client(self, kind=LockClient) -> LockClient:
         """Add an idle `lock()` client."""
         name, clock = f"locker-{len(self.lock_clients)}", self._clock(node=False)
-        client = LockClient(
+        client = kind(
             self.world, self.network, clock, self.history, self._client_addresses, name, self._next_session
         )
         self.lock_clients.append(client)
@@ -270,6 +274,8 @@ class Scenario:
             standalone=self.swarm.standalone,
             legacy_resend=self.swarm.legacy_resend,
             operator_command=command,
+            client_tokens=(SECRET,),
+            named_tokens=((ScopedClient.secret, ScopedClient.rights),),
             peer_secrets=(b"a secret of the simulator's",),
             cluster="cluster",
             permit=permit["permit"],

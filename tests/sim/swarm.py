@@ -137,6 +137,8 @@ class Swarm:
         """Clients that use `lock()`, key sets and semaphores."""
         self.older_versions = choice((0.0, 0.0, 0.4)) if self.lock_clients and not self.standalone else 0.0
         """The probability that a process restarted in the fault phase poses as a version without them."""
+        self.scoped_clients = choice((0, 0, 2)) if self.lock_clients else 0
+        """Further `lock()` clients, which share a token with a scope and quotas."""
         self._reconcile()
 
     def _reconcile(self) -> None:

@@ -1,4 +1,4 @@
-"""Key sets and semaphores beside nodes and clients of the release that does not know them."""
+"""Key sets, semaphores and quotas beside nodes and clients of the release that does not know them."""
 
 import asyncio
 import subprocess
@@ -7,7 +7,9 @@ import sys
 import pytest
 
 from tests.e2e.cluster import PROJECT, checkout, environment, wait_status
+from tests.e2e.test_quotas import SECRET, add_token, billing_session, burst
 from tests.e2e.waiting import until_async
+from tests.e2e.wire import SessionClosedError, WireSession
 from tests.operations.needs import missing
 from ticketing import TicketBroker
 
@@ -130,3 +132,34 @@ async def test_old_clients_are_excluded_by_sets_and_semaphores(cluster, open_ses
     *errors, token = client.result().split()
     assert errors == ["timeout", "busy"]
     assert int(token) > key_set.token
+
+
+async def test_quotas_hold_in_a_mixed_cluster_and_across_a_rollback(make_cluster, open_session, released):
+    cluster = make_cluster(program=released)
+    add_token(cluster)
+    upgraded = cluster.nodes[0]
+
+    async def lead_with(program):
+        await restart(upgraded, program)
+        await make_leader(cluster, upgraded)
+        # A grant shows that the clock gate is open, so that no later request has to wait.
+        assert (await (await open_session(upgraded)).acquire(b"gate", 30, 1)).what == "G"
+
+    cluster.start()
+    await cluster.wait_healthy()
+    await lead_with(PROJECT)
+    async with billing_session(upgraded) as billing:
+        grants = await burst(billing, b"mixed")
+    assert len(grants) == 4
+
+    # Now only old processes have the grants. They reject the token, but list and release its locks.
+    await lead_with(released)
+    with pytest.raises(SessionClosedError, match="auth_failed"):
+        await WireSession.open(upgraded.client, SECRET, tls=upgraded.tls())
+    assert len((await upgraded.admin_request("GET", "/v1/locks?prefix=billing&order=key"))["locks"]) == 4
+    assert (await (await open_session(upgraded)).release(grants[0].token, grants[0].key)).what == "R"
+
+    # The counts come back in an old leader's snapshot.
+    await lead_with(PROJECT)
+    async with billing_session(upgraded) as billing:
+        assert len(await burst(billing, b"again")) == 1

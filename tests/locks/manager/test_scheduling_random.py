@@ -11,8 +11,10 @@ from ticketing.locks.commands import ChangeOwner, Grant, Revoke
 from ticketing.locks.manager.wait_queue import queue_from
 from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
+from ticketing.protocol.rights import FULL_RIGHTS, Rights
 
 NAMES = [b"a", b"b", b"c", b"s"]
+TOKENS = [FULL_RIGHTS, Rights("x", max_held=1, max_waiting=4), Rights("y", max_held=3, max_waiting=3)]
 STEPS = {
     "acquire": 30,
     "end_grant": 22,
@@ -36,9 +38,10 @@ def names_of(held):
 class Run:
     def __init__(self, seed):
         self.rng = Random(seed)
+        self.tokens = TOKENS if seed % 3 == 0 else TOKENS[:1]
         self.legacy = seed % 4 == 0
         self.harness = Harness(legacy=self.legacy)
-        self.clients = [Client(name) for name in "xyz"]
+        self.clients = [self.connect() for _ in range(3)]
         self.requests = {}
         self.answered = set()
         self.cancelled = set()
@@ -50,8 +53,13 @@ class Run:
     def manager(self):
         return self.harness.lock_manager
 
+    def connect(self):
+        client = Client("client")
+        client.rights = self.rng.choice(self.tokens)
+        return client
+
     def live(self, waiter):
-        connected = not waiter.session.ended and waiter.owner not in self.manager.proposals.cancelling
+        connected = not waiter.session.ended and waiter.owner_id not in self.manager.proposals.cancelling
         return connected and waiter.due_ns > self.harness.now
 
     def queue(self, key):
@@ -113,7 +121,7 @@ class Run:
 
     def disconnect(self):
         self.harness.end(self.clients.pop(0))
-        self.clients.append(Client("new"))
+        self.clients.append(self.connect())
 
     def propose(self):
         self.harness.propose()
@@ -142,7 +150,7 @@ class Run:
                     _, keys, limit, _ = self.requests[owner]
                     assert key == keys[0]
                     assert not token or (op == frames.PERMIT) == bool(limit)
-                elif token > OWNER:
+                elif token > OWNER and client.rights == self.requests[token][0].rights:
                     self.cancelled.add(token)
             client.replies.clear()
 
@@ -170,7 +178,7 @@ class Run:
         self.harness = Harness(
             table=self.harness.table, legacy=self.legacy, now=self.harness.now, new_term=True
         )
-        self.clients = [Client(name) for name in "xyz"]
+        self.clients = [self.connect() for _ in range(3)]
         self.watch_proposals()
 
     def assert_all_answered(self):
@@ -193,6 +201,12 @@ class Run:
                 assert set(limits) == {limit}
                 assert len(limits) <= max(1, limit)
             assert not limit or held.slot < limit
+        for rights in self.tokens[1:]:
+            count = sum(
+                len(names_of(held)) for held in records if self.requests[held.owner][0].rights == rights
+            )
+            assert self.replica.held.by_token_name.get(rights.name, 0) == count <= rights.max_held
+            assert self.manager.waiting_by_token_name.get(rights.name, 0) <= rights.max_waiting
 
     def check_nothing_is_stuck(self):
         manager, harness = self.manager, self.harness
@@ -221,7 +235,15 @@ def test_invariants_hold_and_nothing_is_left(seed):
     run.read()
     run.assert_all_answered()
     manager, held = run.manager, run.harness.table.held
-    assert not any((held.count, held.groups, held.permits, held.aliases, held.semaphores))
+    assert not any((held.count, held.groups, held.permits, held.aliases, held.semaphores, held.by_token_name))
+    assert not any(
+        (
+            manager._quotas.charges,
+            manager._quotas._in_flight,
+            manager.waiting_by_token_name,
+            manager.groups.grantees,
+        )
+    )
     assert not any(
         (manager.keys.states, manager.keys.free_count, manager.keys.paused, manager.groups.pending)
     )

@@ -346,12 +346,11 @@ def test_a_table_that_is_merely_dropped_leaves_nothing() -> None:
     assert live_records() == before
 
 
-def test_a_held_lock_takes_at_most_360_bytes() -> None:
+@pytest.mark.parametrize("label", ["shop@host-7:1234", "shop@host-7:1234\nbilling"])
+def test_a_held_lock_takes_at_most_360_bytes(label) -> None:
     count = 5_000
     entries = [
-        encode_commands(
-            [ChangeOwner(b"event:2026:seat:%014d" % number, 0, A | number, 60, 1 << 41, "shop@host-7:1234")]
-        )
+        encode_commands([ChangeOwner(b"event:2026:seat:%014d" % number, 0, A | number, 60, 1 << 41, label)])
         for number in range(count)
     ]
     table = LockTable(FIRST_TOKEN)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.sim.clients.session import TOP_BIT, Session
+from tests.sim.clients.session import SECRET, TOP_BIT, Session
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import READY
+from ticketing.protocol.rights import FULL_RIGHTS
 
 KEYS = [b"seat-%d" % number for number in range(4)]
 SILENT_NS = 5 * S
@@ -28,6 +29,9 @@ class Attempt:
 
 
 class LockClient:
+    secret = SECRET
+    rights = FULL_RIGHTS
+
     def __init__(self, world, network, clock, history, addresses, name, next_session):
         self.world, self.network, self.clock, self.history = world, network, clock, history
         self.name = name
@@ -40,7 +44,7 @@ class LockClient:
         self._maintain()
 
     def start(self, call: Call) -> Call:
-        call.began_ns = self.world.now
+        call.began_ns, call.rights = self.world.now, self.rights
         self.history.calls.append(call)
         self.pending.append(Attempt(call, self.clock.elapsed_ns() // 1000))
         self._send_pending()
@@ -93,7 +97,7 @@ class LockClient:
                 out.append(frames.encode_cancel(attempt.owner, call.keys[0]))
                 continue
             attempt.owner, attempt.sent_ns = self.world.rng.getrandbits(63) | TOP_BIT, now_ns
-            call.session, call.attempts = session.number, call.attempts + 1
+            call.session, call.owner, call.attempts = session.number, attempt.owner, call.attempts + 1
             times = attempt.first_us, now_ns // 1000
             out.append(frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times))
             self.world.say(self.name, "request", f"W {attempt.owner:x} {call}")
@@ -106,7 +110,7 @@ class LockClient:
             self._follow(session.leader)
         elif opcode in "ME":
             self._close(session)
-        ident = token if opcode in "RN" else owner
+        ident = token if opcode in "RND" else owner
         attempt = next((one for one in self.pending if one.session is session and one.owner == ident), None)
         if attempt is None:
             return
@@ -142,7 +146,7 @@ class LockClient:
         for address, machine in self._addresses.items():
             session = self._sessions.get(address)
             if session is None:
-                session = self._sessions[address] = Session(self._next_session(), address)
+                session = self._sessions[address] = Session(self._next_session(), address, self.secret)
                 session.heard_ns = self.world.now
                 session.end = self.network.dial(self, self.name, address, machine, "client")
                 session.end.io = session

@@ -8,6 +8,7 @@ from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
 
 TOP_BIT = 1 << 63
+SECRET = "a client token with full rights"
 
 
 class Session:
@@ -27,11 +28,11 @@ class Session:
         "own",
     )
 
-    def __init__(self, number: int, address: str) -> None:
+    def __init__(self, number: int, address: str, secret: str = SECRET) -> None:
         self.number = number
         self.address = address
         self.end: End
-        self.handshake: ClientHandshake | None = ClientHandshake("")
+        self.handshake: ClientHandshake | None = ClientHandshake(secret)
         self.decoder = ReplyDecoder()
         self.leader: str | None = None
         self.own: str | None = None

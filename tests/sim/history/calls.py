@@ -1,4 +1,4 @@
-"""The history of `lock()` calls, and its rules for key sets, semaphores and queue order."""
+"""The history of `lock()` calls, and its rules for key sets, semaphores, queue order and token rights."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import combinations
 
 from tests.sim.world import Violation
+from ticketing.protocol.rights import FULL_RIGHTS, Rights
 
 
 @dataclass(eq=False)
@@ -28,10 +29,14 @@ class Call:
     from_ns: int = 0
     until_ns: int = 0
     """The release or the conservative lease end."""
+    owner: int = 0
+    """The owner of the last attempt."""
+    rights: Rights = FULL_RIGHTS
 
 
 def check_calls(history) -> None:
     """Check every pair of grants that share a key."""
+    _check_rights(history)
     by_key: dict[bytes, list[Call]] = {}
     for call in history.calls:
         if call.outcome == "K" and not _may_conflict(call, history.calls):
@@ -49,13 +54,30 @@ def check_calls(history) -> None:
                 _check_pair(history, first, second)
 
 
+def _check_rights(history) -> None:
+    """Check scopes and `max_held` as the clients saw them."""
+    holding: list[Call] = []
+    for call in sorted(history.calls, key=lambda call: call.from_ns):
+        in_scope = all(map(call.rights.allows, call.keys))
+        if call.outcome == "D" if in_scope else call.token:
+            raise Violation("a token stays in its scope", f"{call}")
+        if call.token and call.rights.max_held is not None and not history.apart:
+            holding = [one for one in (*holding, call) if _end_ns(history, one) > call.from_ns]
+            if sum(len(one.keys) for one in holding if one.rights == call.rights) > call.rights.max_held:
+                raise Violation("quotas hold", f"{holding}")
+
+
+def _end_ns(history, call: Call) -> int:
+    return min(call.until_ns, history.revoked.get(call.token, call.until_ns))
+
+
 def _may_conflict(call: Call, calls: list[Call]) -> bool:
     return any(other.limit != call.limit and not set(other.keys).isdisjoint(call.keys) for other in calls)
 
 
 def _check_pair(history, first: Call, second: Call) -> None:
     """`first` has the lower fencing token, so it must have ended first unless it has another slot."""
-    end_ns = min(first.until_ns, history.revoked.get(first.token, first.until_ns))
+    end_ns = _end_ns(history, first)
     may_overlap = first.limit == second.limit and first.slot != second.slot
     if not may_overlap and max(first.from_ns, second.from_ns) < end_ns:
         raise Violation("one holder", f"{first} and {second}")

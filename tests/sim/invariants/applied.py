@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from tests.sim.clients.lock_client import KEYS
 from tests.sim.invariants.observations import Domain
+from tests.sim.invariants.quotas import check_held
 from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ChangeOwner, Extend, Revoke
@@ -52,6 +53,7 @@ class Applied:
     def applied(self, process: Process, domain: Domain, state: ReplicatedState, entry: Entry) -> None:
         """Check the state after one entry."""
         check_groups(process, state)
+        check_held(process, state.table.held)
         index = entry.index
         if index % self._sum_every == 0:
             self.check_sum(process, domain, state)

@@ -15,6 +15,7 @@ from tests.sim.invariants.clocks import Clocks
 from tests.sim.invariants.log_size import check_compacted, check_kept, check_uncommitted
 from tests.sim.invariants.majorities import Majorities, check_pre_vote
 from tests.sim.invariants.observations import Domain, Observation
+from tests.sim.invariants.quotas import check_held
 from tests.sim.invariants.stops import StopChecks
 from tests.sim.process import Process
 from tests.sim.world import Violation, World
@@ -446,6 +447,7 @@ class Invariants:
             observed.state = state
             observed.token = 0
             check_groups(process, state)
+            check_held(process, state.table.held)
             self._applied.check_stamps(process, state, domain)
             if state.applied_index in domain.sums:
                 self._applied.check_sum(process, domain, state)

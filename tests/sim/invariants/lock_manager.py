@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.locks.inspection import budget_left
+from tests.sim.invariants.quotas import check_waiting
 from tests.sim.world import MS, S, Violation
 from ticketing.locks.manager.keystate import GRANTING, KeyState, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
@@ -99,6 +100,7 @@ class ManagerChecks:
             self._able_ns = self._rate_ns = None
         self._check_bounds(process, lead)
         manager = lead.lock_manager
+        check_waiting(process, manager)
         may_end = sum(budget_left(manager)) >= COMMAND_BYTES
         if not lead.serving or lead._entries or raft.transferring is not None or not may_end:
             self._pending.clear()
