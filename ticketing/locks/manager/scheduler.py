@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ticketing.locks.codec import CHANGE_FIXED, size_of
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.active_keys import PAUSE_NS, ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import (
@@ -40,9 +40,6 @@ from ticketing.locks.token_names import SEPARATOR, holder_label
 from ticketing.protocol import frames
 from ticketing.protocol.fields import WAIT_MAX
 from ticketing.units import MS
-
-PAUSE_NS = 250 * MS
-"""How long a key is not granted while older waiters may be on their way back."""
 
 SKIPS_PER_SLICE = 1_000
 """How many waiters (disconnected, timed out, cancelled or over quota) one slice passes over, across all queues."""
@@ -193,7 +190,7 @@ class KeyScheduler:
         if waiter.op == frames.W and waiter.wait == WAIT_MAX and not waiter.session.ended:
             for each in waiter.group.waiters if waiter.group else [waiter]:
                 if each.ahead is None and each.state is not None:
-                    self._keys.pause(each.state.key, now_ns + PAUSE_NS)
+                    self._keys.pause_for_renewal(each.state.key, now_ns)
         return self.time_out(waiter, "timeout")
 
     def time_out(self, waiter: Waiter, reason: str) -> KeyState:
