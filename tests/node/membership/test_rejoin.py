@@ -90,7 +90,7 @@ class TestRequests:
     def test_nodes_are_tried_in_rotation(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         assert next_target(rejoin, 0) == "node-1"
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "no leader is known here"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.NOT_LEADING, "this node knows no leader"), 0)
         assert next_target(rejoin, NEXT_NODE_NS - 1) is None
         assert next_target(rejoin, NEXT_NODE_NS) == "node-3"
 
@@ -120,14 +120,14 @@ class TestRequests:
     def test_silent_leader_is_abandoned(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "it is next"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "this node joins next"), 0)
         assert next_target(rejoin, 1 * S) == "node-1"
         assert next_target(rejoin, 2 * S) == "node-3"
 
     def test_unlinked_leader_is_abandoned_at_once(self) -> None:
         rejoin = linked_to("node-1", "node-3")
         next_target(rejoin, 0)
-        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "it is next"), 0)
+        rejoin.receive("node-1", JoinResponse(ME, Verdict.WAITING, "this node joins next"), 0)
         rejoin.unlinked("node-1", INCARNATIONS["node-1"], 10 * MS)
         assert next_target(rejoin, 10 * MS + NEXT_NODE_NS) == "node-3"
 
@@ -184,7 +184,7 @@ class TestMovedLeader:
             JoinResponse(ME, Verdict.NOT_LEADING, "node-3 leads", "node-3"),  # link format 1
             JoinResponse(ME, Verdict.NOT_LEADING, "node-2 leads", "node-2", "new:6225"),  # this node
             JoinResponse(ME, Verdict.NOT_LEADING, "node-9 leads", "node-9", "new:6225"),  # an unknown node
-            JoinResponse(ME, Verdict.WAITING, "it is next", "node-3", "new:6225"),
+            JoinResponse(ME, Verdict.WAITING, "this node joins next", "node-3", "new:6225"),
         ],
     )
     def test_useless_hint_is_not_dialed(self, answer: JoinResponse) -> None:

@@ -78,7 +78,7 @@ class TestAcceptance:
         assert "a link is up" in waiting(model.request(join_request(2, 77)))
         # The voter hangs: it is linked but silent.
         model.processes[Member(2, 2000)].heard_ns = model.now - 60 * S
-        assert "a link is up, heard 60.0 s ago" in waiting(model.request(join_request(2, 77)))
+        assert "a link is up, last message 60.0 s ago" in waiting(model.request(join_request(2, 77)))
 
     @pytest.mark.parametrize(("ago_ms", "accepted"), [(999, False), (1000, True)])
     def test_waits_for_a_second_of_silence(self, ago_ms: int, accepted: bool) -> None:
@@ -86,7 +86,7 @@ class TestAcceptance:
         process = model.processes[model.kill(2)]
         process.heard_ns = model.now - ago_ms * MS
         response = model.replacement.join_requested(join_request(2, 77), model.view(), model.now)
-        assert ("it is next" in waiting(response)) is accepted
+        assert ("this node joins next" in waiting(response)) is accepted
         assert (model.replacement.step(model.view(), model.now) is not None) is accepted
 
     def test_new_leader_waits_a_second(self) -> None:
@@ -164,7 +164,7 @@ class TestResponses:
     def test_operator_replacement_outranks_a_rejoin(self) -> None:
         model = ModelCluster()
         model.request(join_request(2, 77))
-        assert "it is next" in waiting(model.request(join_request(2, 78, "cmd-1")))
+        assert "this node joins next" in waiting(model.request(join_request(2, 78, "cmd-1")))
         assert "two processes" in waiting(model.request(join_request(2, 77)))
 
     def test_follower_names_the_leader(self) -> None:

@@ -124,7 +124,7 @@ class ClusterView(NamedTuple):
         if peer is None:
             return "it is unknown"
         link = "a link is up" if peer.linked else "no link"
-        return f"{link}, heard {(now_ns - peer.heard_ns) / SECOND:.1f} s ago"
+        return f"{link}, last message {(now_ns - peer.heard_ns) / SECOND:.1f} s ago"
 
 
 def redundancy(configuration: Configuration, alive: Callable[[Member], bool]) -> int:

@@ -101,9 +101,10 @@ class Rejoin:
             own.admin,
             command.command_id[:64],
             command.who[:TEXT_MAX],
-            (command.why or ("started again" if settings.earlier_domain else "started without record"))[
-                :TEXT_MAX
-            ],
+            (
+                command.why
+                or ("started again" if settings.earlier_domain else "started with an empty state directory")
+            )[:TEXT_MAX],
         )
         self._earlier_formed_token = settings.earlier_formed_token
         self._contacts = {spec.name: _Contact(spec) for spec in settings.places if spec.name != own.name}

@@ -249,7 +249,7 @@ class Replacement:
             return None
         if view.me not in view.configuration.voters:
             # A learner can win an election if its log is the longest. It cannot judge its own promotion.
-            return self._transfer(f"{view.name_of(view.me)}: a learner leads", view, now_ns)
+            return self._transfer(f"{view.name_of(view.me)}: the leader is a learner", view, now_ns)
         if view.configuration.learners:
             return self._step_learner(view.configuration.learners[0], view, now_ns)
         unfinished = self._unfinished(view, now_ns)
@@ -275,7 +275,7 @@ class Replacement:
         old = view.members.voter_of(name, view.configuration)
         assert old is not None, name
         if old.member == view.me:
-            return self._transfer(f"{name}: its voter leads", view, now_ns)
+            return self._transfer(f"{name}: the voter to replace is the leader", view, now_ns)
         change = MembersChange("swap", name, learner.node_id, command_id=record.command_id)
         joint = swapping(view.configuration, old.member, learner)
         return _propose(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
@@ -288,7 +288,7 @@ class Replacement:
             old = view.members.voter_of(request.place, view.configuration)
             assert old is not None, request.place
             if old.member == view.me:
-                return self._transfer(f"{request.place}: its voter leads", view, now_ns)
+                return self._transfer(f"{request.place}: the voter to replace is the leader", view, now_ns)
             record = request.record(view.members.next_node_id(view.configuration))
             change = MembersChange(
                 "add", request.place, record.node_id, (record,), request.command_id, request.who, request.why
@@ -441,7 +441,7 @@ class Replacement:
                 break
             if self._start_obstacle(other.request, view, now_ns) is None:
                 return f"{name} joins first"
-        return "it is next"
+        return "this node joins next"
 
     def busy(self, view: ClusterView, now_ns: int) -> str | None:
         """Describe the change in progress, or return None."""
@@ -501,7 +501,7 @@ class Replacement:
         if configuration.joint:
             incoming = [member for member in configuration.voters if member not in configuration.outgoing]
             record = view.members.find(incoming[0]) if incoming else None
-            return _view(record, "swapping", "both majorities decide until it is committed")
+            return _view(record, "swapping", "waiting for the old and new majorities to commit the change")
         if configuration.learners:
             learner = configuration.learners[0]
             record = view.members.find(learner)
@@ -516,7 +516,9 @@ class Replacement:
                     else _view(request.record(learner.node_id), "joining", "being added")
                 )
             return _view(record, "catching_up", self._swap_obstacle(record, view, now_ns) or "caught up")
-        return _view(self._unfinished(view, now_ns), "completing", "the new voter applies its configuration")
+        return _view(
+            self._unfinished(view, now_ns), "completing", "waiting for the new voter to apply the change"
+        )
 
     def _accepted(self, record: MemberRecord) -> JoinAccepted:
         return JoinAccepted(
@@ -537,7 +539,7 @@ def attribution(who: str, why: str) -> str:
 def not_leading(request: JoinRequest, leader: MemberRecord | None) -> JoinResponse:
     """Return a non-leader's response to a join request."""
     if leader is None:
-        return JoinResponse(request.incarnation, Verdict.NOT_LEADING, "no leader is known here")
+        return JoinResponse(request.incarnation, Verdict.NOT_LEADING, "this node knows no leader")
     text = f"{leader.place} leads, at {leader.peer}"
     return JoinResponse(request.incarnation, Verdict.NOT_LEADING, text, leader.place, leader.peer)
 
