@@ -14,6 +14,8 @@ from benchmarks.results import Results
 
 NOTHING = "\N{EN DASH}"
 TIMES = "\N{MULTIPLICATION SIGN}"
+MAIN_PAGE_PARTS = ("stalled", "session_close")
+"""The main page has all figures of these parts, and every figure with a goal."""
 
 
 class Column(NamedTuple):
@@ -35,7 +37,10 @@ def name_of(results: Results, subject: Subject, *, client: bool = True) -> str:
     """Return a row label, with the version after a third-party product's name."""
     title = plan.SYSTEMS[subject.system].title
     if version := results.version(subject.system):
-        title = f"{version.partition(',')[0]},{title.partition(',')[2]}"
+        server, _, library = version.partition(", ")
+        title = f"{server},{title.partition(',')[2]}"
+        if subject.client == "blocking":
+            return f"{title}; {library}"
     return f"{title}; {subject.client}" if client else title
 
 
@@ -76,15 +81,17 @@ def secondary_goals(results: Results) -> str:
     return markdown(["Ratio", "Goal", "Result"], rows)
 
 
-def figures(results: Results, parts: Sequence[str], *, with_goal: bool) -> str:
-    """List either the figures that have a goal or those that do not."""
+def figures(results: Results, parts: Sequence[str], *, main_page: bool) -> str:
+    """List either the figures of the main page or all others."""
     rows = [
-        [figure.name, *([figure.goal()] if with_goal else []), figure.shown(), f"`{part}`"]
+        [figure.name, figure.goal() or NOTHING, figure.shown()]
+        if main_page
+        else [figure.name, figure.shown(), f"`{part}`"]
         for part in parts
         for figure in results.figures(part)
-        if bool(figure.goal()) == with_goal
+        if main_page == (bool(figure.goal()) or part in MAIN_PAGE_PARTS)
     ]
-    return markdown(["Measurement", *(["Goal"] if with_goal else []), "Result", "Part"], rows)
+    return markdown(["Measurement", *(["Goal", "Result"] if main_page else ["Result", "Benchmark"])], rows)
 
 
 def order(results: Results) -> str:

@@ -19,7 +19,7 @@ def filled() -> Results:
     """Return two rounds of equal results for all systems."""
     results = Results()
     for suite in plan.SUITES.values():
-        results.note(suite.name, {"redis": "Redis 7"}, 0.05)
+        results.note(suite.name, {"redis": "Redis 7, redis-py 8"}, 0.05)
         for workload in suite.workloads:
             for one in workload.subjects:
                 for number in range(2):
@@ -74,7 +74,7 @@ def test_goals_are_met_missed_or_not_measured() -> None:
 
 
 def test_rows_name_the_version_of_a_third_party_system():
-    assert "| Redis 7, one node | 1,000 |" in render.BLOCKS["blocking"](filled())
+    assert "| Redis 7, one node; redis-py 8 | 1,000 |" in render.BLOCKS["blocking"](filled())
 
 
 def test_forgetting_every_part_leaves_no_measurement(tmp_path):
