@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import os
+import shutil
 import subprocess
 import sys
 import typing
@@ -47,16 +49,23 @@ def test_no_type_that_msgspec_decodes_is_compiled():
     assert not paths & set(modules())
 
 
-def test_a_default_install_compiles_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("TICKETING_COMPILE", raising=False)
+def run_setup(tree, **environment):
+    """Run setup.py without building. Return the words that it prints, including the names of its extensions."""
     code = (
-        "import runpy, setuptools; setuptools.setup = lambda **what: print(what); "
+        "import runpy, setuptools; "
+        "setuptools.setup = lambda ext_modules=(): print(*(one.name for one in ext_modules)); "
         "runpy.run_path('setup.py', run_name='__main__')"
     )
     done = subprocess.run(
-        [sys.executable, "-c", code], cwd=PROJECT, capture_output=True, text=True, check=True
+        [sys.executable, "-c", code], cwd=tree, env=os.environ | environment, capture_output=True, text=True
     )
-    assert done.stdout.strip() == "{}"
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.split()
+
+
+def test_a_default_install_compiles_nothing(monkeypatch):
+    monkeypatch.delenv("TICKETING_COMPILE", raising=False)
+    assert run_setup(PROJECT) == []
 
 
 def test_the_sources_say_that_they_are_not_compiled() -> None:
@@ -66,3 +75,15 @@ def test_the_sources_say_that_they_are_not_compiled() -> None:
 @pytest.mark.skipif(not is_current(COMPILED), reason="no compiled build of these sources: make compiled")
 def test_a_seed_is_the_same_run_compiled_and_not() -> None:
     assert differences(list(range(20))) == []
+
+
+@pytest.mark.slow
+def test_mypyc_translates_every_listed_module(tmp_path):
+    """The container image cannot be built otherwise. This stops before the C compiler, which takes minutes."""
+    shutil.copytree(
+        PROJECT / "ticketing", tmp_path / "ticketing", ignore=shutil.ignore_patterns("*.pyc", "*.so")
+    )
+    for name in ("pyproject.toml", "setup.py"):
+        shutil.copy(PROJECT / name, tmp_path)
+    extensions = run_setup(tmp_path, TICKETING_COMPILE="1")
+    assert {path.removesuffix(".py").replace("/", ".") for path in modules()} <= set(extensions)
