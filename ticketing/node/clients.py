@@ -141,7 +141,9 @@ class Clients:
 
     def run_background(self, now_ns: int) -> bool:
         """Run one slice each of closing, announcing, probing and keep-alives. Return whether more remains."""
-        self.background = self.run_announcement() | self.run_probes(now_ns)
+        self.background = (
+            self._run_closing() | self._run_announcement() | self._run_probes(now_ns) | self._run_scan(now_ns)
+        )
         return self.background
 
     # --- status
@@ -512,7 +514,7 @@ class Clients:
         self._announcing = iter(list(self._ready)) if address is not None else None
         self.background = True
 
-    def run_announcement(self) -> bool:
+    def _run_announcement(self) -> bool:
         """Announce the leader to one batch of sessions. Return whether more remain."""
         sessions, address = self._announcing, self.leader_address
         if sessions is None or address is None:
@@ -623,7 +625,7 @@ class Clients:
         self._probing.append(iter(list(source.sessions)))
         self.background = True
 
-    def run_probes(self, now_ns: int) -> bool:
+    def _run_probes(self, now_ns: int) -> bool:
         """Probe one batch of sessions. Return whether more remain."""
         probing = self._probing
         left = ANNOUNCE_SLICE
@@ -635,7 +637,7 @@ class Clients:
                 left -= 1
                 if now_ns - session.heard_ns >= KEEPALIVE_NS:
                     self.probe(session)
-        return self._run_closing() | self._run_scan(now_ns) | bool(probing)
+        return bool(probing)
 
 
 class _Source:
