@@ -367,6 +367,8 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
         if self._poller is not None:
             self._poller.unwatch(self._socket)
             self._poller = None
+            if self._drain_timer is not None:
+                self._resume_reading()  # After a TLS closing alert, the transport still has to read EOF.
         self.clients.forget(self)
         session = self.session
         if session is None:

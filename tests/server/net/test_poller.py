@@ -97,6 +97,23 @@ def test_input_survives_flow_control_and_the_last_frame_arrives(on_loop, tmp_pat
     on_loop(scenario())
 
 
+def test_the_socket_closes_with_the_client_after_a_tls_closing_alert(on_loop, tmp_path, authority):
+    async def scenario():
+        files = authority.issue("poller", "127.0.0.1")
+        async with scripted_server(tmp_path, tls=files, limits=ShellLimits(drain_s=60)) as server:
+            server.shell.clients.loop_connections = 0
+            reader, writer = await dial_client(server, tls=authority.client_context())
+            await reader.readline()
+            writer.write(b"in\n")
+            connection = (await server.node.next("data")).io
+            writer.close()
+            await writer.wait_closed()
+            while connection.transport is not None:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+
+    on_loop(scenario())
+
+
 def test_a_reset_with_buffered_output_leaves_nothing_behind(on_loop, tmp_path):
     async def scenario():
         async with scripted_server(
