@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ssl
+from pathlib import Path
 
 from ticketing.certificates import NodeCertificate, subject_names
 from ticketing.server.settings import TlsFiles
@@ -49,24 +50,25 @@ class TlsContexts:
 
     def __init__(self, files: TlsFiles) -> None:
         self.certificate = NodeCertificate(files.ca, files.certificate, files.key)
-        self.client = _server_context(files)
+        self.client = server_context(files.certificate, files.key)
         """For the client and admin ports, where only the node presents a certificate."""
-        self.peer_inbound = _server_context(files)
+        self.peer_inbound = server_context(files.certificate, files.key)
         _load_ca(self.peer_inbound, files)
         self.peer_inbound.verify_mode = ssl.CERT_REQUIRED
         self.peer_outbound = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         """Verifies the certificate against the dialled host."""
         _harden(self.peer_outbound)
         _load_ca(self.peer_outbound, files)
-        _load_identity(self.peer_outbound, files)
+        _load_identity(self.peer_outbound, files.certificate, files.key)
 
 
-def _server_context(files: TlsFiles) -> ssl.SSLContext:
+def server_context(certificate: Path, key: Path) -> ssl.SSLContext:
+    """Return a listener's context for these PEM files, or raise `TlsFilesError`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _harden(context)
     context.num_tickets = 0
     context.options |= ssl.OP_NO_TICKET
-    _load_identity(context, files)
+    _load_identity(context, certificate, key)
     return context
 
 
@@ -75,14 +77,14 @@ def _harden(context: ssl.SSLContext) -> None:
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
 
 
-def _load_identity(context: ssl.SSLContext, files: TlsFiles) -> None:
-    for path in (files.certificate, files.key):
+def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
+    for path in (certificate, key):
         if not path.is_file():
             raise TlsFilesError(f"{path}: no such file")
     try:
-        context.load_cert_chain(files.certificate, files.key, password=_no_password)
+        context.load_cert_chain(certificate, key, password=_no_password)
     except (OSError, ValueError) as error:  # Includes SSLError.
-        raise TlsFilesError(f"{files.certificate} with {files.key}: {reason_of(error)}") from error
+        raise TlsFilesError(f"{certificate} with {key}: {reason_of(error)}") from error
 
 
 def _load_ca(context: ssl.SSLContext, files: TlsFiles) -> None:
@@ -94,7 +96,7 @@ def _load_ca(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 def _no_password() -> str:
     # Without this callback, OpenSSL would prompt on the terminal and hang the node.
-    raise ValueError("the key is encrypted; a node needs one without a passphrase")
+    raise ValueError("the key is encrypted; use one without a passphrase")
 
 
 def reason_of(error: BaseException) -> str:
