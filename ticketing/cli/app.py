@@ -28,6 +28,7 @@ SECTIONS = {
         "token": "tokens",
         "cert": "cert",
         "deploy": "deploy",
+        "gateway": "gateway",
     },
 }
 """The commands by help section, each with its module in `cli.commands`."""

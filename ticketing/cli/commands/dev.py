@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import os
+import subprocess
+import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Annotated, Any
 
 import typer
 
 from ticketing.cli.arguments import wants_json, whole_number
 from ticketing.cli.commands.top import require_terminal, run_dashboard
-from ticketing.cli.errors import ExitCode, say, usage_error
-from ticketing.cli.local.cluster import DevCluster
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.cli.local.cluster import HOST, DevCluster
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.cli.process_control import caught_signals
+from ticketing.cli.process_control import caught_signals, die_with_parent
 from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import PORT_MAX
 from ticketing.inputs.client_file import read_client_file
@@ -32,6 +37,11 @@ def dev(
     no_auth: Annotated[
         bool, typer.Option("--no-auth", help="Accept local clients without a client token.")
     ] = False,
+    http: Annotated[bool, typer.Option("--http", help="Also start an HTTP gateway.")] = False,
+    http_port: Annotated[
+        str | None,
+        typer.Option(metavar="PORT", help="The gateway's port; implies --http. Default: a free port."),
+    ] = None,
     output: Output = "text",
 ) -> int:
     """Run a temporary cluster for development.
@@ -48,15 +58,24 @@ def dev(
     if problem := size_error(count):
         raise usage_error(f"--nodes: {problem}")
     first = whole_number(client_port, "--client-port", 0, PORT_MAX - count)
+    gateway_port = whole_number(http_port or "0", "--http-port", 0, PORT_MAX)
+    http = http or http_port is not None
+    if top and http:
+        raise usage_error(
+            "--top cannot be combined with --http", hint="run `ticketing top` in another terminal"
+        )
     with (
         caught_signals() as stop,
         DevCluster(
             count, ports=[first + n for n in range(count)] if first else (), auth=not no_auth
         ) as cluster,
+        _gateway(cluster, gateway_port) if http else contextlib.nullcontext() as url,
     ):
         say(f"Starting {count} node{'s' if count > 1 else ''} in {cluster.folder}.")
         view = cluster.wait_for(lambda: bool(stop) or cluster.view(), "a leader")
         if isinstance(view, dict):
+            if url:
+                view["http"] = url
             if top:
                 return _dashboard(cluster)
             if as_json:
@@ -66,6 +85,28 @@ def dev(
             _watch(cluster, stop)
         say("Stopping the cluster.")
     return ExitCode.DONE
+
+
+@contextlib.contextmanager
+def _gateway(cluster: DevCluster, port: int) -> Iterator[str]:
+    """Run a gateway process for the cluster, and yield its URL."""
+    options = ["--json", "--config", str(cluster.config), "--listen", f"{HOST}:{port}"]
+    with subprocess.Popen(  # noqa: S603
+        [sys.executable, "-m", "ticketing", "gateway", *options],
+        # The user's variables would point it at another cluster.
+        env={name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")},
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+        preexec_fn=die_with_parent(),  # noqa: PLW1509
+    ) as process:
+        try:
+            assert process.stdout is not None
+            url = json.loads(process.stdout.readline() or "{}").get("url")
+            if url is None:
+                raise CommandFailed("the gateway did not start", process.wait() or ExitCode.FAILURE)
+            yield url
+        finally:
+            process.terminate()
 
 
 def _dashboard(cluster: DevCluster) -> int:
@@ -93,4 +134,11 @@ def _print_instructions(view: dict[str, Any]) -> None:
     write_line("Use it from another terminal:")
     write_line(f"  export TICKETING_CONFIG={view['config']}")
     write_line("  ticketing acquire stock/42 --wait 5 --lease 30")
+    if "http" in view:
+        write_line("Or over HTTP:")
+        write_line(f"  export TICKETING_URL={view['http']} TICKETING_TOKEN={view['token']}")
+        write_line(
+            '  curl "$TICKETING_URL/v1/acquire" -H "Authorization: Bearer $TICKETING_TOKEN"'
+            """ --json '{"key": "stock/43"}'"""
+        )
     write_line("Press Ctrl-C to stop the cluster and delete its files.")

@@ -1,0 +1,182 @@
+"""HTTP connections: TLS, limits and deadlines. aiohttp sees plain bytes.
+
+Reading never pauses, because that would hide a waiting caller's disconnect. Excess input is discarded instead, and
+the connection closes after its response.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+import ssl
+from collections import OrderedDict
+from collections.abc import Callable
+
+from aiohttp import web
+
+from ticketing.gateway.settings import REQUEST_BYTES_MAX, Limits
+from ticketing.server.log import Log
+from ticketing.server.net.connection import OPEN, prepare_socket
+from ticketing.server.net.handshakes import Handshakes
+from ticketing.server.net.http import HttpConnection, PlainTransport
+from ticketing.server.net.listener import network_of
+from ticketing.server.net.tls import TlsStream, reason_of
+
+DRAIN_S = 1.0
+WRITE_BUFFER = 64 * 1024
+PROBE_S = 10
+USER_TIMEOUT_MS = 30_000
+"""With TCP keep-alive probes, this ends the wait of a caller whose host has disappeared."""
+_HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
+
+
+class Caller(HttpConnection, asyncio.Protocol):
+    """One connection to the gateway."""
+
+    __slots__ = ("_budget", "_descriptor", "_http", "_pool", "network", "reusable")
+
+    def __init__(self, pool: Connections, descriptor: int, network: str, tls: ssl.SSLContext | None) -> None:
+        stream = None if tls is None else TlsStream(tls)
+        super().__init__(pool.loop, stream, high=WRITE_BUFFER, low=0, drain_s=DRAIN_S)
+        self.tls_context = tls
+        self.network = network
+        self.reusable = True
+        """False once input has been discarded."""
+        self._pool = pool
+        self._descriptor = descriptor
+        self._budget = REQUEST_BYTES_MAX
+        self._http: web.RequestHandler | None = None
+
+    def __enter__(self) -> None:
+        """Serve an authenticated request. Meanwhile the connection has no deadline and cannot be evicted."""
+        self._budget = 0
+        self._pool.set_deadline(self, None)
+
+    def __exit__(self, *_: object) -> None:
+        self._budget = REQUEST_BYTES_MAX
+        self._pool.set_deadline(self, self._pool.idle)
+
+    def extend_deadline(self) -> None:
+        """Allow time for the next step of a request that is not authenticated yet."""
+        self._pool.set_deadline(self, self._pool.unauthenticated)
+
+    def has_left(self) -> bool:
+        """Return whether the caller has closed its side, even if the event loop has not noticed yet."""
+        if self.state is not OPEN or self.transport is None or self.transport.is_closing():
+            return True
+        poll = select.poll()
+        poll.register(self._descriptor, _HUNG_UP)
+        return bool(poll.poll(0))
+
+    def handshake_received(self, data: bytes) -> None:  # noqa: D102
+        self._pool.handshakes.add(self, data)
+
+    def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
+        self._pool.log("warning", "TLS failed", remote=self.network, reason=reason_of(error))
+
+    def opened(self) -> None:  # noqa: D102
+        self._http = self._pool.server()
+        self._http.connection_made(PlainTransport(self))
+
+    def received(self, data: bytes) -> None:  # noqa: D102
+        if self._http is not None and self.reusable:
+            self.reusable = len(data) <= self._budget
+            if data := data[: self._budget]:
+                self._budget -= len(data)
+                self._http.data_received(data)
+
+    def pause_writing(self) -> None:
+        """Disconnect a caller that does not read its responses."""
+        self.abort()
+
+    def lost(self, exc: Exception | None) -> None:  # noqa: D102
+        self._pool.remove(self)
+        if self._http is not None:
+            # Let aiohttp start the tasks that this iteration created before it cancels them.
+            self._loop.call_soon(self._http.connection_lost, exc)
+            self._http = None
+
+
+class Deadlines(OrderedDict[Caller, float]):
+    """Connections with the same timeout and their deadlines, earliest first."""
+
+    def __init__(self, timeout_s: float) -> None:
+        super().__init__()
+        self.timeout_s = timeout_s
+
+
+class Connections:
+    """All open connections. At the limit, a new one evicts one that has no authenticated request in progress."""
+
+    def __init__(
+        self, server: web.Server, tls: Callable[[], ssl.SSLContext | None], limits: Limits, log: Log
+    ) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.server = server
+        self.log = log
+        self.handshakes = Handshakes(self.loop)
+        self.unauthenticated = Deadlines(limits.headers_s)
+        self.idle = Deadlines(limits.idle_s)
+        self._tls = tls
+        self._maximum = limits.connections
+        self._open: set[Caller] = set()
+        self._attaching: set[asyncio.Task[None]] = set()
+
+    def capacity(self) -> int:
+        """Return how many connections can be accepted, counting evictions."""
+        return self._maximum - len(self._open) + len(self.unauthenticated) + len(self.idle)
+
+    def accept(self, sock: socket.socket, source: str, _remote: str) -> None:
+        """Take over an accepted socket."""
+        try:
+            prepare_socket(sock, USER_TIMEOUT_MS)
+            for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
+                if hasattr(socket, option):
+                    sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), PROBE_S)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        except OSError:  # already reset
+            sock.close()
+            return
+        if len(self._open) >= self._maximum:
+            # Take from the larger group, so that neither can crowd out the other.
+            self._drop(next(iter(max(self.unauthenticated, self.idle, key=len))))
+            self.log("warning", "connection evicted", limit=self._maximum)
+        caller = Caller(self, sock.fileno(), network_of(source), self._tls())
+        self._open.add(caller)
+        caller.extend_deadline()
+        task = self.loop.create_task(caller.attach(sock))
+        self._attaching.add(task)
+        task.add_done_callback(self._attaching.discard)
+
+    def set_deadline(self, caller: Caller, group: Deadlines | None) -> None:
+        """Start a group's timeout for a connection, or clear its deadline."""
+        self.unauthenticated.pop(caller, None)
+        self.idle.pop(caller, None)
+        if group is not None and caller in self._open:
+            group[caller] = self.loop.time() + group.timeout_s
+
+    def close_overdue(self) -> None:
+        """Close the connections whose deadline has passed."""
+        for group in (self.unauthenticated, self.idle):
+            while group and next(iter(group.values())) <= self.loop.time():
+                self._drop(next(iter(group)))
+
+    def remove(self, caller: Caller) -> None:
+        """Forget a closed connection."""
+        self._open.discard(caller)
+        self.set_deadline(caller, None)
+        self.handshakes.drop(caller)
+
+    async def close(self) -> None:
+        """Let the requests in progress respond, then close every connection."""
+        await asyncio.gather(*self._attaching)
+        self.server.pre_shutdown()
+        await self.server.shutdown(DRAIN_S)
+        for caller in list(self._open):
+            self._drop(caller)
+        await asyncio.sleep(0)  # Transports close their sockets in the next iteration.
+
+    def _drop(self, caller: Caller) -> None:
+        self.remove(caller)
+        caller.abort()

@@ -1,0 +1,113 @@
+"""The lock operations, as calls to the client library."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import UNSET
+
+from ticketing.client import LockTimeout, TicketBroker, TicketError, TicketErrorKind
+from ticketing.clock import best_effort_elapsed_ns
+from ticketing.gateway.models import Acquire, Extend, Extended, Grant, Release, Released
+from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.units import MS
+
+LEADER_WAIT_S = 3.0
+
+PROBLEMS = {
+    TicketErrorKind.TIMEOUT: Problem.TIMEOUT,
+    TicketErrorKind.BUSY: Problem.BUSY,
+    TicketErrorKind.INDETERMINATE: Problem.INDETERMINATE,
+    TicketErrorKind.IO: Problem.INDETERMINATE,
+    TicketErrorKind.INSUFFICIENT_LEASE: Problem.INSUFFICIENT_LEASE,
+    TicketErrorKind.INVALID_INPUT: Problem.INVALID_INPUT,
+    TicketErrorKind.AUTH: Problem.AUTH,
+    TicketErrorKind.DENIED: Problem.DENIED,
+    TicketErrorKind.PROTOCOL: Problem.UNAVAILABLE,
+    TicketErrorKind.NOT_CONNECTED: Problem.UNAVAILABLE,
+    TicketErrorKind.CLOSED: Problem.UNAVAILABLE,
+    TicketErrorKind.CONFLICT: Problem.CONFLICT,
+    TicketErrorKind.UNSUPPORTED: Problem.UNSUPPORTED,
+    TicketErrorKind.LEASE_LOST: Problem.NOT_HELD,
+}
+
+
+class Call(NamedTuple):
+    """An authenticated request."""
+
+    broker: TicketBroker
+    received_ns: int
+    caller_left: Callable[[], bool]
+
+    def elapsed_ms(self) -> float:
+        """Return the least time that has passed on the caller's clock. Each clock may be off by 0.1 %."""
+        return (best_effort_elapsed_ns() - self.received_ns) * 0.998 / MS
+
+
+async def acquire(call: Call, body: Acquire) -> Grant:
+    """Wait for a lock, key set or permit. Cancelling this leaves the queue."""
+    broker = call.broker
+    if body.key is UNSET:
+        assert body.keys is not UNSET
+        create = partial(broker.lock_all, body.keys)
+    elif body.limit is UNSET:
+        create = partial(broker.lock, body.key)
+    else:
+        create = partial(broker.semaphore, body.key, body.limit)
+    lock = create(wait=body.wait, lease=body.lease, min_work_budget=body.min_work_budget, auto_extend=False)
+    try:
+        ticket = await lock.acquire()
+    except TicketError as error:
+        # An outage must not look like a held key. From an acquire, `io` means that no node is trusted.
+        if error.kind == "io" or (isinstance(error, LockTimeout) and not await broker.wait_ready(0)):
+            raise ProblemError(Problem.UNAVAILABLE, str(error)) from None
+        raise
+    # Nothing may suspend between this check and the write of the response.
+    if call.caller_left():
+        ticket.close()
+        raise ProblemError(Problem.UNAVAILABLE, "the connection was closed, so the grant was released")
+    valid_ms = int(call.elapsed_ms() + ticket.conservative_remaining() * 1000)
+    if ticket.lost:
+        ticket.close()
+        raise ProblemError(Problem.INSUFFICIENT_LEASE, "the lease expired at the gateway; use a longer lease")
+    ticket.detach()
+    lease = math.ceil(body.lease)
+    return Grant(
+        ticket.key, list(ticket.keys), str(ticket.token), lease, valid_ms, ticket.domain, ticket.slot
+    )
+
+
+async def extend(call: Call, body: Extend) -> Extended:
+    """Restart a grant's lease."""
+    await _check_domain(call.broker, body)
+    # Read the clock first: a pause after the extension must not count as time under the lease.
+    elapsed_ms = call.elapsed_ms()
+    remaining_s = await call.broker.extend(body.key, int(body.token), body.lease)
+    if not remaining_s:
+        raise ProblemError(
+            Problem.NOT_HELD, "the grant has expired or was released; stop the work that needs it"
+        )
+    return Extended(int(elapsed_ms + remaining_s * 1000))
+
+
+async def release(call: Call, body: Release) -> Released:
+    """End a grant."""
+    await _check_domain(call.broker, body)
+    if not await call.broker.release(body.key, int(body.token)):
+        raise ProblemError(Problem.NOT_HELD, "the grant has expired or was already released")
+    return Released(released=True)
+
+
+async def _check_domain(broker: TicketBroker, grant: Release) -> None:
+    if not grant.domain or grant.domain == broker.domain:
+        return
+    # Another gateway may have seen a new domain first.
+    if not await broker.wait_ready(LEADER_WAIT_S):
+        raise ProblemError(Problem.UNAVAILABLE, "no leader can confirm the grant's domain; retry shortly")
+    if grant.domain != broker.domain:
+        raise ProblemError(
+            Problem.NOT_HELD, "the grant is from another cluster, or from before this one lost its locks"
+        )

@@ -1,0 +1,64 @@
+"""Every error that the gateway reports, as RFC 9457 problem details."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+import msgspec
+from aiohttp import web
+
+from ticketing.gateway.models import ProblemDetails
+
+MEDIA_TYPE = "application/problem+json"
+
+
+class Problem(Enum):
+    """An HTTP status and a title. The lower-case name is the `code` that programs check."""
+
+    INVALID_INPUT = 400, "The request is invalid"
+    AUTH = 401, "The client token is missing or rejected"
+    DENIED = 403, "The client token may not use this key"
+    BROWSER = 403, "Requests from web pages are refused"
+    NOT_FOUND = 404, "There is no such route"
+    METHOD_NOT_ALLOWED = 405, "The route does not accept this method"
+    TOO_SLOW = 408, "The body did not arrive in time"
+    CONFLICT = 409, "The name is in use with another limit"
+    INSUFFICIENT_LEASE = 409, "The grant had too little time left and was released"
+    NOT_HELD = 410, "The fencing token does not hold the key"
+    TOO_LARGE = 413, "The body is too large"
+    NOT_JSON = 415, "The body is not declared as plain JSON"
+    TIMEOUT = 423, "The lock was not granted within the wait"
+    BUSY = 429, "A limit or quota is reached"
+    UNSUPPORTED = 501, "A node is too old for key sets and semaphores"
+    UNAVAILABLE = 503, "The gateway cannot reach a leader, or is stopping"
+    INDETERMINATE = 504, "The cluster did not respond, so the request may have taken effect"
+
+    def __init__(self, status: int, title: str) -> None:
+        self.status = status
+        self.title = title
+        self.code = self.name.lower()
+
+
+HEADERS = {
+    Problem.AUTH: {"WWW-Authenticate": 'Bearer realm="ticketing"'},
+    Problem.BUSY: {"Retry-After": "1"},
+    Problem.UNAVAILABLE: {"Retry-After": "1"},
+}
+
+
+class ProblemError(Exception):
+    """Ends a request with a problem. `detail` says what happened and what to do."""
+
+    def __init__(self, problem: Problem, detail: str, headers: dict[str, str] | None = None) -> None:
+        super().__init__(detail)
+        self.problem = problem
+        self._headers = headers or HEADERS.get(problem)
+
+    def response(self) -> web.Response:
+        """Build the HTTP response."""
+        problem = self.problem
+        details = ProblemDetails(
+            f"urn:ticketing:problem:{problem.code}", problem.code, problem.status, problem.title, str(self)
+        )
+        body = msgspec.json.encode(details)
+        return web.Response(status=problem.status, body=body, content_type=MEDIA_TYPE, headers=self._headers)

@@ -1,0 +1,88 @@
+"""Ask the cluster whether it accepts a client token, by opening new sessions with it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator
+from weakref import WeakValueDictionary
+
+from ticketing.client import TicketBroker, TicketError
+from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.gateway.settings import GatewaySettings
+from ticketing.server.log import Log
+
+QUEUED_MAX = 1_024
+QUEUED_PER_SOURCE_MAX = 32
+
+
+def token_rejected() -> ProblemError:
+    """Return the error for a client token that the cluster does not accept."""
+    return ProblemError(
+        Problem.AUTH, "send one of the cluster's client tokens as `Authorization: Bearer TOKEN`"
+    )
+
+
+def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
+    """Create a broker that does not log, because every wrong token would cause a line for each node."""
+    logger = logging.getLogger("ticketing.gateway.client")
+    logger.disabled = True
+    return TicketBroker(settings.addrs, token=token, tls=settings.cluster_tls, name="gateway", logger=logger)
+
+
+async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
+    """Return a new broker that the leader has accepted, or raise the problem `auth` or `unavailable`."""
+    async with contextlib.AsyncExitStack() as cleanup:
+        try:
+            broker = await cleanup.enter_async_context(new_broker(settings, token))
+            if await broker.wait_ready(settings.limits.check_s):
+                cleanup.pop_all()
+                return broker
+            errors = broker.connection_errors()
+            # The library reports a rejection only if every node responds.
+            rejected = any(error.kind == "auth_failed" for error in errors.values())
+            reason = "; ".join(f"{address}: {error.detail}" for address, error in errors.items())
+        except TicketError as error:
+            rejected, reason = error.kind == "auth", str(error)
+    if rejected:
+        raise token_rejected()
+    log("warning", "no leader", message="Cannot reach a leader. Run `ticketing status`.", reason=reason)
+    raise ProblemError(
+        Problem.UNAVAILABLE, "no leader can check the client token; retry, or see the gateway's log"
+    )
+
+
+class _Source:
+    def __init__(self, checks: int) -> None:
+        self.slots = asyncio.Semaphore(checks)
+        self.queued = 0
+
+
+class CheckQueue:
+    """Limits the checks of unknown client tokens, so that one source address cannot take every slot."""
+
+    def __init__(self, settings: GatewaySettings) -> None:
+        self._limits = settings.limits
+        self._slots = asyncio.Semaphore(self._limits.checks)
+        self._sources: WeakValueDictionary[str, _Source] = WeakValueDictionary()
+        self._queued = 0
+
+    @contextlib.asynccontextmanager
+    async def slot(self, network: str) -> AsyncIterator[None]:
+        """Wait for permission to run one check, or raise the problem `busy`."""
+        detail = "the gateway is checking too many unknown client tokens; retry shortly"
+        source = self._sources.setdefault(network, _Source(self._limits.checks_per_source))
+        if self._queued >= QUEUED_MAX or source.queued >= QUEUED_PER_SOURCE_MAX:
+            raise ProblemError(Problem.BUSY, detail)
+        self._queued += 1
+        source.queued += 1
+        try:
+            async with asyncio.timeout(self._limits.check_s) as deadline, source.slots, self._slots:
+                deadline.reschedule(None)
+                yield
+        except TimeoutError:
+            raise ProblemError(Problem.BUSY, detail) from None
+        finally:
+            self._queued -= 1
+            source.queued -= 1
