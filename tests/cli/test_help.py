@@ -55,5 +55,9 @@ def test_help_is_grouped_and_styled_only_on_a_terminal(run_cli, monkeypatch, ter
     assert "..." not in out
 
 
+def test_run_without_the_separator_suggests_it(run_cli):
+    assert "put -- before" in run_cli("run", "job", "ls", "-l")[2]
+
+
 def test_reference_is_current():
     assert reference.PAGE.read_text() == reference.render(), "run: python -m tests.cli.reference"

@@ -81,4 +81,7 @@ def run_with_typer(invocation: Invocation) -> int:
     except _UsageError as error:
         message = error.format_message().rstrip(".")
         path = error.ctx.command_path if error.ctx is not None else "ticketing"
-        raise usage_error(message[:1].lower() + message[1:], hint=f"see `{path} --help`") from None
+        hint = f"see `{path} --help`"
+        if words[:1] == ["run"] and invocation.command is None:
+            hint = f"put -- before the command to run; {hint}"
+        raise usage_error(message[:1].lower() + message[1:], hint=hint) from None
