@@ -140,7 +140,8 @@ class Connections:
             return
         if len(self._open) >= self._maximum:
             # Take from the larger group, so that neither can crowd out the other.
-            self._drop(next(iter(max(self.unauthenticated, self.idle, key=len))))
+            group = max(self.unauthenticated, self.idle, key=len)
+            self._drop(next(iter(group)))
             self.log("warning", "connection evicted", limit=self._maximum)
         caller = Caller(self, sock.fileno(), network_of(source), self._tls())
         self._open.add(caller)

@@ -86,7 +86,7 @@ async def extend(call: Call, body: Extend) -> Extended:
     # Read the clock first: a pause after the extension must not count as time under the lease.
     elapsed_ms = call.elapsed_ms()
     remaining_s = await call.broker.extend(body.key, int(body.token), body.lease)
-    if not remaining_s:
+    if remaining_s is None:
         raise ProblemError(
             Problem.NOT_HELD, "the grant has expired or was released; stop the work that needs it"
         )

@@ -1,0 +1,59 @@
+// Take a lock through the gateway: `go run lock.go`.
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"os"
+	"time"
+)
+
+type Grant struct {
+	Key     string `json:"key"`
+	Token   string `json:"token"`
+	Domain  string `json:"domain"`
+	ValidMs int64  `json:"valid_ms"`
+}
+
+var client = http.Client{Timeout: 25 * time.Second} // the wait plus 15 s
+
+func call(operation string, body, reply any) error {
+	data, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	request, err := http.NewRequest("POST", os.Getenv("TICKETING_URL")+"/v1/"+operation, bytes.NewReader(data))
+	if err != nil {
+		return err
+	}
+	request.Header.Set("Authorization", "Bearer "+os.Getenv("TICKETING_TOKEN"))
+	request.Header.Set("Content-Type", "application/json")
+	response, err := client.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		problem, _ := io.ReadAll(response.Body)
+		return fmt.Errorf("%s: %s", response.Status, problem)
+	}
+	return json.NewDecoder(response.Body).Decode(reply)
+}
+
+func main() {
+	var grant Grant
+	sent := time.Now()
+	if err := call("acquire", map[string]any{"key": "stock/42", "wait": 10, "lease": 30}, &grant); err != nil {
+		log.Fatal(err)
+	}
+	// Pass grant.Token to the database with every write, and finish before the deadline.
+	deadline := sent.Add(time.Duration(grant.ValidMs) * time.Millisecond)
+	fmt.Printf("token %s, %d s left\n", grant.Token, time.Until(deadline)/time.Second)
+	if err := call("release", grant, &struct{}{}); err != nil {
+		log.Fatal(err)
+	}
+}

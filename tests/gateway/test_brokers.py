@@ -1,0 +1,124 @@
+"""The broker cache, with scripted handshakes."""
+
+import asyncio
+
+import pytest
+
+from ticketing.gateway.brokers import Brokers
+from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.gateway.settings import GatewaySettings, Limits
+
+
+class Broker:
+    def __init__(self):
+        self.closed = asyncio.Event()
+
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        self.closed.set()
+
+
+class Cluster:
+    def __init__(self, ca):
+        self.ca = ca
+        self.handshakes, self.opened = [], []
+        self.reachable = True
+        self.send_rejections = asyncio.Event()
+
+    def cache(self, **limits):
+        settings = GatewaySettings("", (), str(self.ca), limits=Limits(check_s=600, rejected_s=600, **limits))
+        self.brokers = Brokers(settings, lambda *_, **fields: None)
+        return self.brokers
+
+    async def connect(self, settings, token, log):
+        self.handshakes.append(token)
+        if not self.reachable:
+            raise ProblemError(Problem.UNAVAILABLE, "unreachable")
+        if token.startswith("wrong"):
+            await self.send_rejections.wait()
+            raise ProblemError(Problem.AUTH, "rejected")
+        self.opened.append(Broker())
+        return self.opened[-1]
+
+
+@pytest.fixture
+async def scripted(monkeypatch, tmp_path):
+    cluster = Cluster(tmp_path / "ca.pem")
+    monkeypatch.setattr("ticketing.gateway.brokers.connect", cluster.connect)
+    yield cluster
+    cluster.send_rejections.set()
+    await cluster.brokers.close()
+    assert all(broker.closed.is_set() for broker in cluster.opened)
+
+
+async def closes(entry):
+    return await asyncio.wait_for(entry.broker.closed.wait(), 30)
+
+
+async def test_callers_share_one_handshake(scripted):
+    cache = scripted.cache()
+    scripted.send_rejections.set()
+    for _ in range(2):
+        await asyncio.gather(
+            *(cache.get(token, "a") for token in ["good", "wrong"] * 50), return_exceptions=True
+        )
+    assert scripted.handshakes == ["good", "wrong"]
+
+
+async def test_wrong_tokens_evict_nothing_and_delay_only_their_source(scripted):
+    cache = scripted.cache(tokens=2)
+    known = await cache.get("known", "a")
+    flood = asyncio.gather(*(cache.get(f"wrong{n}", "a") for n in range(100)), return_exceptions=True)
+    await asyncio.create_task(cache.get("new", "b"))
+    assert await cache.get("known", "a") is known
+    assert scripted.handshakes == ["known", "wrong0", "wrong1", "new"]
+    scripted.send_rejections.set()
+    assert [error.problem for error in await flood] == [Problem.AUTH] * 32 + [Problem.BUSY] * 68
+    assert await cache.get("known", "a") is known
+
+
+async def test_checks_stay_limited_when_callers_leave(scripted):
+    cache = scripted.cache()
+    for n in range(50):
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await cache.get(f"wrong{n}", str(n))
+    assert len(scripted.handshakes) == Limits().checks
+
+
+async def test_only_an_idle_broker_is_evicted(scripted):
+    cache = scripted.cache(tokens=1)
+    first = await cache.get("first", "a")
+    with first, pytest.raises(ProblemError, match="max-tokens"):
+        await cache.get("second", "a")
+    await cache.get("second", "a")
+    assert await closes(first)
+
+
+async def test_token_that_cannot_be_rechecked_stops_working(scripted):
+    cache = scripted.cache()
+    entry = await cache.get("good", "a")
+    scripted.reachable = False
+    assert await cache.get("good", "a") is entry
+    entry.checked_s -= 30
+    with pytest.raises(ProblemError, match="unreachable"):
+        await cache.get("good", "a")
+    scripted.reachable = True
+    assert await cache.get("good", "a") is entry
+
+
+async def test_unused_broker_closes(scripted):
+    assert await closes(await scripted.cache(recheck_s=0.01, unused_s=0).get("good", "a"))
+
+
+async def test_new_ca_file_replaces_the_broker_after_its_requests(scripted):
+    cache = scripted.cache(recheck_s=0.01, trusted_s=0)
+    old = await cache.get("good", "a")
+    with old:
+        scripted.ca.write_text("new")
+        assert await cache.get("good", "a") is not old
+        await asyncio.sleep(0.05)
+        assert not old.broker.closed.is_set()
+    assert await closes(old)

@@ -1,0 +1,77 @@
+"""The gateway as a process."""
+
+import asyncio
+import contextlib
+import resource
+import signal
+
+import pytest
+
+from tests.cli.processes import TIMEOUT_S, Ticketing
+from tests.cli.test_dev import dev
+from tests.gateway.support import Api, eventually, gateway_process, queued
+from ticketing.cli.local.cluster import DevCluster
+from ticketing.config.directory.create import make_cluster
+
+pytestmark = pytest.mark.process
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--listen", "0.0.0.0:0"], "needs TLS"),
+        (["--listen", "8225"], "--listen"),
+        (["--cert", "x"], "together"),
+        (["--cert", "x", "--key", "y"], "x: no such file"),
+        (["--tls", __file__], "not a usable CA file"),
+    ],
+)
+def test_bad_options(cluster, options, message):
+    code, _, err = Ticketing(cluster.config).run("gateway", *options)
+    assert code == 2
+    assert message in err
+
+
+async def test_stop_ends_waits_and_keeps_grants(api, cluster, key):
+    with gateway_process(cluster) as (stopping, process):
+        process.send_signal(signal.SIGHUP)
+        grant = await stopping.ok("acquire", key=key)
+        waiter = asyncio.create_task(stopping.code("acquire", key=key))
+        async with stopping.raw(), stopping.raw(stopping.head("Content-Length: 9")):
+            await queued(cluster, key, 1)
+            process.terminate()
+            assert await waiter == "unavailable"
+            assert process.wait(TIMEOUT_S) == 0
+    await api.ok("release", **grant)
+    await api.ok("acquire", key=key, wait=0)
+
+
+async def test_connections_leave_descriptors_for_the_cluster(cluster, key):
+    def limit():
+        resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+
+    with gateway_process(cluster, preexec_fn=limit) as (api, _):
+        async with contextlib.AsyncExitStack() as stack:
+            for _ in range(300):
+                await stack.enter_async_context(api.raw())
+            await api.ok("acquire", key=key)
+    assert "limits lowered" in (cluster.folder / "gateway.log").read_text()
+
+
+async def test_dev_starts_a_gateway_for_its_own_cluster():
+    with dev("--http", "--no-auth") as (process, view):
+        assert (await Api(view["http"], None).ok("acquire", key="a"))["domain"] == view["domain"]
+        process.terminate()
+        # The gateway shares standard error, so this also waits for it to exit.
+        assert "Traceback" not in process.communicate(timeout=TIMEOUT_S)[1]
+        assert process.returncode == 0
+
+
+async def test_cluster_with_tls(monkeypatch):
+    monkeypatch.setattr(
+        "ticketing.cli.local.cluster.make_cluster",
+        lambda specs, **options: make_cluster(specs, **options | {"tls": True}),
+    )
+    with DevCluster(1) as cluster, gateway_process(cluster) as (api, _):
+        await eventually(lambda: api.code("acquire", key="a"), "ok")
+        assert await api.using("wrong").code("acquire", key="b") == "auth"

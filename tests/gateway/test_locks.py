@@ -1,0 +1,151 @@
+"""Lock operations against a real node."""
+
+import asyncio
+import gc
+import socket
+import struct
+import time
+
+import pytest
+
+from tests.gateway.support import queued
+from ticketing import Lock, TicketBroker
+
+pytestmark = pytest.mark.process
+
+
+async def test_any_instance_extends_and_releases(api, cluster, start, key):
+    grant = await (await start(cluster)).ok("acquire", key=key)
+    gc.collect()
+    assert grant["token"].isdigit()
+    assert await api.code("acquire", key=key, wait=0) == "timeout"
+    assert (await api.ok("extend", **grant | {"lease": 200}))["valid_ms"] > 190_000
+    assert [await api.code(each, **grant) for each in ("release", "release", "extend")] == [
+        "ok",
+        "not_held",
+        "not_held",
+    ]
+
+
+async def test_key_set(api, key):
+    grant = await api.ok("acquire", keys=[key, f"{key}é"])
+    assert grant["keys"] == [key, f"{key}é"]
+    assert await api.code("acquire", key=f"{key}é", wait=0) == "timeout"
+    await api.ok("release", key=f"{key}é", token=grant["token"])
+    await api.ok("acquire", key=key, wait=0)
+
+
+async def test_semaphore(api, key):
+    permits = [await api.ok("acquire", key=key, limit=2) for _ in range(2)]
+    assert [permit["slot"] for permit in permits] == [0, 1]
+    assert await api.code("acquire", key=key, limit=2, wait=0) == "timeout"
+    assert await api.code("acquire", key=key, limit=3) == "conflict"
+    await api.ok("extend", **permits[1])
+    await api.ok("release", **permits[1])
+    assert (await api.ok("acquire", key=key, limit=2))["slot"] == 1
+
+
+async def test_library_refusals(api, key):
+    assert await api.code("acquire", key="a b") == "invalid_input"
+    assert await api.code("release", key=key, token=str(2**62)) == "invalid_input"
+    assert await api.code("acquire", key=key, lease=5, min_work_budget=5) == "insufficient_lease"
+
+
+async def test_grant_of_another_domain_changes_nothing(api, key):
+    grant = await api.ok("acquire", key=key)
+    for operation in ("extend", "release"):
+        assert await api.code(operation, **grant | {"domain": "1.0123456789abcdef"}) == "not_held"
+    await api.ok("release", **grant)
+
+
+async def test_http_and_native_callers_share_one_queue(api, cluster, key):
+    async def native():
+        async with broker.lock(key) as ticket:
+            return ticket.token
+
+    async def http():
+        grant = await api.ok("acquire", key=key)
+        await api.ok("release", **grant)
+        return int(grant["token"])
+
+    async with TicketBroker([cluster.nodes[0].spec.client], token=api.token) as broker:
+        tasks = []
+        async with broker.lock(key):
+            for caller in (http, native, http, http, native):
+                tasks.append(asyncio.create_task(caller()))
+                await queued(cluster, key, len(tasks))
+        tokens = await asyncio.gather(*tasks)
+    assert tokens == sorted(tokens)
+
+
+async def test_lease_end_counts_the_wait_and_precedes_the_next_grant(api, cluster, key):
+    held = await api.ok("acquire", key=key)
+    sent = time.monotonic()
+    waiter = asyncio.create_task(api.ok("acquire", key=key, lease=3))
+    await queued(cluster, key, 1)
+    await asyncio.sleep(1)
+    await api.ok("release", **held)
+    valid_s = (await waiter)["valid_ms"] / 1000
+    await api.ok("acquire", key=key)
+    assert 3 < valid_s < time.monotonic() - sent
+
+
+@pytest.mark.parametrize(
+    "extra", [b"", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 1000], ids=["quiet", "pipelining"]
+)
+async def test_disconnect_leaves_the_queue(api, cluster, key, extra):
+    await api.ok("acquire", key=key, lease=250)
+    async with api.raw(api.encode(key=key, wait=255)) as (_, writer):
+        await queued(cluster, key, 1)
+        writer.write(extra)
+    await queued(cluster, key, 0)
+
+
+async def test_grant_is_released_if_the_loop_has_not_seen_the_disconnect(
+    api, cluster, start, key, monkeypatch
+):
+    acquire, granted = Lock.acquire, asyncio.Event()
+
+    async def disconnect_on_grant(lock):
+        ticket = await acquire(lock)
+        writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+        # Block the loop until the gateway's kernel socket has acknowledged the FIN (state FIN_WAIT1 ends).
+        while writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\x04":
+            pass
+        granted.set()
+        return ticket
+
+    monkeypatch.setattr(Lock, "acquire", disconnect_on_grant)
+    async with (await start(cluster)).raw(api.encode(key=key, lease=250)) as (_, writer):
+        await granted.wait()
+    await api.ok("acquire", key=key)
+
+
+async def test_reset_after_the_response_keeps_the_grant(api, key):
+    async with api.raw(api.encode(key=key)) as (reader, writer):
+        await reader.readuntil(b"}")
+        writer.get_extra_info("socket").setsockopt(
+            socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+        )
+    assert await api.code("acquire", key=key, wait=1) == "timeout"
+
+
+async def test_connection_is_reused_until_it_idles(cluster, start, key):
+    api = await start(cluster, idle_s=2)
+    async with api.raw() as (reader, writer):
+        for _ in range(300):
+            writer.write(api.encode(key=key, wait=0))
+            assert b"Connection: close" not in await reader.readuntil(b"}")
+        assert await reader.read() == b""
+
+
+async def test_full_gateway_refuses_waiters_and_serves_holders(cluster, start, key):
+    api = await start(cluster, waiting=1, spare_connections=1)
+    grant = await api.ok("acquire", key=key)
+    waiter = asyncio.create_task(api.ok("acquire", key=key))
+    await queued(cluster, key, 1)
+    async with api.raw(), api.raw():
+        assert await api.code("acquire", key=key) == "busy"
+        await api.ok("release", **grant)
+    await api.ok("release", **await waiter)
+    await api.ok("acquire", key=key)

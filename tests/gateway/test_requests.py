@@ -1,0 +1,129 @@
+"""What the gateway decides without a cluster."""
+
+import asyncio
+import json
+import ssl
+from pathlib import Path
+
+import pytest
+
+from tests.gateway.support import certificates, eventually
+from ticketing import TicketErrorKind
+from ticketing.gateway.openapi import document
+from ticketing.gateway.operations import PROBLEMS
+from ticketing.gateway.settings import Limits
+
+JSON = {"Content-Type": "application/json"}
+
+
+def test_reference_is_current():
+    stored = json.loads((Path(__file__).parents[2] / "docs/reference/openapi.json").read_text())
+    assert stored == document(), "run: python -m ticketing.gateway.openapi > docs/reference/openapi.json"
+
+
+def test_every_client_error_has_a_problem():
+    assert set(PROBLEMS) == set(TicketErrorKind)
+
+
+def test_default_limits_fit_the_documented_open_file_limit():
+    assert Limits().within(13_000, 5) == Limits()
+    assert 400 < Limits().within(1024, 5).connections < 800
+
+
+@pytest.mark.parametrize(
+    ("operation", "body", "detail"),
+    [
+        ("acquire", b"", "truncated"),
+        ("acquire", b"{}", "either"),
+        ("acquire", b'{"key": "a", "keys": ["b"]}', "either"),
+        ("acquire", b'{"keys": ["a"], "limit": 2}', "one name"),
+        ("acquire", b'{"keys": []}', "keys"),
+        ("acquire", b'{"key": "a", "ttl": 5}', "ttl"),
+        ("acquire", b'{"key": "a", "wait": 256}', "255"),
+        ("acquire", b'{"key": "\xff"}', "openapi"),
+        ("extend", b'{"key": "a", "token": "1"}', "lease"),
+        ("release", b'{"key": "a", "token": 1}', "str"),
+        pytest.param("release", b'{"x":' + b"[" * 16_000, "openapi", id="nested"),
+    ],
+)
+async def test_invalid_body_is_explained(start, operation, body, detail):
+    reply = await (await start()).request("POST", f"/v1/{operation}", JSON, data=body)
+    assert reply.code == "invalid_input"
+    assert detail in reply.body["detail"]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "code"),
+    [
+        ("POST", "/v1/acquire", {**JSON, "Origin": "null"}, "browser"),
+        ("POST", "/v1/acquire", {"Content-Type": "text/plain; application/json"}, "not_json"),
+        ("POST", "/v1/acquire", {**JSON, "Content-Encoding": "gzip"}, "not_json"),
+        ("POST", "/v1/acquire", {**JSON, "Authorization": "Basic eDp4"}, "auth"),
+        ("POST", "/v1/acquire", {"Content-Type": "Application/JSON; charset=utf-8"}, "unavailable"),
+        ("OPTIONS", "/v1/acquire", {}, "method_not_allowed"),
+        ("GET", "/", {}, "not_found"),
+        ("GET", "/livez", {}, "ok"),
+        ("GET", "/readyz", {}, "unavailable"),
+    ],
+)
+async def test_headers_and_routes(start, method, path, headers, code):
+    api = await start(check_s=0.05)
+    assert (await api.request(method, path, headers, data=b'{"key": "a"}')).code == code
+
+
+@pytest.mark.parametrize(
+    ("header", "body", "body_s", "status"),
+    [
+        ("Content-Length: 9999999999", b"", 60, b"413"),
+        ("Content-Length: 20000", b" " * 20_000, 60, b"413"),
+        ("Transfer-Encoding: chunked", b"fffff\r\n" + b" " * 50_000, 60, b"413"),
+        ("Content-Length: 20", b"{", 0.01, b"408"),
+        ("Content-Length: x", b"", 60, b"400"),
+    ],
+    ids=["announced", "sent", "chunked", "slow", "malformed"],
+)
+async def test_bad_body_is_refused_and_the_connection_closes(start, header, body, body_s, status):
+    api = await start(body_s=body_s)
+    async with api.raw(api.head(header) + body) as (reader, _):
+        assert (await reader.read()).split()[1] == status
+
+
+async def test_expect_continue(start):
+    api = await start()
+    async with api.raw(api.head("Content-Length: 2", "Expect: 100-continue")) as (reader, writer):
+        assert b"100 Continue" in await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"{}")
+        assert b"either" in await reader.read()
+
+
+async def test_silent_connection_is_closed(start):
+    async with (await start(headers_s=0.01)).raw() as (reader, _):
+        assert await reader.read() == b""
+
+
+async def test_silent_connections_cannot_lock_callers_out(start):
+    api = await start(waiting=1, spare_connections=1, headers_s=600)
+    async with api.raw() as (oldest, _), api.raw():
+        assert (await api.request("GET", "/livez")).code == "ok"
+        assert await oldest.read() == b""
+
+
+async def test_missing_token_is_refused_beyond_loopback(start, tmp_path, monkeypatch):
+    monkeypatch.setattr("ticketing.gateway.service.is_loopback", lambda _: False)
+    ca, identity = certificates(tmp_path / "tls")
+    api = await start(identity=identity)
+    api.tls = ssl.create_default_context(cafile=ca)
+    async with api.raw(api.using("").encode(key="a")) as (reader, _):
+        assert b" 401 " in await reader.readline()
+
+
+async def test_certificate_is_renewed_one_file_at_a_time(start, events, tmp_path, monkeypatch):
+    monkeypatch.setattr("ticketing.gateway.service.TICK_S", 0.01)
+    (old_ca, old), (new_ca, new) = certificates(tmp_path / "old"), certificates(tmp_path / "new")
+    api = await start(identity=old)
+    for index, (event, ca) in enumerate([("certificate unusable", old_ca), ("certificate reloaded", new_ca)]):
+        new[index].replace(old[index])
+        await eventually(lambda: asyncio.sleep(0, events[-1:]), [event])
+        api.tls = ssl.create_default_context(cafile=ca)
+        async with api.raw(b"GET /livez HTTP/1.0\r\n\r\n") as (reader, _):
+            assert b" 200 " in await reader.readline()
