@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -115,6 +116,13 @@ def test_help_as_a_word_shows_help_and_runs_nothing(run_cli, line):
     code, out, _ = run_cli(*line.split())
     assert code == 0
     assert out.startswith("Usage: ticketing node stop")
+
+
+@pytest.mark.parametrize("command", ["init", "form"])
+@pytest.mark.parametrize(("days_ahead", "warned"), [(59, False), (61, True)])
+def test_a_first_token_far_ahead_of_the_clock_gets_a_warning(run_cli, command, days_ahead, warned):
+    _, _, err = run_cli(command, "--first-token", str(int(time.time() + days_ahead * 86_400) << 20))
+    assert ("may refuse a first token" in err) == warned
 
 
 def test_messages_contain_no_token(run_cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -21,13 +21,14 @@ from ticketing.admin.client import (
 from ticketing.admin.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import NodeStatus
-from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.arguments import wants_json
+from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.confirm import confirm
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.options import AdminConfig, Config, Output, Yes, admin_access, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S
+from ticketing.node.state.initial import QUARANTINE_S
 
 WITHIN_S = 60.0
 """A surviving member takes part after 30 s without a leader. Anything slower needs an operator."""
@@ -60,7 +61,7 @@ def form(
     domain serves once the old leases have expired, after at most 250 s.
     """
     as_json = wants_json(output)
-    floor = whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX)
+    floor = parse_first_token(first_token)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
     replies = require_any(fetch_statuses(access))
     statuses, diagnosis = statuses_of(replies), diagnose_replies(replies)

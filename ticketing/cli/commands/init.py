@@ -12,6 +12,7 @@ import msgspec
 import typer
 
 from ticketing.cli.arguments import wants_json, whole_number
+from ticketing.cli.commands.first_token import parse_first_token
 from ticketing.cli.completers import choices
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, example, new_app
@@ -19,7 +20,6 @@ from ticketing.cli.output import write_json, write_line
 from ticketing.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse_address
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
-from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.units import MS
 
 app = new_app()
@@ -74,7 +74,7 @@ def init(
         hosts=host or (),
         client_port=whole_number(client_port, "--client-port", 1, PORT_MAX),
         tls=tls,
-        first_token=whole_number(first_token, "--first-token", 0, FIRST_TOKEN_MAX),
+        first_token=parse_first_token(first_token),
         permit=permit,
         now_ms=time.time_ns() // MS,
     )

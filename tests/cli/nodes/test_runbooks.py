@@ -1,0 +1,81 @@
+"""The single-machine commands of docs/operations. tests/operations runs those for several hosts."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import time
+
+import pytest
+
+from tests.cli.processes import alive, until
+from tests.operations.runbook import PAGES
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+START = ("node", "start", "--all", "--detach")
+
+
+def follow(cluster, page, title, **variables):
+    """Run a section's command."""
+    section = (PAGES / f"{page}.md").read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    (line,) = re.findall(r"^\$ ticketing (.*)", section, re.MULTILINE)
+    words = subprocess.check_output(["sh", "-c", f"echo {line}"], env=variables, text=True).split()
+    cluster.ok(*words)
+
+
+def kill(pids):
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    until(lambda: not any(map(alive, pids)))
+
+
+def kill_all(cluster):
+    kill(cluster.pids())
+    until(lambda: cluster.pids() == [None] * 3)
+
+
+def test_replace_a_node_whose_directory_is_lost(cluster):
+    cluster.ok(*START)
+    token = cluster.ok("acquire", "key", "--lease", "250")
+    kill([cluster.pids()[1]])
+    shutil.rmtree(cluster.path / "node-2")
+    shutil.copytree(cluster.path / "node-1", cluster.path / "node-2", ignore=shutil.ignore_patterns("state"))
+    file = cluster.path / "node-2/node.toml"
+    file.write_text(file.read_text().replace('place = "node-1"', 'place = "node-2"', 1))
+    follow(cluster, "replace-a-node", "On one machine")
+    until(lambda: cluster.run("status", "--check")[0] == 0)
+    cluster.ok("release", "key", token)
+
+
+def test_replacing_a_running_local_node_names_both_steps(cluster):
+    cluster.ok(*START)
+    code, _, err = cluster.run("node", "replace", "2", "--yes", "--no-wait")
+    assert code == 0
+    assert err.index("ticketing node stop node-2") < err.index("ticketing node start --config")
+
+
+def test_recover_on_one_machine_and_end_the_wait(cluster):
+    cluster.ok(*START)
+    kill_all(cluster)
+    follow(cluster, "quorum-loss", "All nodes on one machine")
+    token = cluster.ok("acquire", "key", "--lease", "250")
+
+    kill_all(cluster)
+    with cluster.start(*START) as starting:
+        assert any("waiting for leases" in line for line in starting.stderr)
+        follow(cluster, "quorum-loss", "End the wait early")
+        assert "is serving" in starting.communicate()[0]
+    assert int(cluster.ok("acquire", "key")) > int(token)
+
+
+def test_recover_without_any_state(cluster):
+    for number in (1, 2, 3):
+        shutil.rmtree(cluster.path / f"node-{number}/state")
+        # One at a time, as on separate hosts: --all would form the domain by itself.
+        assert cluster.run("node", "start", number, "--detach", "--wait", "0")[0] == 7
+    until(lambda: "majority lost" in cluster.run("status")[1])
+    highest = int(time.time() + 86_400) << 20  # Above what the wall clock would give.
+    follow(cluster, "quorum-loss", "If every `state/` directory is lost", HIGHEST=str(highest))
+    follow(cluster, "quorum-loss", "End the wait early")
+    assert int(cluster.ok("acquire", "key")) > highest

@@ -1,0 +1,21 @@
+"""The `--first-token` option of `init` and `form`."""
+
+from __future__ import annotations
+
+import time
+
+from ticketing.cli.arguments import whole_number
+from ticketing.cli.errors import warn
+from ticketing.client.domain import AHEAD_MAX_S
+from ticketing.node.state.initial import FIRST_TOKEN_MAX, TOKENS_PER_S
+
+
+def parse_first_token(text: str) -> int:
+    """Parse the option, and warn if clients would take the value for a wrong clock."""
+    token = whole_number(text, "--first-token", 0, FIRST_TOKEN_MAX)
+    if token > (accepted := int(time.time() + AHEAD_MAX_S) * TOKENS_PER_S):
+        warn(
+            f"clients without allow_future_domain may refuse a first token above {accepted}, and a cluster cannot"
+            " lower it later; use a smaller --first-token if your databases allow it"
+        )
+    return token
