@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.node.fake_shell import OWNER, Client, Cluster, Machine, formed
+from ticketing.locks.table.table import LockTable
+from ticketing.node.leader.state import AMPLE_BYTES
 from ticketing.node.peers.framing import PeerKind, encode_frame
 from ticketing.node.settings import Limits
 from ticketing.node.state.members import MembersChange
@@ -194,6 +196,55 @@ def test_leftover_work_continues_promptly() -> None:
     node.iteration.work_left = True
     node.flush()
     assert node.next_deadline_ns() - cluster.world.now_ns <= 2 * MS
+
+
+def test_steady_input_does_not_postpone_background_slices():
+    """The shell skips a tick whose deadline has moved."""
+    cluster = formed()
+    node = cluster.leader.up
+    node.tick()
+    node._discarded.append(LockTable(1))
+    node.flush()
+    deadline_ns = node.next_deadline_ns()
+    cluster.world.now_ns += MS
+    node.iteration.begin()
+    node.flush()
+    assert node.next_deadline_ns() == deadline_ns
+
+
+def test_lock_manager_budget_never_exceeds_rafts():
+    """Small entries are the worst case, because the lock manager does not count their overhead."""
+    settings = RaftSettings(uncommitted_bytes_max=AMPLE_BYTES + 100_000, uncommitted_bytes_reserved=1_024)
+    cluster = formed(raft=settings)
+    session, node = cluster.connect(cluster.leader).session, cluster.leader.up
+    for n in range(1, 1_000):
+        node.session_data(session, frames.encode_q(60, 60, OWNER + n, b"k%d" % n))
+        node.flush()
+        assert 0 < node.lead.lock_manager.proposals._budget <= node.raft.budgets()[0]
+    assert node.raft.budgets()[0] < AMPLE_BYTES
+
+
+def test_transfer_withdraws_the_budget_at_once():
+    node = formed().leader.up
+    assert node.transfer(None) is None
+    assert not node.lead.lock_manager.proposals.check_budget()
+
+
+@pytest.mark.parametrize("stalled", [0, 1])
+def test_stalled_follower_delays_at_most_one_request(stalled):
+    cluster = formed()
+    client = cluster.connect(cluster.leader)
+
+    def acquire_ns(n):
+        began_ns = cluster.world.now_ns
+        cluster.request(client, frames.encode_q(0, 60, OWNER + n, b"k%d" % n), b"G")
+        return cluster.world.now_ns - began_ns
+
+    usual_ns = acquire_ns(1)
+    cluster.followers[stalled].pause()
+    delays = sorted(acquire_ns(n) - usual_ns for n in range(2, 20))
+    assert delays[-2] == 0
+    assert delays[-1] <= 5 * MS
 
 
 @pytest.mark.parametrize("late_ms", [0, 10])

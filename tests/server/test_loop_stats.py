@@ -43,6 +43,15 @@ def test_work_between_iterations_counts_but_idle_time_does_not() -> None:
     assert times.iterations.longest == IterationTime(1 * MS, 8 * MS)
 
 
+def test_short_iterations_share_a_sample_without_hiding_a_long_one() -> None:
+    times = Times()
+    for _ in range(100):
+        times.iterate(MS // 10, MS // 10)
+    assert times.iterations.longest == IterationTime(MS // 10, MS)
+    times.iterate(5 * MS, 5 * MS)
+    assert times.iterations.longest.elapsed_ns == 5 * MS
+
+
 def test_maximum_is_kept_for_one_to_two_windows() -> None:
     times = Times()
     times.iterate(9 * MS, 9 * MS)

@@ -1,7 +1,7 @@
 """One event-loop iteration: everything that happens between two flushes.
 
 An iteration starts by checking for a stall. It ends with group commit: the collected commands become one log entry
-and one message per follower, committed entries are applied, and each session gets one write.
+and are replicated, committed entries are applied, and each session gets one write.
 
 Invariant: no response precedes the apply of its entry, and no apply precedes the commit.
 """

@@ -404,7 +404,7 @@ class Raft:
         return self._follower.has_pending_ack if leader_state is None else leader_state.has_output
 
     def take_output(self, now_ns: int) -> Output:
-        """Return the work since the last call. Each member gets one append, unless the size limit splits it."""
+        """Return the work since the last call. A member gets at most one append, unless its size splits it."""
         replica = self._replica
         election = self._election
         output = Output()
