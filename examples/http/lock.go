@@ -26,11 +26,11 @@ func call(operation string, body, reply any) error {
 	if err != nil {
 		return err
 	}
-	request, err := http.NewRequest("POST", os.Getenv("TICKETING_URL")+"/v1/"+operation, bytes.NewReader(data))
+	request, err := http.NewRequest("POST", os.Getenv("GATEWAY_URL")+"/v1/"+operation, bytes.NewReader(data))
 	if err != nil {
 		return err
 	}
-	request.Header.Set("Authorization", "Bearer "+os.Getenv("TICKETING_TOKEN"))
+	request.Header.Set("Authorization", "Bearer "+os.Getenv("CLIENT_TOKEN"))
 	request.Header.Set("Content-Type", "application/json")
 	response, err := client.Do(request)
 	if err != nil {

@@ -1,10 +1,10 @@
 // Take a lock through the gateway: `node lock.mjs` with Node 18 or later.
-const { TICKETING_URL, TICKETING_TOKEN } = process.env;
+const { GATEWAY_URL, CLIENT_TOKEN } = process.env;
 
 async function call(operation, body) {
-  const response = await fetch(`${TICKETING_URL}/v1/${operation}`, {
+  const response = await fetch(`${GATEWAY_URL}/v1/${operation}`, {
     method: "POST",
-    headers: { Authorization: `Bearer ${TICKETING_TOKEN}`, "Content-Type": "application/json" },
+    headers: { Authorization: `Bearer ${CLIENT_TOKEN}`, "Content-Type": "application/json" },
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(((body.wait ?? 0) + 15) * 1000),
   });

@@ -69,6 +69,12 @@ async def test_matrix(api, tokens, kind, key):
 
 
 @pytest.mark.process
+async def test_missing_and_wrong_tokens_are_told_apart(api):
+    for token, detail in ((None, "no usable bearer token"), ("wrong", "rejected")):
+        assert detail in (await api.using(token).post("acquire", key="a")).body["detail"]
+
+
+@pytest.mark.process
 async def test_denial_reveals_nothing_about_the_key(api, billing, key):
     async def attempt():
         return await api.using(billing).post("acquire", keys=[f"billing/{key}", key])

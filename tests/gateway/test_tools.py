@@ -17,7 +17,7 @@ pytestmark = pytest.mark.process
 
 
 def run(api, *words, **options):
-    env = os.environ | {"TICKETING_URL": str(api.url), "TICKETING_TOKEN": api.token, "no_proxy": "*"}
+    env = os.environ | {"GATEWAY_URL": str(api.url), "CLIENT_TOKEN": api.token, "no_proxy": "*"}
     done = subprocess.run(words, env=env, capture_output=True, text=True, timeout=240, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -77,7 +77,7 @@ class Brokers:
         if entry is not None and now_s - entry.checked_s < self._limits.trusted_s:
             return entry
         if now_s < self._rejected_until_s.get(token, 0):
-            raise token_rejected()
+            raise token_rejected(token)
         if token not in self._checks:
             self._checks[token] = asyncio.create_task(self._admit(token, network))
         # Callers share the check. It outlives them, because a node keeps a rejected connection for a second.

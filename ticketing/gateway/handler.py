@@ -80,7 +80,7 @@ class Handler:
         if isinstance(error, AuthError) and not entry.rejected:
             self._brokers.reject(entry.token)
         if entry.rejected:
-            return token_rejected()
+            return token_rejected(entry.token)
         if self._brokers.closed and isinstance(error, Indeterminate):
             return stopping()  # Closing the broker has cancelled the acquire.
         return ProblemError(PROBLEMS[error.kind], str(error))

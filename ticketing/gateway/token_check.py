@@ -17,10 +17,11 @@ QUEUED_MAX = 1_024
 QUEUED_PER_SOURCE_MAX = 32
 
 
-def token_rejected() -> ProblemError:
-    """Return the error for a client token that the cluster does not accept."""
+def token_rejected(token: str = "") -> ProblemError:
+    """Return the error for a client token that is rejected or, if empty, missing."""
+    cause = "the cluster rejected this client token" if token else "the request has no usable bearer token"
     return ProblemError(
-        Problem.AUTH, "send one of the cluster's client tokens as `Authorization: Bearer TOKEN`"
+        Problem.AUTH, f"{cause}; send the token from client.toml as `Authorization: Bearer TOKEN`"
     )
 
 
@@ -46,7 +47,7 @@ async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBrok
         except TicketError as error:
             rejected, reason = error.kind == "auth", str(error)
     if rejected:
-        raise token_rejected()
+        raise token_rejected(token)
     log("warning", "no leader", message="Cannot reach a leader. Run `ticketing status`.", reason=reason)
     raise ProblemError(
         Problem.UNAVAILABLE, "no leader can check the client token; retry, or see the gateway's log"

@@ -136,9 +136,9 @@ def _print_instructions(view: dict[str, Any]) -> None:
     write_line("  ticketing acquire stock/42 --wait 5 --lease 30")
     if "http" in view:
         write_line("Or over HTTP:")
-        write_line(f"  export TICKETING_URL={view['http']} TICKETING_TOKEN={view['token']}")
+        write_line(f"  export GATEWAY_URL={view['http']} CLIENT_TOKEN={view['token']}")
         write_line(
-            '  curl "$TICKETING_URL/v1/acquire" -H "Authorization: Bearer $TICKETING_TOKEN"'
+            '  curl "$GATEWAY_URL/v1/acquire" -H "Authorization: Bearer $CLIENT_TOKEN"'
             """ --json '{"key": "stock/43"}'"""
         )
     write_line("Press Ctrl-C to stop the cluster and delete its files.")
