@@ -10,7 +10,7 @@ FIRST = 1 << 50
 
 def table() -> LockTable:
     made = LockTable(FIRST)
-    made.apply([ChangeOwner(b"k", 0, 7, 10, 0, "shop")], 0)
+    made.apply([ChangeOwner(b"k", 0, 7, 10, 0, "shop\nteam")], 0)
     return made
 
 
@@ -18,7 +18,7 @@ def test_revocation_records_the_old_holder_and_the_next_token() -> None:
     made = table()
     command = Revoke("id", ChangeOwner(b"k", FIRST, 8, 10), "ops", "stuck")
     made.apply([command], 0)
-    assert made.revocations == [(command, 7, "shop", FIRST + 1)]
+    assert made.revocations == [(command, 7, "shop", FIRST + 1, "team")]
 
 
 def test_failed_or_repeated_revocation_is_not_recorded() -> None:

@@ -388,12 +388,6 @@ class LockManager:
         return due_ns
 
     @property
-    def next_deadline_ns(self) -> int | None:
-        """`next_due_ns`, or None if nothing is scheduled."""
-        due_ns = self.next_due_ns()
-        return due_ns if due_ns < NEVER_NS else None
-
-    @property
     def more(self) -> bool:
         """Whether work can continue at once, so that the next iteration must call `run_due`."""
         return not self.next_due_ns()

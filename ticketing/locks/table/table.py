@@ -40,6 +40,8 @@ class Revocation(NamedTuple):
     """`owner` and `name` describe the revoked holder."""
     next_token: int
     """The new holder's fencing token, or 0 if the key became free."""
+    token_name: str
+    """The name of the revoked holder's client token, or ""."""
 
 
 _NO_KEYS: frozenset[bytes] = frozenset()
@@ -104,7 +106,7 @@ class LockTable:
         held = self.held.get(command.change.key)
         outcome = self._change_owner(command.change, stamp_ns)
         if outcome != NO_EFFECT and held is not None:
-            self.revocations.append(Revocation(command, held.owner, held.name, outcome))
+            self.revocations.append(Revocation(command, held.owner, held.name, outcome, held.token_name))
         return outcome
 
     def remember_admin(self, command_id: str) -> bool:
