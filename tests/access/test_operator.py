@@ -75,6 +75,7 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
     assert (await session.acquire_group([b"other"], 5, 5)).what == "D"
 
     run(home, "status --check")
+    assert "only admin access" in run(home, "doctor --config .", 2)
     assert run(home, "locks show billing/1").count("[billing]") == 2
     assert run(home, "locks list -o json")["locks"][0]["token_name"] == "billing"
     ones = ("held", "waiting", "max_waiting", "sessions", "quota_refusals_total", "denied_total")
@@ -96,6 +97,7 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
     assert (await waiter).what == "G"
     assert (await logged(node, "reloaded"))["token_names"] == ["billing"]
     assert (await logged(node, "admin command denied"))["token_name"] == "support"
+    assert (await logged(node, "lock revoked"))["token_name"] == "billing"
     run(root, "token remove billing --yes")
     assert await token_metrics(node, admin.token) == {}
 

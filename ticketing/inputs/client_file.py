@@ -78,7 +78,10 @@ def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Pa
     tls_from, tls = _tls(flags, environment, here, problems)
     needed = not addrs or token is None or tls is None
     if file is not None and needed and not file.exists():
-        problems.append(Problem(file, _named_by(flags, environment), "no such file"))
+        message = "no such file"
+        if file.name == CLIENT_FILE and file.with_name(ADMIN_FILE).exists():
+            message += "; this directory has only admin access, so pass one with a client.toml"
+        problems.append(Problem(file, _named_by(flags, environment), message))
     if problems:
         raise ConfigError(problems)
     if file is None and not addrs:

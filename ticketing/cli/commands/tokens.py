@@ -23,7 +23,7 @@ from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.remote.push import ssh_targets
 from ticketing.config.credentials.exports import export_directory, prepare_exports
-from ticketing.config.credentials.named_files import ROTATION_PREFIX, name_of_secret, token_names
+from ticketing.config.credentials.named_files import name_of_secret, token_names
 from ticketing.config.credentials.secret_files import (
     KINDS,
     add_secret,
@@ -33,7 +33,7 @@ from ticketing.config.credentials.secret_files import (
     secrets_of,
     user_file,
 )
-from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, Rotation
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError
@@ -447,7 +447,8 @@ def _find(cluster: ClusterDirectory, kind: str, prefix: str, *, or_name: bool = 
     known = by_fingerprint(cluster.nodes(), kind)
     matches = [secret for name, secret in known.items() if prefix and name.startswith(prefix.lower())]
     if len(matches) != 1:
-        expected = "a token's name or a prefix" if or_name else "a prefix"
+        names = token_names(cluster.nodes()) if or_name else []
+        expected = f"a name ({', '.join(names)}) or a prefix" if names else "a prefix"
         # The argument is not echoed, because people paste the token itself here.
         raise usage_error(
             f"TOKEN must be {expected} of exactly one fingerprint: {', '.join(known) or 'there are none'}",

@@ -19,14 +19,13 @@ from ticketing.cli.errors import CommandFailed, say, usage_error, warn
 from ticketing.cli.output import write_table
 from ticketing.config.credentials.exports import export_directory, prepare_export, remove_export
 from ticketing.config.credentials.named_files import (
-    ROTATION_PREFIX,
     find_named,
     put_named,
     remove_named,
     secret_in_use,
     token_names,
 )
-from ticketing.config.directory.cluster import ClusterDirectory, Rotation
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, Rotation
 from ticketing.config.load import LoadedNode
 from ticketing.config.models import COUNT_MAX, READ_ONLY, NamedToken
 from ticketing.config.named_tokens import PREFIXES_MAX, name_problem, prefix_problem

@@ -17,7 +17,7 @@ from ticketing.cli.credentials.reload import node_status, reload_node
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote.push import plan_push, push
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.problems import ConfigError, Problem
@@ -135,8 +135,8 @@ def run_rotation(
         write_line(f"Paused. Give {file} to everything that uses it, then run: {command} --finish")
     else:
         write_line("Rotation complete." if progress else f"No {kind} rotation is in progress.")
-    if others := [other for other in cluster.operations.rotations if other != kind]:
-        say(f"Other unfinished rotations: {', '.join(others)}")
+    if others := [f"`{rotation_command(other)}`" for other in cluster.operations.rotations if other != kind]:
+        say(f"Other rotations are unfinished. Resume them with {', '.join(others)}")
     return ExitCode.DONE
 
 

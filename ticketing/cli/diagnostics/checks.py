@@ -17,8 +17,7 @@ from ticketing.client.errors import TicketError
 from ticketing.client.tls import context
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.credentials.exports import export_directory, exported_files
-from ticketing.config.credentials.named_files import ROTATION_PREFIX
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.inputs.addresses import is_name, parse_address
@@ -78,14 +77,11 @@ def unfinished_operations(folder: Path) -> Iterator[Finding]:
             "config", str(folder), WARN, "a change was interrupted", "run the interrupted command again"
         )
     for kind in cluster.operations.rotations:
-        command = {"ca": "cert rotate --ca", "certificate": "cert rotate"}.get(
-            kind, f"token rotate --kind {kind}"
+        subject, hint = (
+            f"{kind.removeprefix(ROTATION_PREFIX)} rotation",
+            f"resume with `{rotation_command(kind)}`",
         )
-        if kind.startswith(ROTATION_PREFIX):
-            command = f"token rotate --name {kind.removeprefix(ROTATION_PREFIX)}"
-        yield Finding(
-            "config", f"{kind} rotation", WARN, "is unfinished", f"resume with `ticketing {command}`"
-        )
+        yield Finding("config", subject, WARN, "is unfinished", hint)
     for name in unfinished_replacements(cluster):
         hint = f"resume with `ticketing node replace --node {name}`, or add --undo"
         yield Finding("config", f"{name} replacement", WARN, "is unfinished", hint)

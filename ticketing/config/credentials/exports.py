@@ -46,6 +46,7 @@ def exported_files(cluster: ClusterDirectory, node: LoadedNode, token: NamedToke
         files[directory / _CA_FILE], tls = read_bytes(Path(tls)), _CA_FILE
     text = (
         f"# Connection settings for the {token.kind} token {token.name}. Keep this file at mode 0600.\n"
+        f"# Key prefixes at the time of export: {' '.join(token.prefixes) or '(all keys)'}\n"
         "# Pass this directory with --config or TICKETING_CONFIG.\n"
     ) + tomli_w.dumps({"token": secret_in_use(cluster, token), "tls": tls} | settings)
     return files | {directory / name: text.encode()}

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ticketing.config.credentials.secret_files import KINDS, secrets_of
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory
 from ticketing.config.directory.journal import Changes
 from ticketing.config.load import LoadedNode
 from ticketing.config.models import CLIENT, NamedToken
@@ -18,9 +18,6 @@ from ticketing.config.named_tokens import TOKENS_MAX, tokens_path
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_token
-
-ROTATION_PREFIX = "name:"
-"""Precedes a token's name in the keys of `Operations.rotations`."""
 
 HEADER = """\
 # Named tokens. Change them with `ticketing token`, and keep them equal on all nodes.

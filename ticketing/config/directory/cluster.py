@@ -23,6 +23,17 @@ from ticketing.inputs.layout import (
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_node_name
 
+ROTATION_PREFIX = "name:"
+"""Precedes a token's name in the keys of `Operations.rotations`."""
+
+
+def rotation_command(key: str) -> str:
+    """Return the command that resumes the rotation with this key."""
+    if key.startswith(ROTATION_PREFIX):
+        return f"ticketing token rotate --name {key.removeprefix(ROTATION_PREFIX)}"
+    certificates = {"ca": "ticketing cert rotate --ca", "certificate": "ticketing cert rotate"}
+    return certificates.get(key, f"ticketing token rotate --kind {key}")
+
 
 class Rotation(msgspec.Struct):
     """An unfinished rotation. Credentials are named by fingerprint."""

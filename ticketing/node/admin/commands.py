@@ -206,6 +206,7 @@ def audit_revocations(table: LockTable, shell: Shell, events: EventLog) -> None:
             "token": str(command.change.expect),
             "owner": str(revocation.owner),
             "name": revocation.name,
+            "token_name": revocation.token_name or None,
             "next_token": str(next_token) if next_token else None,
             "who": command.who,
             "why": command.why,
