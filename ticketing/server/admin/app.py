@@ -19,7 +19,7 @@ from ticketing.server.admin.commands import (
     Result,
     await_callback,
 )
-from ticketing.server.admin.connections import AdminConnections, connection_of, http_log
+from ticketing.server.admin.connections import AdminConnections, connection_of
 from ticketing.server.admin.locks import LockRoutes
 from ticketing.server.admin.members import MemberRoutes
 from ticketing.server.admin.messages import (
@@ -35,6 +35,7 @@ from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.fingerprints import FINGERPRINT_CHARS, fingerprint
 from ticketing.server.log import Log
+from ticketing.server.net.http import http_log
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings
 
@@ -107,7 +108,7 @@ class AdminServer:
             app,
             access_log=None,
             auto_decompress=False,
-            logger=http_log(log),
+            logger=http_log(log, "admin plane"),
             handle_signals=False,
             keepalive_timeout=KEEPALIVE_S,
             lingering_time=0,  # The connection discards an unread body when it closes.

@@ -7,20 +7,19 @@ aiohttp sees plain bytes. A connection that has presented the full admin token i
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable
+from typing import cast
 
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
 
 from ticketing.server.admin.access import Caller
 from ticketing.server.log import Log
-from ticketing.server.net.connection import Connection, State, prepare_socket
+from ticketing.server.net.connection import State, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
+from ticketing.server.net.http import HttpConnection, PlainTransport
 from ticketing.server.net.listener import Acceptor, network_of
 from ticketing.server.net.tls import TlsStream, reason_of
 
@@ -45,7 +44,7 @@ HIGH_WATER = 64 * 1024
 DRAIN_S = 1.0
 
 
-class AdminConnection(Connection, asyncio.BufferedProtocol):
+class AdminConnection(HttpConnection, asyncio.BufferedProtocol):
     """One connection to the admin port."""
 
     __slots__ = (
@@ -58,7 +57,6 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         "caller",
         "connections",
         "remote",
-        "tls_context",
     )
 
     def __init__(self, connections: AdminConnections, remote: str, context: ssl.SSLContext | None) -> None:
@@ -67,7 +65,6 @@ class AdminConnection(Connection, asyncio.BufferedProtocol):
         self.connections = connections
         self.remote = remote
         self.tls_context = context
-        """aiohttp uses this to detect HTTPS."""
         self.caller: Caller | None = None
         """The token of the last authorized request on this connection."""
         self._http: web.RequestHandler | None = None
@@ -190,45 +187,6 @@ def _break_error_cycles(http: web.RequestHandler) -> None:
             error.__traceback__ = None
 
 
-class PlainTransport(asyncio.Transport):
-    """The transport that aiohttp sees. It carries decrypted bytes."""
-
-    def __init__(self, connection: AdminConnection) -> None:
-        super().__init__()
-        self.connection = connection
-
-    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:  # noqa: D102
-        self.connection.write(bytes(data))
-
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:  # noqa: D102
-        self.connection.write(b"".join(list_of_data))
-
-    def close(self) -> None:  # noqa: D102
-        if not self.is_closing():
-            self.connection.finish(b"")
-
-    def abort(self) -> None:  # noqa: D102
-        self.connection.abort()
-
-    def is_closing(self) -> bool:  # noqa: D102
-        return self.connection.state >= State.FINISHING
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:  # noqa: D102
-        transport = self.connection.transport
-        if name == "sslcontext":
-            return self.connection.tls_context
-        return default if transport is None else transport.get_extra_info(name, default)
-
-    def pause_reading(self) -> None:  # noqa: D102
-        self.connection.set_reading(paused=True)
-
-    def resume_reading(self) -> None:  # noqa: D102
-        self.connection.set_reading(paused=False)
-
-    def get_write_buffer_size(self) -> int:  # noqa: D102
-        return self.connection.pending()
-
-
 class AdminConnections:
     """All admin connections of one node, at most `CONNECTIONS_MAX`."""
 
@@ -333,26 +291,4 @@ class AdminConnections:
 def connection_of(request: web.BaseRequest) -> AdminConnection | None:
     """Return a request's connection, or None if it has closed."""
     transport = request.transport
-    return transport.connection if isinstance(transport, PlainTransport) else None
-
-
-def http_log(log: Log) -> logging.Logger:
-    """Return a logger that sends aiohttp's messages to the node's bounded log. Bad requests get no traceback."""
-    logger = logging.Logger("ticketing.admin", logging.WARNING)  # noqa: LOG001 - one logger per node
-    logger.addHandler(_HttpLog(log))
-    return logger
-
-
-class _HttpLog(logging.Handler):
-    def __init__(self, log: Log) -> None:
-        super().__init__()
-        self._log = log
-
-    def emit(self, record: logging.LogRecord) -> None:
-        error = record.exc_info[1] if record.exc_info else None
-        if isinstance(error, HttpProcessingError):
-            remote = record.args[0] if isinstance(record.args, tuple) and record.args else ""
-            lines = str(error.message).split("\n")
-            self._log("warning", "no HTTP request", remote=str(remote), reason=lines[0][:80])
-        else:
-            self._log("warning", "admin plane", message=self.format(record))
+    return cast("AdminConnection", transport.connection) if isinstance(transport, PlainTransport) else None
