@@ -36,6 +36,8 @@ class OurNodes(System):
     tls: ClassVar[bool] = False
     sources: ClassVar[Path] = PROJECT
     """Where its nodes find their modules."""
+    port_offset: ClassVar[int] = 0
+    """Keeps clusters on the same hosts apart."""
     fifo = True
 
     def __init__(
@@ -46,7 +48,7 @@ class OurNodes(System):
         self._home = self._folder / CLUSTER_FOLDER
         self._hosts = list(hosts)
         self._before = before
-        specs = _on_hosts(hosts) if hosts else _on_loopback(self.nodes)
+        specs = _on_hosts(hosts, self.port_offset) if hosts else _on_loopback(self.nodes)
         self._cluster = make_cluster(
             specs, tls=self.tls, permit=self.nodes > 1, now_ms=time.time_ns() // 1_000_000
         )
@@ -116,6 +118,7 @@ class ThreeNodesCompiled(ThreeNodes):
     name = "cluster-compiled"
     title = "ticketing, 3 nodes, compiled"
     sources = COMPILED
+    port_offset = 1
 
 
 def _on_loopback(nodes: int) -> list[NodeSpec]:
@@ -131,13 +134,13 @@ def _on_loopback(nodes: int) -> list[NodeSpec]:
     ]
 
 
-def _on_hosts(hosts: Sequence[str]) -> list[NodeSpec]:
+def _on_hosts(hosts: Sequence[str], offset: int) -> list[NodeSpec]:
     return [
         NodeSpec(
             name=f"node-{number}",
-            client=f"{host}:{CLIENT_PORT}",
-            peer=f"{host}:{PEER_PORT}",
-            admin=f"{host}:{ADMIN_PORT}",
+            client=f"{host}:{CLIENT_PORT + offset}",
+            peer=f"{host}:{PEER_PORT + offset}",
+            admin=f"{host}:{ADMIN_PORT + offset}",
         )
         for number, host in enumerate(hosts, start=1)
     ]
