@@ -11,7 +11,7 @@ use crate::clock::{MILLISECOND, Nanos, SECOND};
 use crate::core::UNSENT_MAX;
 use crate::core::requests::{Claim, Grant, Outcome, RequestId};
 use crate::core::session::{CloseKind, CloseReason};
-use crate::error::TicketError;
+use crate::error::{AUTH_REJECTED, TicketError};
 use crate::lease::LeaseState;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
@@ -159,7 +159,8 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
         },
         Outcome::Busy => TicketError::Busy {
             detail: format!(
-                "the server refused to queue '{key}': it reached a limit or its clocks disagree; retry later"
+                "the server refused to queue '{key}': the client token is at its quota, the server is at a limit, \
+                 or the nodes' clocks disagree; retry later"
             ),
         },
         Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {
@@ -167,6 +168,7 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
                 "cannot acquire '{key}': not connected to the leader{problems}; check `ticketing status`"
             ),
         },
+        Outcome::Denied => TicketError::denied("acquire", &key),
         Outcome::Refused(end) => refused(end),
         Outcome::Closed => TicketError::Closed {
             detail: format!("the broker was closed, or its runtime ended; nothing was sent for '{key}'"),
@@ -196,7 +198,7 @@ pub(crate) fn refused(end: &CloseReason) -> TicketError {
         end.detail
     );
     match end.kind {
-        CloseKind::Auth => TicketError::Auth { detail },
+        CloseKind::Auth => TicketError::Auth { detail: AUTH_REJECTED.to_owned() },
         CloseKind::Protocol => TicketError::Protocol { detail },
         CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => TicketError::Io { detail },
     }

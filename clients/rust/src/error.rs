@@ -1,12 +1,15 @@
 //! Errors returned by the library.
 
+pub(crate) const AUTH_REJECTED: &str =
+    "the cluster rejected the client token (auth_failed), which is wrong or was removed";
+
 /// The category of a [`TicketError`]. Its text form is the same in every Ticketing library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: a limit was reached, or the cluster's clocks disagree.
+    /// Not acquired: a quota or limit was reached, or the cluster's clocks disagree.
     Busy,
     /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
@@ -28,11 +31,13 @@ pub enum TicketErrorKind {
     Conflict,
     /// Not acquired: some node is too old for key sets and semaphores.
     Unsupported,
+    /// A key is outside the client token's prefixes. The request had no effect.
+    Denied,
 }
 
 impl TicketErrorKind {
     /// `timeout`, `busy`, `indeterminate`, `insufficient_lease`, `invalid_input`, `auth`, `protocol`, `io`,
-    /// `not_connected`, `closed`, `conflict` or `unsupported`.
+    /// `not_connected`, `closed`, `conflict`, `unsupported` or `denied`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -48,6 +53,7 @@ impl TicketErrorKind {
             Self::Closed => "closed",
             Self::Conflict => "conflict",
             Self::Unsupported => "unsupported",
+            Self::Denied => "denied",
         }
     }
 }
@@ -68,8 +74,8 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the server reached a limit, its clocks disagree, or this broker has 100,000 unsent acquires.
-    /// The broker does not retry.
+    /// Not acquired: the client token is at its quota, the server reached a limit, its clocks disagree, or this
+    /// broker has 100,000 unsent acquires. The broker does not retry.
     #[error("{detail}")]
     Busy {
         /// A one-line description.
@@ -140,9 +146,21 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
+    /// A key is outside the client token's prefixes. The request had no effect, and retrying does not help.
+    #[error("{detail}")]
+    Denied {
+        /// A one-line description.
+        detail: String,
+    },
 }
 
 impl TicketError {
+    /// `keys` must be escaped.
+    pub(crate) fn denied(operation: &str, keys: &str) -> Self {
+        let cause = "the client token is limited to other keys; `ticketing token list` shows its prefixes";
+        Self::Denied { detail: format!("cannot {operation} '{keys}': {cause}") }
+    }
+
     /// Returns the error's category.
     #[must_use]
     pub fn kind(&self) -> TicketErrorKind {
@@ -159,6 +177,7 @@ impl TicketError {
             Self::Closed { .. } => TicketErrorKind::Closed,
             Self::Conflict { .. } => TicketErrorKind::Conflict,
             Self::Unsupported { .. } => TicketErrorKind::Unsupported,
+            Self::Denied { .. } => TicketErrorKind::Denied,
         }
     }
 }

@@ -32,8 +32,10 @@ pub(crate) struct Inner {
     pub(crate) result: Option<bool>,
     /// The release in progress.
     pub(crate) releasing: Option<RetryId>,
-    /// The number of releases that got no reply.
+    /// The number of releases that were denied or got no reply.
     pub(crate) failures: u64,
+    /// The latest of those failures.
+    pub(crate) failure: Response,
     /// A release was started, so dropping the ticket must not start another.
     pub(crate) release_started: bool,
 }
@@ -48,6 +50,7 @@ impl LeaseState {
             result: None,
             releasing: None,
             failures: 0,
+            failure: Response::Missing,
             release_started: false,
         };
         Self { key, token, domain, inner: Mutex::new(inner), changed: Notify::new() }
@@ -89,7 +92,10 @@ impl LeaseState {
                 inner.result = Some(false);
                 inner.lost = true;
             }
-            Response::Extended | Response::Missing => inner.failures += 1,
+            Response::Extended | Response::Denied | Response::Missing => {
+                inner.failures += 1;
+                inner.failure = response;
+            }
         }
     }
 

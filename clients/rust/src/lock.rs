@@ -90,8 +90,8 @@ impl Lock {
             match request(handle, &args, wait_end, repeat).await? {
                 Outcome::Timeout | Outcome::WaitExpired if wait_end < deadline => {}
                 Outcome::Interrupted { owner, domain } => {
-                    if !confirm_cancel(handle, &args.claim, owner, domain, deadline).await {
-                        break Outcome::Lost;
+                    if let Err(outcome) = confirm_cancel(handle, &args.claim, owner, domain, deadline).await {
+                        break outcome;
                     }
                 }
                 outcome => break outcome,
@@ -103,14 +103,14 @@ impl Lock {
     }
 }
 
-/// Repeats a lost request's cancel until the leader answers it. Returns false if that is not possible in time.
+/// Repeats a lost request's cancel until the leader answers it. An error is the call's final outcome.
 async fn confirm_cancel(
     handle: &Handle,
     claim: &Claim,
     owner: u64,
     domain: Option<DomainName>,
     deadline: Nanos,
-) -> bool {
+) -> Result<(), Outcome> {
     loop {
         let now = handle.now();
         let (reply, response) = oneshot::channel();
@@ -123,10 +123,12 @@ async fn confirm_cancel(
                     && core.submit(Retry { reply: Some(reply), ..cancel }, now).is_some()
             });
         if !submitted {
-            return false;
+            return Err(Outcome::Lost);
         }
-        if response.await.is_ok_and(|response| response != Response::Missing) {
-            return true;
+        match response.await {
+            Ok(Response::Denied) => return Err(Outcome::Denied),
+            Ok(Response::Missing) | Err(_) => {}
+            Ok(_) => return Ok(()),
         }
     }
 }

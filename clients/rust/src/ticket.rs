@@ -12,7 +12,7 @@ use crate::arguments;
 use crate::clock::{Nanos, SECOND};
 use crate::core::requests::{Key, Operation, Response, Retry};
 use crate::core::{Core, RETRY_TIMEOUT, expires_by};
-use crate::error::TicketError;
+use crate::error::{AUTH_REJECTED, TicketError};
 use crate::lease::LeaseState;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
@@ -161,6 +161,7 @@ impl Ticket {
     ///
     /// `Io` if no reply arrives in five seconds or too many requests are pending; the key may stay locked until
     /// its lease expires. `Closed` if the broker is closed.
+    /// `Denied` if the client token may not use the key, and `Auth` if the token was removed.
     pub async fn release(&self) -> Result<bool, TicketError> {
         self.stop_extending();
         self.handle.bind()?;
@@ -181,15 +182,29 @@ impl Ticket {
                 return Ok(result);
             }
             if guard.returned {
-                return Err(TicketError::Io {
-                    detail: format!(
-                        "the release of '{}' got no reply within {} s; release it again or let its lease expire",
-                        escaped(self.state.key.as_bytes()),
-                        RETRY_TIMEOUT / SECOND
-                    ),
-                });
+                let response = inner.failure;
+                // The core's lock must be taken before the lease's.
+                drop(inner);
+                return Err(self.failure("release", response, "it may be held until its lease expires"));
             }
         }
+    }
+
+    /// The error for an unconfirmed release or extension.
+    fn failure(&self, operation: &str, response: Response, result: &str) -> TicketError {
+        let key = escaped(self.state.key.as_bytes());
+        if response == Response::Denied {
+            return TicketError::denied(operation, &key);
+        }
+        self.handle.with(|core| {
+            if core.pool.refused_token().is_some() {
+                return TicketError::Auth {
+                    detail: format!("cannot {operation} '{key}': {AUTH_REJECTED}; {result}"),
+                };
+            }
+            let cause = format!("no reply within {} s{}", RETRY_TIMEOUT / SECOND, core.pool.last_problems());
+            TicketError::Io { detail: format!("cannot {operation} '{key}': {cause}; try again, or {result}") }
+        })
     }
 
     fn begin_release(&self) -> Result<ReleaseProgress, TicketError> {
@@ -231,6 +246,7 @@ impl Ticket {
     ///
     /// `InvalidInput` if the lease is out of range or the ticket's release has begun. `Io` if no reply arrives in
     /// five seconds; the conservative expiry is then unchanged. `Closed` if the broker is closed.
+    /// `Denied` if the client token may not use the key, and `Auth` if the token was removed.
     pub async fn extend(&self, lease: impl Into<Option<Duration>>) -> Result<bool, TicketError> {
         let lease = match lease.into() {
             Some(lease) => Some(arguments::lease(lease)?),
@@ -238,15 +254,10 @@ impl Ticket {
         };
         self.handle.bind()?;
         let Some(response) = begin_extension(&self.handle, &self.state, lease)? else { return Ok(false) };
-        match response.await {
-            Ok(Response::Extended) => Ok(!self.lost()),
-            Ok(Response::NotHeld) => Ok(false),
-            _ => Err(TicketError::Io {
-                detail: format!(
-                    "the extension of '{}' got no reply; extend it again or stop work before the lease expires",
-                    escaped(self.state.key.as_bytes())
-                ),
-            }),
+        match response.await.unwrap_or(Response::Missing) {
+            Response::Extended => Ok(!self.lost()),
+            Response::NotHeld => Ok(false),
+            response => Err(self.failure("extend", response, "the old lease still applies")),
         }
     }
 
@@ -278,7 +289,11 @@ async fn keep_extending(broker: Weak<Handle>, state: Arc<LeaseState>) {
         drop(handle);
         match started {
             // The core applies the response to the lease state.
-            Some(Ok(Some(response))) => drop(response.await),
+            Some(Ok(Some(response))) => {
+                if response.await == Ok(Response::Denied) {
+                    return log::warn!("{}", TicketError::denied("extend", &escaped(state.key.as_bytes())));
+                }
+            }
             None | Some(Err(TicketError::Io { .. })) => {}
             Some(_) => return,
         }

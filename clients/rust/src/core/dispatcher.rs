@@ -106,7 +106,11 @@ impl Dispatcher {
         let deadline = env.now + RETRY_TIMEOUT;
         for lost in lost {
             if let Some(reason) = session.close_reason.as_ref().filter(|reason| reason.kind == CloseKind::Auth) {
-                // A legacy server rejects the client token late, but it has processed no request.
+                // A legacy server rejects the client token late, but it has processed no request. Other servers do
+                // this when the token is removed, and a grant may then exist that this client cannot cancel.
+                if session.extended {
+                    self.retries.mark_uncertain(lost.expires_by);
+                }
                 self.acquires.complete(env.effects, lost.request, Outcome::Refused(reason.clone()));
             } else if session.extended {
                 self.cancel_lost(env, lost, session.domain.clone());

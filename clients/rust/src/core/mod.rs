@@ -107,6 +107,7 @@ impl Core {
                 }
                 PoolEvent::Unavailable => {
                     self.dispatcher.acquires.route_waiting(env);
+                    self.dispatcher.retries.route_waiting(env);
                     env.effects.notify_all(env.effects.readiness.clone());
                 }
                 PoolEvent::DomainSuperseded => {

@@ -17,7 +17,7 @@ const EXTENSIONS_MAX: usize = 64;
 /// An owner or fencing token, with its key.
 type Ident = (u64, Key);
 
-/// The request that an `R`, `N` or `X` reply belongs to.
+/// The request that an `R`, `N`, `X` or `D` reply belongs to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Matched {
     /// Identical requests that shared one frame.
@@ -106,7 +106,7 @@ impl Pending {
         self.open.insert((owner, key), Open { retries: Vec::new(), reply_by, fatal: true });
     }
 
-    /// Matches an `R`, `N` or `X` reply.
+    /// Matches an `R`, `N`, `X` or `D` reply.
     ///
     /// If a token has both an extension and a release in flight, an `N` belongs to the extension. The extension
     /// was sent first, because a ticket cannot be extended once its release has begun.

@@ -86,6 +86,8 @@ pub(crate) enum Outcome {
         owner: u64,
         domain: Option<DomainName>,
     },
+    /// `D`
+    Denied,
     /// `K`
     Conflict,
     /// `U`, or a server without `+w`.
@@ -144,8 +146,17 @@ pub(crate) enum Response {
     NotHeld,
     /// `X`
     Extended,
-    /// No reply arrived before the deadline.
+    /// `D`
+    Denied,
+    /// No reply arrived before the deadline, or before every address rejected the client token.
     Missing,
+}
+
+impl Response {
+    /// Whether the response says nothing about the grant, which may still be held.
+    pub(crate) fn is_unconfirmed(self) -> bool {
+        matches!(self, Self::Denied | Self::Missing)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

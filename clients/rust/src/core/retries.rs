@@ -33,7 +33,7 @@ pub(crate) struct Retries {
 /// The progress of one `settled` call.
 struct Watch {
     remaining: BTreeSet<RetryId>,
-    /// A watched request, or an earlier one, got no reply.
+    /// A watched request, or an earlier one, was denied or got no reply.
     failed: bool,
 }
 
@@ -78,6 +78,7 @@ impl Retries {
         retry.fatal = false;
         match retry.session {
             Some(session) => env.pool.enqueue(session, Item::Retry(id)),
+            None if env.pool.refused_token().is_some() => self.complete(env, id, Response::Missing),
             None => {
                 self.waiting.insert(id);
             }
@@ -110,8 +111,10 @@ impl Retries {
     pub(super) fn complete(&mut self, env: &mut Env, id: RetryId, response: Response) {
         let Some(retry) = self.open.remove(&id) else { return };
         self.waiting.remove(&id);
-        if response == Response::Missing {
+        if response.is_unconfirmed() {
             self.mark_uncertain(retry.expires_by);
+        }
+        if response == Response::Missing {
             if let Some(session) = retry.session.and_then(|id| env.pool.sessions.get_mut(&id)) {
                 session.forget(id, &retry);
             }
@@ -131,7 +134,7 @@ impl Retries {
             env.effects.push(Deferred::Reply(reply, response));
         }
         for watch in self.watches.values_mut() {
-            watch.failed |= watch.remaining.remove(&id) && response == Response::Missing;
+            watch.failed |= watch.remaining.remove(&id) && response.is_unconfirmed();
         }
         if !self.watches.is_empty() {
             env.effects.notify_all(env.effects.retry_finished.clone());

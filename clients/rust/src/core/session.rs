@@ -15,7 +15,7 @@ use super::requests::{
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
 use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, escaped};
-use crate::protocol::frames::{self, BUSY, EXTENDED, NOT_LEADING, RELEASED, TIMEOUT};
+use crate::protocol::frames::{self, BUSY, DENIED, EXTENDED, NOT_LEADING, RELEASED, TIMEOUT};
 use crate::protocol::handshake::{Banner, ClientHandshake, Verdict};
 
 /// Applies separately to TCP connect, TLS, the banner and the first line.
@@ -178,6 +178,7 @@ pub(crate) struct Session {
     wake_at: Nanos,
     served: bool,
     /// Send a clock sample with the next write. Samples from quiet moments let the node rank delayed repeats.
+    /// The first one also tells the node that this client understands `D`.
     sample_due: bool,
 }
 
@@ -327,6 +328,10 @@ impl Session {
                 self.granted(token, owner, slot, waited_ms, key, now)
             }
             Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, key),
+            // `D` also answers cancels, but the acquire was sent first.
+            Reply::Echoed { opcode: DENIED, number, key } if self.acquires.contains_key(&number) => {
+                self.not_granted(DENIED, number, key)
+            }
             Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key),
             Reply::Leader(address) => {
                 self.leader = Some(address.to_owned());
@@ -414,6 +419,7 @@ impl Session {
             let outcome = match opcode {
                 TIMEOUT => Outcome::Timeout,
                 BUSY => Outcome::Busy,
+                DENIED => Outcome::Denied,
                 frames::CONFLICT => Outcome::Conflict,
                 frames::UNSUPPORTED => Outcome::Unsupported,
                 _ => Outcome::NotLeading,
@@ -430,6 +436,7 @@ impl Session {
         let response = match opcode {
             RELEASED => Response::Released,
             EXTENDED => Response::Extended,
+            DENIED => Response::Denied,
             _ => Response::NotHeld,
         };
         match self.pending.match_reply(opcode, number, text) {

@@ -7,8 +7,8 @@ use super::fields::{
     ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
 };
 use super::frames::{
-    BUSY, CONFLICT, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE, NOT_HELD, NOT_LEADING,
-    PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
+    BUSY, CONFLICT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE, NOT_HELD,
+    NOT_LEADING, PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
@@ -18,7 +18,7 @@ pub(crate) enum Reply<'a> {
     Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: Option<u32>, key: &'a [u8] },
     /// `T`, `B`, `V`, `K` or `U`: not acquired.
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
-    /// `R`, `N` or `X`. `number` is the token, or the owner of the cancel that it answers.
+    /// `R`, `N`, `X` or `D`. `number` is the fencing token, or the owner of a cancel or a denied acquire.
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
     /// `L`: a leader hint.
     Leader(&'a str),
@@ -105,7 +105,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         GRANTED => Some((17, KEY_LINE_MAX)),
         GRANTED_WAITED => Some((21, KEY_LINE_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
-        CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED => {
+        CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED | DENIED => {
             Some((9, KEY_LINE_MAX))
         }
         LEADER | MOVED => Some((1, ADDRESS_BYTES_MAX)),
@@ -160,7 +160,9 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
             let waited_ms = (opcode != GRANTED).then(|| u32_at(header - 4));
             Ok(Reply::Granted { token, owner, slot, waited_ms, key: text })
         }
-        RELEASED | NOT_HELD | EXTENDED => Ok(Reply::Echoed { opcode, number: u64_at(frame, 1), key: text }),
+        RELEASED | NOT_HELD | EXTENDED | DENIED => {
+            Ok(Reply::Echoed { opcode, number: u64_at(frame, 1), key: text })
+        }
         _ => Ok(Reply::Refused { opcode, owner: u64_at(frame, 1), key: text }),
     }
 }

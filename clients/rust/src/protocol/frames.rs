@@ -23,6 +23,7 @@ pub(crate) const GRANTED_WAITED: u8 = b'G';
 pub(crate) const PERMIT: u8 = b'P';
 pub(crate) const CONFLICT: u8 = b'K';
 pub(crate) const UNSUPPORTED: u8 = b'U';
+pub(crate) const DENIED: u8 = b'D';
 pub(crate) const TIMEOUT: u8 = b'T';
 pub(crate) const BUSY: u8 = b'B';
 pub(crate) const NOT_LEADING: u8 = b'V';
