@@ -14,7 +14,7 @@ from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import printable
 from ticketing.cli.process_control import in_terminal_foreground
-from ticketing.client import Ticket
+from ticketing.client import AccessDenied, AuthError, Ticket
 from ticketing.protocol.fields import LEASE_MAX
 
 _KILLS_MAX = 50
@@ -33,6 +33,7 @@ class Supervisor:
         self._stop_requested = False
         self._release_interrupted = False
         self._extension: asyncio.Task[bool] | None = None
+        self._extension_error: Exception | None = None
         # On a terminal, job control stops and continues the whole process group by itself.
         job_control = () if self._terminal else (signal.SIGCONT, signal.SIGTSTP)
         self.signals = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, *job_control)
@@ -131,16 +132,16 @@ class Supervisor:
         lease_s = self._job.lease_s
         while (left_s := until_s - time.monotonic()) > 0 and not self._stop_requested and not ticket.lost:
             if lease_s <= math.ceil(left_s) <= LEASE_MAX:
-                if await _extend(ticket, math.ceil(left_s)):
+                if await self._extend(ticket, math.ceil(left_s)):
                     return True
             elif ticket.conservative_remaining() < lease_s * 2 / 3:
-                await _extend(ticket)
+                await self._extend(ticket)
             await asyncio.sleep(min(left_s, CHECK_S))
         return False
 
     def _perform(self, action: Action, child: Child, ticket: Ticket) -> None:
         if action is Action.EXTEND and (self._extension is None or self._extension.done()):
-            self._extension = asyncio.create_task(_extend(ticket))
+            self._extension = asyncio.create_task(self._extend(ticket))
         elif action is Action.KILL:
             child.send_to_all(signal.SIGKILL)
         elif action is Action.TERM:
@@ -151,6 +152,19 @@ class Supervisor:
                 ticket, f"{self._name} is still running, and another client may hold the key"
             )
 
+    async def _extend(self, ticket: Ticket, lease_s: int | None = None) -> bool:
+        if isinstance(self._extension_error, AccessDenied):
+            return False
+        try:
+            extended = await ticket.extend(lease_s)
+        except Exception as error:
+            if str(error) != str(self._extension_error):
+                warn(str(error))
+            self._extension_error = error
+            return False
+        self._extension_error = None
+        return extended
+
     def _warn_of_expiry(self, ticket: Ticket, consequence: str) -> None:
         remaining_s = ticket.conservative_remaining()
         cause = f"the lease expires in {remaining_s:.1f} s" if remaining_s > 0 else "the lease has expired"
@@ -158,15 +172,9 @@ class Supervisor:
         if self._job.extend:
             cause = "the lock is lost" if ticket.lost else f"{cause} and could not be extended"
             advice = "Check the cluster with `ticketing status`."
+            if isinstance(self._extension_error, AccessDenied | AuthError):
+                advice = "Check the client token with `ticketing token list`."
         warn(f"{cause}: {consequence}. {advice}")
-
-
-async def _extend(ticket: Ticket, lease_s: int | None = None) -> bool:
-    try:
-        return await ticket.extend(lease_s)
-    except Exception as error:
-        warn(f"could not extend the lease: {error}")
-        return False
 
 
 async def _release(ticket: Ticket) -> bool | None:
@@ -174,5 +182,5 @@ async def _release(ticket: Ticket) -> bool | None:
     try:
         return await ticket.release()
     except Exception as error:
-        warn(f"could not release the lock: {error}. It stays held until its lease expires.")
+        warn(str(error))
         return None
