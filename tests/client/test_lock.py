@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -282,6 +283,53 @@ async def test_ambiguous_exit_releases_no_live_ticket(broker, locks):
         assert await ticket.extend()
 
 
+@pytest.mark.parametrize("pool", ["executor", "worker loop"])
+def test_exit_on_the_thread_of_another_block_releases_nothing(threaded, pool):
+    def worker_loop():  # like anyio's: every call comes from one frame
+        result = None
+        while True:
+            result = (yield result)()
+
+    worker = worker_loop()
+    next(worker)
+    with TicketBroker([threaded.address]) as broker, ThreadPoolExecutor(1) as executor:
+        on_worker = worker.send if pool == "worker loop" else lambda call: executor.submit(call).result()
+        lock = broker.lock("key")
+        broker.release_sync("key", lock.__enter__().token)
+        live = on_worker(lock.__enter__)
+        leave = functools.partial(lock.__exit__, None, None, None)
+        with pytest.raises(ticketing.TicketError, match="separate Lock"):
+            on_worker(leave)
+        assert live.extend_sync()
+        with pytest.raises(ticketing.TicketError, match="separate Lock"):
+            executor.submit(leave).result()
+        threaded.wait_until(lambda: threaded.locks.holder(b"key") is None)
+        with pytest.raises(ticketing.TicketError, match="not been entered"):
+            leave()
+
+
+def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded):
+    class Wrapper:
+        def __enter__(self):
+            return lock.__enter__()
+
+        def __exit__(self, *error):
+            return lock.__exit__(*error)
+
+    def block():
+        with wrapper as ticket:
+            yield ticket
+
+    with TicketBroker([threaded.address]) as broker:
+        lock, wrapper, stale, live = broker.lock("key"), Wrapper(), block(), block()
+        broker.release_sync("key", next(stale).token)
+        ticket = next(live)
+        with pytest.raises(LeaseLost):
+            next(stale)
+        assert ticket.extend_sync()
+        live.close()
+
+
 async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):
     ticket = await broker.lock("key", lease=9).acquire()
     await clock.advance(12, server)
@@ -306,6 +354,7 @@ def test_blocking_block_can_end_in_another_thread_and_reports_loss(threaded):
         ("ServerBusy", "busy"),
         ("Indeterminate", "indeterminate"),
         ("InsufficientLease", "insufficient_lease"),
+        ("AccessDenied", "denied"),
         ("AuthError", "auth"),
         ("NotConnected", "not_connected"),
         ("BrokerClosed", "closed"),

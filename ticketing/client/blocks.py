@@ -4,18 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
-from dataclasses import dataclass, field
+from contextlib import AsyncExitStack, ExitStack
 from types import FrameType
 
 from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
-from ticketing.client.futures import running_loop
 from ticketing.client.ticket import Ticket
-
-
-def _caller() -> object:
-    loop = running_loop()
-    return (loop and asyncio.current_task(loop)) or threading.get_ident()
 
 
 class LossWatcher:
@@ -40,15 +33,31 @@ class LossWatcher:
         return self._fired and self._task.uncancel() <= self._earlier_cancels
 
 
-@dataclass(eq=False)
 class Block:
     """One entered `with` block."""
 
-    frame: FrameType
-    ticket: Ticket
-    watcher: LossWatcher | None = None
-    caller: object = field(default_factory=_caller)
-    pid: int = field(default_factory=os.getpid)
+    def __init__(self, frame: FrameType, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
+        """`frame` is the caller of `Lock.__enter__` or `Lock.__aenter__`."""
+        self.frame = frame
+        self.ticket = ticket
+        self.watcher = watcher
+        self.pid = os.getpid()
+        self._calls = {frame: frame.f_lasti}
+        """The frames that may hold the `with` statement, each with the instruction that made its call."""
+        if frame.f_code.co_name in ("__enter__", "__aenter__") and (outer := frame.f_back):
+            self._calls[outer] = outer.f_lasti  # another context manager delegates to the lock
+
+    def is_left_by(self, frame: FrameType | None) -> bool:
+        """Return whether this frame entered the block and is now ending it.
+
+        A pool's worker also enters and exits from one frame, but for unrelated callers. Unlike a `with` statement,
+        it makes both calls from the same place in its code.
+        """
+        if frame not in self._calls:
+            return False
+        first, last = sorted((self._calls[frame], frame.f_lasti))
+        # One call spans up to two instructions and their caches, whose opcode is 0. `f_lasti` may be at any of them.
+        return len(frame.f_code.co_code[first : last + 1 : 2].replace(b"\0", b"")) > 2
 
     def report_loss(self, error: BaseException | None) -> None:
         """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
@@ -66,7 +75,8 @@ class Block:
 class OpenBlocks:
     """Matches each exit to its entry. Blocks overlap on a semaphore, and on a lock after a lost lease.
 
-    A `with` statement enters and exits from the same frame, even in a generator that moves between threads.
+    A `with` statement enters and exits from the same frame, even in a generator that moves between threads. The thread
+    or task says nothing about the block, so an ambiguous exit is refused rather than guessed.
     """
 
     def __init__(self) -> None:
@@ -80,7 +90,8 @@ class OpenBlocks:
     def pop(self, frame: FrameType) -> Block:
         """Remove and return the block that `frame` is leaving."""
         try:
-            block = self._by_frame[frame][-1] if frame in self._by_frame else self._match_indirect(frame)
+            own = self._by_frame.get(frame)
+            block = own[-1] if own and own[-1].is_left_by(frame) else self._match_indirect(frame)
             self._remove(block)
             return block
         finally:
@@ -92,21 +103,34 @@ class OpenBlocks:
                     each.ticket.close()
 
     def _match_indirect(self, frame: FrameType) -> Block:
-        """Match an exit through a wrapper such as `ExitStack`: by the wrapper object, and then by task or thread."""
-        blocks, wrapper, caller = self._all(), frame.f_locals.get("self"), _caller()
-        if wrapper is not None:
-            blocks = [each for each in blocks if each.frame.f_locals.get("self") is wrapper] or blocks
+        """Match an exit through a wrapper object such as `ExitStack`, or else the only open block."""
+        blocks, wrapper = self._all(), frame.f_locals.get("self")
         blocks = [each for each in blocks if each.pid == os.getpid()] or blocks
-        if own := [each for each in blocks if each.caller == caller or len(blocks) == 1]:
-            return own[-1]
+        wrapped = [
+            each
+            for each in self._all()
+            if wrapper is not None
+            and each.frame.f_code is not frame.f_code
+            and each.frame.f_locals.get("self") is wrapper
+        ]
+        if len(wrapped) > 1 and not isinstance(wrapper, ExitStack | AsyncExitStack):
+            wrapped = [each for each in wrapped if each.is_left_by(frame.f_back)]
+        if wrapped or len(blocks) == 1:
+            return (wrapped or blocks)[-1]
+        if not blocks:
+            raise TicketError(TicketErrorKind.INVALID_INPUT, "cannot exit this Lock: it has not been entered")
         self._unmatched_exits += 1
-        text = "cannot tell which block of this shared Lock is ending; create a separate Lock for each block"
+        text = (
+            f"cannot tell which of this shared Lock's {len(blocks)} blocks is ending, so its ticket stays held until "
+            "all have ended; use a `with` statement, or create a separate Lock for each block"
+        )
         raise TicketError(TicketErrorKind.INVALID_INPUT, text)
 
     def _all(self) -> list[Block]:
         return [block for blocks in list(self._by_frame.values()) for block in blocks]
 
     def _remove(self, block: Block) -> None:
-        self._by_frame[block.frame].remove(block)
-        if not self._by_frame[block.frame]:
+        blocks = self._by_frame[block.frame]
+        blocks.remove(block)
+        if not blocks:
             del self._by_frame[block.frame]
