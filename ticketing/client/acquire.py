@@ -85,10 +85,14 @@ async def acquire(
     lease_s: int,
     budget_ns: int,
     claim: Claim | None = None,
+    now: int = 0,
 ) -> LeaseState:
-    """Return the granted lease, or raise TicketError. With a `claim`, `key` is its first key."""
+    """Return the granted lease, or raise TicketError.
+
+    With a `claim`, `key` is its first key. `now` is an optional clock reading from this loop iteration.
+    """
     events = dispatcher.settings.events
-    started_ns = dispatcher.recent_ns()
+    started_ns = now or dispatcher.recent_ns()
     wait_end_ns = started_ns + wait_ns if wait_ns else 0
     request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s, claim)
     if claim is not None:

@@ -80,7 +80,8 @@ def key_bytes(key: object) -> bytes:
         raise invalid(
             "key", key, KEY_RANGE, f"{key[:160]!r} contains a lone surrogate, which UTF-8 cannot encode"
         ) from None
-    if 0 < len(raw) <= KEY_BYTES_MAX and b" " not in raw and b"\n" not in raw and b"\r" not in raw:
+    # Searching the text is several times faster than searching the bytes.
+    if 0 < len(raw) <= KEY_BYTES_MAX and " " not in key and "\n" not in key and "\r" not in key:
         return raw
     raise invalid("key", key, KEY_RANGE, f"{key_problem(raw)}: {key[:160]!r}")
 

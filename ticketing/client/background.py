@@ -33,12 +33,27 @@ class _Call(Generic[T]):
         self.error: BaseException | None = None
         self._notify = notify
         self._discard = discard
-        self._task: asyncio.Task[T] | None = None
+        self._task: asyncio.Task[None] | None = None
         self._abandoned = self._succeeded = False
 
-    def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
-        self._task = asyncio.create_task(work())
-        self._task.add_done_callback(self._finish)
+    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        """Wake the caller from the task itself, because a done callback would cost another loop iteration."""
+        self._task = asyncio.current_task()
+        try:
+            if self._abandoned:
+                raise asyncio.CancelledError  # noqa: TRY301 - the caller left before the task started
+            self._value = await work()
+            self._succeeded = True
+        except asyncio.CancelledError as error:
+            # A caller that was not cancelled must not see CancelledError, which task groups ignore.
+            self.error = error if self._abandoned else BrokerClosed("the broker is closed")
+        except Exception as error:
+            self.error = error
+        self._task = None
+        if self._abandoned:
+            self.abandon()
+        if self._notify() is False:
+            self.abandon()
 
     def refuse(self) -> None:
         self.error = BrokerClosed("the broker is closed")
@@ -50,21 +65,6 @@ class _Call(Generic[T]):
             self._task.cancel()
         elif self._succeeded and self._discard is not None:
             self._discard(self._value)
-
-    def _finish(self, task: asyncio.Task[T]) -> None:
-        self._task = None
-        try:
-            self._value = task.result()
-            self._succeeded = True
-        except asyncio.CancelledError as error:
-            # A caller that was not cancelled must not see CancelledError, which task groups ignore.
-            self.error = error if self._abandoned else BrokerClosed("the broker is closed")
-        except Exception as error:
-            self.error = error
-        if self._abandoned:
-            self.abandon()
-        if self._notify() is False:
-            self.abandon()
 
     def result(self) -> T:
         if self.error is not None:
@@ -79,6 +79,8 @@ class BackgroundLoop:
 
     def __init__(self) -> None:
         self._stopped = False
+        self._blocked: dict[Callable[[], object], bool] = {}
+        """The wake-up functions of the callers in `wait_sync`."""
         self._error: Exception | None = None
         self._ready = native_lock()
         self._ready.acquire()
@@ -107,6 +109,8 @@ class BackgroundLoop:
                 loop.run_forever()
             finally:
                 self._stopped = True
+                for notify in list(self._blocked):
+                    self._wake(notify)
                 loop.run_until_complete(_cancel_other_tasks())
 
     def join(self) -> None:
@@ -123,7 +127,7 @@ class BackgroundLoop:
         if self._stopped:
             call.refuse()
         else:
-            call.start(work)
+            self.loop.create_task(call.run(work))
 
     def call_sync(
         self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None
@@ -138,6 +142,18 @@ class BackgroundLoop:
             post(self.loop, call.abandon)
             raise
         return call.result()
+
+    def wait_sync(self, subscribe: Callable[[Callable[[], None]], None]) -> None:
+        """Block until the callback given to `subscribe` is called, or the loop stops. This needs no task."""
+        wait, notify = new_signal()
+        self._blocked[notify] = True
+        subscribe(partial(self._wake, notify))
+        if not self._stopped:
+            wait()
+
+    def _wake(self, notify: Callable[[], object]) -> None:
+        if self._blocked.pop(notify, False):
+            notify()
 
     async def call(
         self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None

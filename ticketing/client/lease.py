@@ -34,12 +34,6 @@ _EVENT_DETAILS = {
 class LeaseState:
     """One grant's expiry time, loss and release."""
 
-    other_keys: tuple[bytes, ...] = ()
-    """The rest of a key set. Releases and extensions name only `key`."""
-    slot: int | None = None
-    detached = False
-    """Garbage collection must not release the grant."""
-
     def __init__(
         self,
         settings: Settings,
@@ -53,6 +47,11 @@ class LeaseState:
     ) -> None:
         """A `granted_ns` of 0 suppresses the `ended` event."""
         self.key = key
+        self.other_keys: tuple[bytes, ...] = ()
+        """The rest of a key set. Releases and extensions name only `key`."""
+        self.slot: int | None = None
+        self.detached = False
+        """Neither auto-extension nor garbage collection may touch the grant."""
         self.token = token
         self.domain = domain
         self.lease_s = lease_s

@@ -18,8 +18,9 @@ import re
 import string
 import sys
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from types import FrameType, TracebackType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from ticketing.client import arguments
 from ticketing.client.acquire import acquire, describe_keys
@@ -47,7 +48,8 @@ Keys = tuple[Key, ...] | Callable[..., Iterable[str]]
 GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
 
 
-class LockOptions(NamedTuple):
+@dataclass(slots=True)
+class LockOptions:
     """The validated arguments of `TicketBroker.lock`."""
 
     limit: int
@@ -78,7 +80,7 @@ class _Acquisition:
             if claim.cancel is not None:
                 await self._confirm(dispatcher, claim.cancel)
                 claim.cancel = None
-            now = dispatcher.clock()
+            now = dispatcher.recent_ns()
             self._deadline_ns = self._deadline_ns or now + options.wait_ns
             left_ns = self._deadline_ns - now
             if left_ns <= 0 and options.wait_ns:
@@ -86,7 +88,7 @@ class _Acquisition:
             wait_ns = min(left_ns, WAIT_MAX * SECOND)
             try:
                 lease = await acquire(
-                    dispatcher, claim.keys[0], wait_ns, options.lease_s, options.budget_ns, claim
+                    dispatcher, claim.keys[0], wait_ns, options.lease_s, options.budget_ns, claim, now
                 )
             except LockTimeout:
                 if wait_ns == options.wait_ns:
@@ -193,10 +195,9 @@ class Lock:
         block.report_loss(error)
 
     async def __aenter__(self) -> Ticket:
-        frame = _calling_frame()
         ticket = await self.acquire()
         watcher = LossWatcher(ticket) if self._options.cancel_on_loss else None
-        self._blocks.push(Block(frame, ticket, watcher))
+        self._blocks.push(Block(_calling_frame(), ticket, watcher))
         return await ticket.__aenter__()
 
     async def __aexit__(
@@ -258,8 +259,10 @@ class Lock:
 
 def _calling_frame() -> FrameType:
     """Return the frame that called or awaits this function's caller. A greenlet's first function has none."""
-    frame = sys._getframe(1)
-    return frame.f_back or frame
+    try:
+        return sys._getframe(2)
+    except ValueError:
+        return sys._getframe(1)
 
 
 def _key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:

@@ -33,7 +33,7 @@ from ticketing.client.fast_path import SUPERVISE_S, FastPath
 from ticketing.client.futures import post, running_loop
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
-from ticketing.client.net.requests import UNANSWERED
+from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
 from ticketing.client.settings import Settings
 from ticketing.client.threads import GlobalLock, after_fork, green_library
@@ -113,6 +113,10 @@ class Runtime:
         self.check_may_block()
         self._blocking_program |= self.fast_path is None
         return self._background.call_sync(partial(work, self.shared), discard)
+
+    def wait_sync(self, request: Retryable) -> None:
+        """Block until a request has an outcome or the runtime stops. Call `check_may_block` first."""
+        self._background.wait_sync(request.subscribe)
 
     def check_process(self) -> None:
         """Refuse to use a parent's ticket in a forked child."""

@@ -161,9 +161,7 @@ class Ticket:
         self._runtime.check_may_block()
         request = self._start_release(None)
         try:
-            self._runtime.call_sync(partial(_outcome, request))
-        except BrokerClosed:
-            pass  # closing has resolved the request
+            self._runtime.wait_sync(request)
         except BaseException:
             self._leave_unattended(request)
             raise
@@ -320,7 +318,3 @@ class Ticket:
         self._release_in_background(defer=True)
         if not lease.lost_while_held:
             warnings.warn(message, ResourceWarning, source=self, stacklevel=2)
-
-
-async def _outcome(request: Retryable, dispatcher: Dispatcher) -> int:
-    return await request.wait(dispatcher.loop)

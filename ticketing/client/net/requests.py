@@ -75,7 +75,7 @@ class Acquire:
     read_ns: int
     token: int
     waited_ms: int
-    slot: int | None = None
+    slot: int | None
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ class Acquire:
 class Retryable:
     """A request that names one fencing token or owner ID, and is therefore safe to repeat.
 
-    Any thread may call `resolve` and `wait`.
+    Any thread may call `resolve`, `wait` and `subscribe`.
     """
 
     response_due_ns: int
@@ -143,7 +143,7 @@ class Retryable:
         """The retry queue has stopped sending it."""
         self.outcome: int | None = None
         self._on_done = on_done
-        self._waiters: list[asyncio.Future[int]] = []
+        self._waiters: list[asyncio.Future[int] | Callable[[], None]] = []
 
     def copy(self, deadline_ns: int, on_done: Callable[[Retryable, int], None] | None = None) -> Retryable:
         """Return an unsent duplicate of this release or cancel."""
@@ -159,7 +159,16 @@ class Retryable:
             self._on_done(self, outcome)
         self.outcome = outcome
         for waiter in self._waiters:
-            complete(waiter, outcome)
+            if callable(waiter):
+                waiter()
+            else:
+                complete(waiter, outcome)
+
+    def subscribe(self, callback: Callable[[], None]) -> None:
+        """Call back when there is an outcome. A concurrent `resolve` can cause a second call."""
+        self._waiters.append(callback)
+        if self.outcome is not None:
+            callback()
 
     def wait(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[int]:
         """Return a future for the outcome. Cancelling the future does not affect the request."""
