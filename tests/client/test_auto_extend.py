@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import time
 import warnings
 
 import pytest
@@ -246,9 +245,9 @@ async def test_many_short_blocks_leave_nothing_behind(new_server, new_broker, cl
 
 def test_blocking_block_is_extended(threaded):
     with TicketBroker([threaded.address]) as broker:
-        with broker.acquire_sync("key", 5, 1, 0, auto_extend=True) as ticket:
-            threaded.wait_until(lambda: extensions(threaded.server))
-            time.sleep(1)
+        with broker.acquire_sync("key", 5, 3, 0, auto_extend=True) as ticket:
+            granted_until_ns = ticket._lease.end_ns
+            threaded.wait_until(lambda: ticket._lease.end_ns > granted_until_ns)
             assert not ticket.lost
         assert threaded.locks.holder(b"key") is None
 

@@ -9,9 +9,10 @@ from unittest import mock
 
 import pytest
 
-from tests.client.support.fake_server import run_pending
+from tests.client.support.fake_server import run_pending, until
 from tests.client.support.proxy import Proxy
 from tests.client.support.stress import RandomLoad, left_behind
+from tests.conformance.scenarios.clusters import until_queued
 from tests.e2e.cluster import Cluster
 from ticketing.client import Counters, TicketBroker, TicketError
 from ticketing.client.net import connection
@@ -93,7 +94,7 @@ async def test_leader_crash_keeps_grants_and_leaks_none(cluster):
         kept = await broker.acquire("kept", 5, 60, 0)
         rounds = RandomLoad(broker, KEYS, rng, leave_s=0.02)
         running = asyncio.ensure_future(rounds.run(3000))
-        await asyncio.sleep(0.3)
+        await until(lambda: rounds.outcomes["held"] > 50)
         leader.kill()
         assert not running.done()
         await running
@@ -123,16 +124,15 @@ async def test_only_auto_extended_leases_outlive_their_length(cluster):
                     assert second.token > ticket.token
             return ticket
 
-        async with await broker.acquire("with", 5, 1, 0, auto_extend=True) as ticket:
+        async with await broker.acquire("with", 5, 3, 0, auto_extend=True) as ticket:
             other = asyncio.ensure_future(without())
-            await asyncio.sleep(2.2)
+            await until(lambda: counters.extended.get("extended", 0) >= 4)  # more than one lease
             assert not ticket.lost
             with pytest.raises(TicketError):
                 await broker.acquire("with", 0, 5, 0)
         assert await ticket.release() is True
         assert await (await other).release() is False
     assert counters.holding == 0
-    assert counters.extended["extended"] >= 4
     assert counters.ended == {"released": 2, "not_held": 1}
 
 
@@ -151,7 +151,8 @@ async def test_waiters_keep_their_order_when_the_leader_fails(cluster, fault):
         assert await second.wait_ready(10)
         for number in range(12):
             group.create_task(wait(number, (first, second)[number % 2]))
-            await asyncio.sleep(0.05)
+            await until_queued(cluster, "sale", number + 1)
+            await asyncio.sleep(0.05)  # order is promised for arrivals at least 20 ms apart
         leader.signal(fault)
         await cluster.leader(cluster.others(leader))
     assert served == list(range(12))

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from tests.client.support.fake_server import Server, run_pending, until
+from tests.client.support.fake_server import Server, run_pending, stop_listening, until
 from tests.client.support.lock_table import FakeLockTable
 from ticketing.client import TicketBroker
 from ticketing.client.net import resolver
@@ -113,7 +113,8 @@ async def test_ipv6_literal_connects(named_broker):
     assert await broker.wait_ready(0) is False
     async with asyncio.timeout(5):
         await dialled.wait()
-    accepting.close()
+    await broker.aclose()
+    await stop_listening(accepting)
 
 
 @pytest.mark.parametrize("host", ["node-2..example.com", ".example.com", "a" * 64 + ".example.com"])

@@ -167,7 +167,7 @@ def test_domain_change_seen_by_one_dispatcher_reaches_the_other(threaded):
         async with TicketBroker([threaded.address, newer.address]) as broker:
             assert await broker.wait_ready(5)
             ticket = await broker.acquire("key", 5, 30, 0)
-            await until(lambda: newer.server.open_sessions)
+            await until(lambda: any(session.hello for session in newer.server.sessions))
             newer.server.leader = newer.address  # only new sessions learn this
             await asyncio.to_thread(broker.wait_ready_sync, 5)
             assert await ticket.lost

@@ -11,9 +11,12 @@ import weakref
 
 import pytest
 
-from tests.client.support.fake_server import Request, run_pending
+from tests.client.support.fake_server import Request, run_pending, until
 from tests.client.support.steps import dispatcher_of, held
 from ticketing.client import TicketBroker, TicketError, TicketErrorKind
+from ticketing.client.background import BackgroundLoop
+from ticketing.client.futures import post
+from ticketing.client.net.requests import Retryable
 from ticketing.client.net.session import Session
 from ticketing.protocol import frames
 from ticketing.units import SECOND
@@ -97,11 +100,7 @@ async def test_finished_release_keeps_no_reference_to_the_broker(threaded):
             warnings.simplefilter("ignore", ResourceWarning)
             left = weakref.ref(broker)
             del broker, ticket
-            for _ in range(100):
-                if left() is None:
-                    break
-                await asyncio.sleep(0.01)
-        assert left() is None
+            await until(lambda: left() is None)
     finally:
         gc.enable()
     threaded.wait_until(lambda: not threaded.server.sessions)
@@ -232,19 +231,6 @@ while not waiting.running():
 
 def test_waiting_pool_worker_does_not_block_exit(threaded):
     """The pool joins its workers at exit, so the client's hook must run first."""
-    answer = threaded.server.answer
-    assert answer is not None
-
-    def beat():
-        threaded.server.keep_alive()
-        asyncio.get_running_loop().call_later(1, beat)
-
-    def first(request):
-        threaded.server.answer = answer
-        beat()
-        answer(request)
-
-    threaded.server.answer = first
     subprocess.run([sys.executable, "-c", POOL, threaded.address], check=True, timeout=30)
 
 
@@ -349,8 +335,7 @@ async def test_cancelled_close_still_stops_the_thread(
     broker = TicketBroker([threaded.address])
     ticket = await asyncio.to_thread(broker.acquire_sync, "key-0", 5, 30, 0)
     (thread,) = [t for t in set(threading.enumerate()) - before if t.name == "ticketing-loop"]
-    for session in threaded.server.sessions:
-        session.mute = True
+    threaded.server.answer = lambda request: None
     monkeypatch.setattr("ticketing.client.runtime.DRAIN_S", 0.5)
     ticket.close()
     closing = asyncio.ensure_future(broker.aclose())
@@ -434,3 +419,22 @@ async def test_close_waits_for_open_releases(new_server, new_broker):
     asked.released()
     await closing
     assert await ticket.release() is True
+
+
+@pytest.mark.parametrize("stops", [False, True])
+def test_blocked_caller_wakes_once_or_when_the_loop_stops(stops):
+    background, request = BackgroundLoop(), Retryable(frames.RELEASE, 7, b"key", None, 0)
+
+    def subscribe(callback):
+        request.subscribe(callback)
+        if stops:
+            post(background.loop, background.loop.stop)
+        else:
+            request.resolve(frames.RELEASED)
+            callback()
+
+    background.wait_sync(subscribe)
+    assert not background._blocked
+    if not stops:
+        post(background.loop, background.loop.stop)
+    background.join()

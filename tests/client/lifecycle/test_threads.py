@@ -17,6 +17,7 @@ from ticketing.client import IndeterminateCancelledError, TicketBroker, TicketEr
 
 
 def test_blocking_api_acquires_and_releases(threaded):
+    before = set(threading.enumerate())
     with TicketBroker([threaded.address]) as broker:
         assert broker.wait_ready_sync(5)
         with broker.acquire_sync("key", 5, 30, 2) as ticket:
@@ -27,7 +28,7 @@ def test_blocking_api_acquires_and_releases(threaded):
         assert threaded.locks.holder(b"key") is None
         assert broker.release_sync("key", ticket.token) is False
         assert broker.settled_sync(1)
-    names = [thread.name for thread in threading.enumerate()]
+    names = [thread.name for thread in set(threading.enumerate()) - before]
     assert "ticketing-loop" not in names
     with pytest.raises(TicketError) as caught:
         broker.acquire_sync("key", 0, 30, 2)
@@ -139,17 +140,20 @@ def test_forked_worker_reports_its_own_pid(threaded):
             signal.pause()
         finally:
             os._exit(1)
-    threaded.wait_until(lambda: any(session.hello for session in threaded.server.sessions))
-    output = {session.hello.split()[-1] for session in threaded.server.sessions if session.hello}
-    os.kill(child, signal.SIGKILL)
-    os.waitpid(child, 0)
+    try:
+        threaded.wait_until(lambda: any(session.hello for session in threaded.server.sessions))
+        output = {session.hello.split()[-1] for session in threaded.server.sessions if session.hello}
+    finally:
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
     assert output == {str(child).encode()}
 
 
 SCRIPT = """
-import os, sys, threading, time
-from ticketing.client import TicketBroker, TicketError
-broker = TicketBroker([sys.argv[1]])
+import signal, sys, threading, time
+from ticketing.client import Counters, TicketBroker, TicketError
+counters = Counters()
+broker = TicketBroker([sys.argv[1]], on_event=counters)
 assert broker.wait_ready_sync(5)
 """
 
@@ -162,7 +166,8 @@ def wait():
     except TicketError as error:
         print(error.kind)
 threading.Thread(target=wait).start()
-time.sleep(0.2)
+while not counters.waiting:
+    time.sleep(0.001)
 """
 
 
@@ -199,13 +204,17 @@ def test_interpreter_exit_is_unaffected(threaded, body, code, output):
     threaded.wait_until(lambda: not threaded.server.sessions)
 
 
-def test_ctrl_c_cancels_a_waiting_call(threaded):
+def test_ctrl_c_cancels_a_waiting_call(threaded, request):
     with TicketBroker([threaded.address]) as broker:
         ticket = broker.acquire_sync("key", 5, 30, 0)
-        body = "broker.acquire_sync('key', 200, 30, 0)"
+        # A test run in the background inherits an ignored SIGINT.
+        body = (
+            "signal.signal(signal.SIGINT, signal.default_int_handler); broker.acquire_sync('key', 200, 30, 0)"
+        )
         process = subprocess.Popen(
             [sys.executable, "-c", SCRIPT + body, threaded.address], stderr=subprocess.PIPE, text=True
         )
+        request.addfinalizer(process.kill)
         threaded.wait_until(lambda: threaded.locks.waiting(b"key") == 1)
         process.send_signal(signal.SIGINT)
         _, output = process.communicate(timeout=10)

@@ -18,23 +18,39 @@ FIRST_TOKEN = 1_700_000_000 << 20
 DOMAIN = f"{FIRST_TOKEN}.00000000000000aa"
 OWN = "own"
 """As `leader`: the server's own address."""
+TICK_NS = 50_000
+IDLE_STEP_S = 0.02
+"""Other threads read the clock too, so it must advance during a long wait."""
 
 
 class FakeClock:
-    """Adds the same offset to the elapsed clock and the loop's clock."""
+    """The elapsed clock and the loop's clock, both independent of the machine's load.
+
+    Time passes in jumps, by a fixed tick per loop iteration, and while the loop is idle, but never beyond its next
+    timer. A paused or slow test process therefore misses no deadline.
+    """
 
     def __init__(self):
-        self._added_ns = 0
-        self._loop = asyncio.get_running_loop()
-        real = self._loop.time
-        self._loop.time = lambda: real() + self._added_ns / 1e9
+        self.time_ns = time.monotonic_ns()
+        loop = asyncio.get_running_loop()
+        loop.time = lambda: self.time_ns / 1e9
+        self._real_select, loop._selector.select = loop._selector.select, self._select
+
+    def _select(self, timeout):
+        self.time_ns += TICK_NS
+        if (events := self._real_select(0)) or timeout == 0:
+            return events
+        timeout, began = min(timeout or IDLE_STEP_S, IDLE_STEP_S), time.monotonic()
+        events = self._real_select(timeout)
+        self.time_ns += round(min(timeout, time.monotonic() - began) * 1e9)
+        return events
 
     def now_ns(self):
-        return time.monotonic_ns() + self._added_ns
+        return self.time_ns
 
     async def jump(self, seconds):
         """Advance the clock in one step, without keep-alives."""
-        self._added_ns += round(seconds * 1e9)
+        self.time_ns += round(seconds * 1e9)
         await run_pending()
 
     async def advance(self, seconds, *servers):
@@ -98,6 +114,9 @@ class Request(NamedTuple):
 
     def busy(self):
         self.session.send(frames.encode_busy(self.ident, self.key))
+
+    def denied(self):
+        self.session.send(frames.encode_denied(self.ident, self.key))
 
     def not_leading(self):
         self.session.send(frames.encode_not_leading(self.ident, self.key))
@@ -195,10 +214,6 @@ class ServerSession(asyncio.Protocol):
     def end(self):
         assert self._transport is not None
         self._transport.close()
-
-    def pause_reading(self):
-        assert self._transport is not None
-        self._transport.pause_reading()
 
 
 class Server:

@@ -24,7 +24,8 @@ class FakeLockTable:
         return held[0] if held is not None else None
 
     def waiting(self, key):
-        return len([request for request in self._queues.get(key, ()) if not request.session.lost])
+        # Copy first, because the server's thread may change the queue.
+        return sum(not request.session.lost for request in list(self._queues.get(key, ())))
 
     def free(self, key):
         if key in self._held:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from tests.client.support.fake_server import stop_listening
+
 
 class _End(asyncio.Protocol):
     """One side of a proxied connection."""
@@ -101,7 +103,7 @@ class Proxy:
 
     async def stop(self):
         assert self._server is not None
-        self._server.close()
+        await stop_listening(self._server)
         for pair in list(self.pairs):
             pair.cut()
         if self._dialling:

@@ -35,7 +35,7 @@ async def two_nodes(new_server, new_broker):
     second = await new_server(leader=first.address)
     broker = new_broker(first, second)
     assert await broker.wait_ready(5)
-    await until(lambda: bool(second.open_sessions))
+    await until(lambda: len(dispatcher_of(broker).pool.sessions) == 2)
     return first, second, broker
 
 

@@ -285,6 +285,8 @@ class FaultInjector:
                 self._end(self._rng.choice(self._server.open_sessions))
 
 
+# Otherwise the run would mostly wait for reconnects.
+@mock.patch.multiple(connection, BACKOFF_MIN_S=0.001, BACKOFF_MAX_S=0.005)
 async def run_stress(rounds, seed, threads=0):
     """Run the load against a scripted server and assert that nothing is left behind."""
     loop = asyncio.get_running_loop()
@@ -296,8 +298,6 @@ async def run_stress(rounds, seed, threads=0):
     await server.start()
     locks = FakeLockTable(server)
     injector = FaultInjector(server, rng)
-    fast_backoff = mock.patch.multiple(connection, BACKOFF_MIN_S=0.001, BACKOFF_MAX_S=0.005)
-    fast_backoff.start()  # otherwise the run would mostly wait for reconnects
     keys = [f"key-{number}" for number in range(5)]
     broker = TicketBroker([server.address])
     assert await broker.wait_ready(5)
@@ -321,7 +321,6 @@ async def run_stress(rounds, seed, threads=0):
         async with await broker.acquire(key, 5, LEASE_S, 0):
             pass
     await broker.aclose()
-    fast_backoff.stop()
     await server.stop()
     await run_pending()
     gc.collect()

@@ -26,9 +26,14 @@ class ThreadedServer:
     def _run(self):
         self._loop.run_until_complete(self.server.start())
         self._loop.call_soon(self._ready.set)
+        self._keep_alive()
         self._loop.run_forever()
         self._loop.run_until_complete(self.server.stop())
         self._loop.close()
+
+    def _keep_alive(self):
+        self.server.keep_alive()
+        self._loop.call_later(1, self._keep_alive)
 
     def stop(self):
         self._loop.call_soon_threadsafe(self._loop.stop)
