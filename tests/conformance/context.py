@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from tests.conformance.clusters import Clusters
 from tests.conformance.library import Call, CallError, Driver, Library
-from tests.conformance.server import Request, Server
+from tests.conformance.server import NEXT_S, PROBE, Request, Server
 from tests.e2e.cluster import Cluster
 from tests.server.certificates import Authority, make_authority
 
@@ -128,6 +128,13 @@ class Broker:
         ready: bool = (await self.begin("wait_ready", timeout_ms=milliseconds(within_s)).answer())["ready"]
         return ready
 
+    async def until_routed_to(self, server: Server) -> None:
+        """Wait until acquires go to this server, which proves that the client has read a leader hint."""
+        before = server.probes
+        async with asyncio.timeout(NEXT_S):
+            while server.probes == before:
+                assert await self.acquire(PROBE).kind() == "busy"
+
     async def close(self) -> None:
         await self.begin("close").answer()
 
@@ -234,13 +241,15 @@ class Context:
         for server in self._servers:
             server.answers = refuse_everything
             server.refuses_connections = False
-        await asyncio.gather(*(broker.close() for broker in self._brokers if not broker.driver.fault))
-        for server in self._servers:
-            await server.stop()
+        try:
+            await asyncio.gather(*(broker.close() for broker in self._brokers if not broker.driver.fault))
+        finally:
+            for server in self._servers:
+                await server.stop()
+            statuses = await asyncio.gather(*(driver.end() for driver in self._own), return_exceptions=True)
         for server in self._servers:
             assert not server.fault, server.fault
-        for driver in self._own:
-            assert await driver.end() == 0
+        assert not any(statuses), statuses
 
     def stderr(self) -> str:
         """Return the standard error of this scenario's own drivers."""

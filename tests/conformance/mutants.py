@@ -1,6 +1,6 @@
 """Deliberate bugs in the Python client, each of which the conformance scenarios must catch.
 
-`python -m tests.conformance.mutants [NAME...]` applies them one at a time to a copy of the tree.
+`python -m tests.conformance.mutants [NAME...]` applies each to its own copy of the tree.
 """
 
 import os
@@ -8,17 +8,22 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from tests.conformance.scenarios import SCENARIOS
+
 PROJECT = Path(__file__).parents[2]
-SCRIPTED = "python and not clusters"
-"""Selects the scenarios that need no real nodes."""
+WORKERS = 8
+"""A failing scenario mostly waits for a timeout."""
 
 
 class Mutant(NamedTuple):
     name: str
+    scenario: str
+    """The scenario that must fail."""
     file: str
     """Relative to the `ticketing` package."""
     old: str
@@ -33,193 +38,343 @@ class Mutant(NamedTuple):
 MUTANTS = (
     Mutant(
         "silent-session-kept-for-a-minute",
+        "a_session_silent_for_ten_seconds_is_lost",
         "client/net/session.py",
         "SILENCE_NS = 10 * SECOND",
         "SILENCE_NS = 60 * SECOND",
     ),
     Mutant(
         "acquire-response-timeout-too-long",
+        "an_acquire_unanswered_five_seconds_after_its_wait_is_indeterminate",
         "client/net/session.py",
         "RESPONSE_NS = 5 *",
         "RESPONSE_NS = 40 *",
     ),
     Mutant(
         "superseded-leader-timeout-too-long",
+        "an_acquire_unanswered_two_seconds_after_another_leader_is_indeterminate",
         "client/net/session.py",
         "SUPERSEDED_NS = 2 *",
         "SUPERSEDED_NS = 30 *",
     ),
     Mutant(
         "cancel-timeout-too-long",
+        "a_cancel_unanswered_for_three_seconds_closes_its_session",
         "client/net/session.py",
         "CANCEL_NS = 3 * SECOND",
         "CANCEL_NS = 30 * SECOND",
     ),
     Mutant(
         "release-attempt-timeout-too-long",
+        "an_unanswered_release_fails_after_five_seconds",
         "client/net/session.py",
         "ATTEMPT_NS = 3 * SECOND // 2",
         "ATTEMPT_NS = 6 * SECOND",
     ),
     Mutant(
-        "handshake-timeout-too-long", "client/net/session.py", "STEP_NS = 3 * SECOND", "STEP_NS = 20 * SECOND"
+        "handshake-timeout-too-long",
+        "the_banner_times_out_after_three_seconds",
+        "client/net/session.py",
+        "STEP_NS = 3 * SECOND",
+        "STEP_NS = 20 * SECOND",
     ),
     Mutant(
         "impossible-queue-time-accepted",
+        "an_impossible_reported_wait_closes_the_session",
         "client/net/session.py",
         "            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS\n",
         "            False\n",
     ),
     Mutant(
         "abandoned-grant-not-released",
+        "a_grant_that_crosses_the_cancel_is_released_by_its_token",
         "client/net/session.py",
         "self._dispatcher.release_unwanted(request)",
         "pass",
     ),
     Mutant(
         "unmatched-response-ignored",
+        "an_unmatched_reply_closes_the_session",
         "client/net/session.py",
         "    def _uncorrelated(self, opcode: int, key: bytes) -> None:\n",
         "    def _uncorrelated(self, opcode: int, key: bytes) -> None:\n        return\n",
     ),
     Mutant(
         "wait-rounded-down",
+        "the_wire_carries_the_remaining_wait_rounded_up",
         "client/net/session.py",
         "wait = -((now - wait) // SECOND)",
         "wait = (wait - now) // SECOND",
     ),
     Mutant(
         "legacy-session-kept-after-cancel",
+        "dropping_an_acquire_closes_a_legacy_session",
         "client/net/session.py",
         'self.close("closed", "a request was cancelled")',
         "pass",
     ),
     Mutant(
         "unanswered-acquire-not-cancelled",
+        "a_lost_acquire_is_never_resent",
         "client/net/dispatcher.py",
         "self._queue_cancel(request, send=True)\n                request.settle",
         "request.settle",
     ),
     Mutant(
         "any-hint-followed-without-tls",
+        "an_unconfigured_remote_leader_is_not_dialled_without_tls",
         "client/net/pool.py",
         "if not (local or verified(self._settings.tls)):",
         "if False:",
     ),
-    Mutant("too-many-hinted-addresses", "client/net/pool.py", "HINTED_MAX = 8", "HINTED_MAX = 80"),
     Mutant(
-        "try-acquire-redirected-without-limit", "client/acquire.py", " and (wait_ns or not redirects)", ""
+        "too-many-hinted-addresses",
+        "at_most_eight_unconfigured_addresses_stay_connected",
+        "client/net/pool.py",
+        "HINTED_MAX = 8",
+        "HINTED_MAX = 80",
     ),
-    Mutant("later-lease-bound-used", "client/acquire.py", "min(by_request,", "max(by_request,"),
+    Mutant(
+        "try-acquire-redirected-without-limit",
+        "a_try_acquire_is_retried_only_once",
+        "client/acquire.py",
+        " and (wait_ns or not redirects)",
+        "",
+    ),
+    Mutant(
+        "later-lease-bound-used",
+        "expiry_counts_from_the_send_time_plus_the_reported_wait",
+        "client/acquire.py",
+        "min(by_request,",
+        "max(by_request,",
+    ),
     Mutant(
         "queue-time-counted-twice",
+        "expiry_counts_from_the_send_time_plus_the_reported_wait",
         "client/acquire.py",
         "waited_ms * MS) * 998 // 1000",
         "waited_ms * MS * 2) * 998 // 1000",
     ),
     Mutant(
         "insufficient-lease-not-released",
+        "a_grant_with_less_left_than_the_budget_is_released",
         "client/acquire.py",
         "    dispatcher.release_unwanted(request)\n    key =",
         "    key =",
     ),
-    Mutant("redirected-request-sent-to-any-node", "client/acquire.py", "request.leader_only = True", "pass"),
-    Mutant("no-pause-between-redirects", "client/acquire.py", "RETRY_MIN_NS = 10 * MS", "RETRY_MIN_NS = 0"),
+    Mutant(
+        "redirected-request-sent-to-any-node",
+        "a_retry_after_not_leading_waits_for_a_leader_hint",
+        "client/acquire.py",
+        "request.leader_only = True",
+        "pass",
+    ),
+    Mutant(
+        "no-pause-between-redirects",
+        "repeated_not_leading_replies_back_off",
+        "client/acquire.py",
+        "RETRY_MIN_NS = 10 * MS",
+        "RETRY_MIN_NS = 0",
+    ),
     Mutant(
         "extension-counted-from-latest-attempt",
+        "pipelined_extensions_count_from_the_earliest",
         "client/net/in_flight.py",
         "attempts[0][1]",
         "attempts[-1][1]",
     ),
     Mutant(
         "late-extension-revives-ticket",
+        "a_late_extension_reply_does_not_revive_a_ticket",
         "client/lease.py",
         "if outcome == NOT_HELD or self.is_lost():",
         "if outcome == NOT_HELD:",
     ),
     Mutant(
         "not-held-release-does-not-set-lost",
+        "not_held_for_a_release_marks_the_ticket_lost",
         "client/lease.py",
         "self._lost = True\n                # After a retry",
         "# After a retry",
     ),
-    Mutant("future-domain-accepted", "client/domain.py", "AHEAD_MAX_S = 60 *", "AHEAD_MAX_S = 600 *"),
+    Mutant(
+        "future-domain-accepted",
+        "a_domain_dated_far_ahead_is_refused",
+        "client/domain.py",
+        "AHEAD_MAX_S = 60 *",
+        "AHEAD_MAX_S = 600 *",
+    ),
     Mutant(
         "duplicate-first-token-accepted",
+        "another_domain_with_the_same_first_token_is_refused",
         "client/domain.py",
         "elif first_token == self._first_token:",
         "elif False:",
     ),
     Mutant(
         "standalone-preferred",
+        "a_cluster_is_preferred_to_a_standalone_node",
         "client/domain.py",
         "(not banner.standalone, first_token) < (not self._standalone, self._first_token)",
         "first_token < self._first_token",
     ),
-    Mutant("retry-deadline-too-long", "client/net/retries.py", "RETRY_NS = 5 *", "RETRY_NS = 50 *"),
+    Mutant(
+        "retry-deadline-too-long",
+        "an_unanswered_release_fails_after_five_seconds",
+        "client/net/retries.py",
+        "RETRY_NS = 5 *",
+        "RETRY_NS = 50 *",
+    ),
     Mutant(
         "release-sent-to-another-domain",
+        "a_newer_domain_that_serves_is_followed_and_tickets_are_lost",
         "client/net/retries.py",
         "self._domains.is_over(request.domain)",
         "False",
     ),
-    Mutant("no-back-off", "client/net/connection.py", "BACKOFF_MAX_S = 3.2", "BACKOFF_MAX_S = 0.1"),
+    Mutant(
+        "no-back-off",
+        "reconnects_back_off_after_failures_and_short_sessions",
+        "client/net/connection.py",
+        "BACKOFF_MAX_S = 3.2",
+        "BACKOFF_MAX_S = 0.1",
+    ),
     Mutant(
         "lease-rounded-down",
+        "waits_and_leases_are_rounded_up",
         "client/arguments.py",
         "    return -(-amount_ns // SECOND)",
         "    return amount_ns // SECOND or 1",
     ),
     Mutant(
         "budget-above-lease-accepted",
+        "a_budget_above_the_rounded_lease_is_refused",
         "client/arguments.py",
         "    if amount > lease_s * SECOND:",
         "    if amount > 250 * SECOND:",
     ),
-    Mutant("short-nonce-accepted", "protocol/handshake.py", "NONCE_CHARS_MIN = 16", "NONCE_CHARS_MIN = 8"),
+    Mutant(
+        "short-nonce-accepted",
+        "a_nonce_of_fewer_than_sixteen_characters_is_refused",
+        "protocol/handshake.py",
+        "NONCE_CHARS_MIN = 16",
+        "NONCE_CHARS_MIN = 8",
+    ),
     Mutant(
         "dropped-ticket-not-released",
+        "a_ticket_that_is_dropped_is_released_by_its_token",
         "client/ticket.py",
         "if lease is None or lease.release_started or lease.detached or sys.is_finalizing():",
         "if True:",
     ),
-    Mutant("close-does-not-drain", "client/net/dispatcher.py", "\nDRAIN_S = 5.0", "\nDRAIN_S = 0.0"),
+    Mutant(
+        "close-does-not-drain",
+        "closing_waits_for_pending_releases",
+        "client/net/dispatcher.py",
+        "\nDRAIN_S = 5.0",
+        "\nDRAIN_S = 0.0",
+    ),
     Mutant(
         "dropped-broker-not-closed",
+        "pending_releases_are_written_however_the_broker_stops",
         "client/broker.py",
         "runtime.close_soon()\n            if connected",
         "if connected",
     ),
-    Mutant("no-first-connection-wait", "client/net/pool.py", "STARTUP_S = 3.0", "STARTUP_S = 0.0"),
-    Mutant("no-redial", "client/net/pool.py", "self._redialer.search(self.leader)", "pass"),
-    Mutant("repeat-loses-its-position", "client/acquire.py", "request.first_ns = claim.first_ns", "pass"),
+    Mutant(
+        "no-first-connection-wait",
+        "the_wait_for_the_first_connection_is_bounded",
+        "client/net/pool.py",
+        "STARTUP_S = 3.0",
+        "STARTUP_S = 0.0",
+    ),
+    Mutant(
+        "no-redial",
+        "redialling_slows_down_if_the_leader_stays_out_of_reach",
+        "client/net/pool.py",
+        "self._redialer.search(self.leader)",
+        "pass",
+    ),
+    Mutant(
+        "repeat-loses-its-position",
+        "a_long_wait_is_sent_in_parts_that_keep_their_position",
+        "client/acquire.py",
+        "request.first_ns = claim.first_ns",
+        "pass",
+    ),
     Mutant(
         "repeat-before-cancel-is-confirmed",
+        "a_lost_lock_is_repeated_only_after_its_cancel_is_confirmed",
         "client/lock.py",
         "await self._confirm(dispatcher, claim.cancel)",
         "pass",
     ),
-    Mutant("owner-ids-not-random", "client/net/session.py", "next(owners)[0]", "(id(item) & 0xffffff)"),
+    Mutant(
+        "owner-ids-not-random",
+        "owners_are_unique_and_random_with_the_top_bit_set",
+        "client/net/session.py",
+        "next(owners)[0]",
+        "(id(item) & 0xffffff)",
+    ),
+    Mutant(
+        "denied-release-counts-as-not-held",
+        "a_denied_release_or_extension_leaves_the_ticket_held",
+        "client/lease.py",
+        "outcome not in UNCONFIRMED",
+        "outcome != UNANSWERED",
+    ),
+    Mutant(
+        "repeat-after-denied-cancel",
+        "a_lost_lock_whose_cancel_is_denied_is_not_repeated",
+        "client/lock.py",
+        "cancel.outcome == DENIED",
+        "False",
+    ),
+    Mutant(
+        "removed-token-reported-as-timeout",
+        "a_removed_token_fails_every_call_until_it_is_added_again",
+        "client/net/retries.py",
+        " if self._pool.token_refused:",
+        " if False:",
+    ),
+    Mutant(
+        "denied-reply-not-requested",
+        "a_clock_sample_precedes_the_first_request",
+        "client/net/session.py",
+        "self._send_clock_sample()  # also",
+        "# also",
+    ),
 )
 
 
-def failing_scenarios(mutant, root):
-    """Run the scenarios in the copy at `root` with the mutant applied, and then restore the copy."""
-    path = root / "ticketing" / mutant.file
-    original = path.read_text()
-    path.write_text(mutant.mutated_source())
-    try:
+def verdict(mutant):
+    """Run the mutant's scenario in a mutated copy of the tree. Return its failure, or None if it does not fail."""
+    with TemporaryDirectory(prefix="mutants-") as folder:
+        root = Path(folder)
+        for part in ("ticketing", "tests"):
+            shutil.copytree(PROJECT / part, root / part, ignore=shutil.ignore_patterns("*.so"))
+        shutil.copy(PROJECT / "pyproject.toml", root)
+        (root / "ticketing" / mutant.file).write_text(mutant.mutated_source())
         result = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q", "--tb=no", "tests/conformance", "-k", SCRIPTED],
+            [
+                sys.executable,
+                "-m",
+                "pytest",
+                "-q",
+                "--tb=no",
+                "tests/conformance",
+                "-k",
+                f"{mutant.scenario}-python",
+            ],
             cwd=root,
-            env=os.environ | {"PYTHONPATH": str(root)},
+            env=os.environ | {"PYTHONPATH": str(root), "COLUMNS": "260"},
             capture_output=True,
             text=True,
             check=False,
         )
-    finally:
-        path.write_text(original)
-    return re.findall(r"FAILED .*\[(.*)-python\]", result.stdout)
+    failure = re.search(r"FAILED .*-python\] - (.*)", result.stdout)
+    assert failure or result.returncode == 0, result.stdout + result.stderr
+    return failure and failure[1]
 
 
 def main():
@@ -229,19 +384,15 @@ def main():
     if sys.argv[1:] == ["--check"]:
         for mutant in MUTANTS:
             compile(mutant.mutated_source(), mutant.file, "exec")
+            assert mutant.scenario in {each.name for each in SCENARIOS}, mutant
         return 0
     if unknown := set(sys.argv[1:]) - set(by_name):
         sys.exit(f"unknown mutants: {', '.join(sorted(unknown))}; choose from {', '.join(by_name)}")
-    survivors = 0
-    with TemporaryDirectory(prefix="mutants-") as folder:
-        root = Path(folder)
-        for part in ("ticketing", "tests", "saro_ticketing", "docs"):
-            shutil.copytree(PROJECT / part, root / part, ignore=shutil.ignore_patterns("__pycache__"))
-        shutil.copy(PROJECT / "pyproject.toml", root)
-        for name in sys.argv[1:] or by_name:
-            failed = failing_scenarios(by_name[name], root)
-            survivors += not failed
-            print(f"{name}: {', '.join(failed) or 'SURVIVED'}", flush=True)
+    survivors, names = 0, sys.argv[1:] or list(by_name)
+    with ThreadPoolExecutor(WORKERS) as pool:
+        for name, failure in zip(names, pool.map(verdict, map(by_name.get, names)), strict=True):
+            survivors += not failure
+            print(f"{name}: {failure or 'SURVIVED'}", flush=True)
     return 1 if survivors else 0
 
 

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from tests.client.support.fake_server import stop_listening
 from tests.conformance import wire
 from tests.conformance.wire import Frame
 
@@ -22,6 +23,8 @@ OWN = "own"
 NEXT_S = 30.0
 """How long to wait for something that a client should do immediately."""
 KEEP_ALIVE_S = 3.0
+PROBE = "probe"
+"""Servers only count and refuse acquires of this key."""
 
 
 class Request(NamedTuple):
@@ -202,6 +205,7 @@ class Server:
             assert hasattr(self, name), name
             setattr(self, name, value)
         self.sessions: list[Session] = []
+        self.probes = 0
         self.log: list[Request] = []
         self.answered: dict[bytes, str] = {}
         """Releases and cancels that were answered."""
@@ -234,7 +238,7 @@ class Server:
                 await task
         self._tasks.clear()
         if self._listening is not None:
-            self._listening.close()
+            await stop_listening(self._listening)
             self._listening = None
         for session in self.sessions:
             session.end()
@@ -246,6 +250,10 @@ class Server:
                 self.broadcast(wire.KEEP_ALIVE)
 
     def take(self, request: Request) -> None:
+        if request.frame.key == PROBE.encode():
+            self.probes += 1
+            request.answer("B")
+            return
         self.log.append(request)
         if request.frame.raw in self.answered:
             request.answer(self.answered[request.frame.raw])
@@ -300,8 +308,11 @@ class Server:
         return self.sessions[number]
 
     async def opened(self, count: int = 1) -> list[Session]:
-        """Wait until `count` sessions are open."""
-        await self.until(lambda: len(self.open_sessions) >= count, f"{count} open sessions")
+        """Wait until `count` sessions are open at both ends. A hello proves that the client read the first line."""
+        await self.until(
+            lambda: sum(bool(each.hello) or not self.extended for each in self.open_sessions) >= count,
+            f"{count} open sessions",
+        )
         return self.open_sessions
 
     async def until(self, condition: Callable[[], bool], what: str, within_s: float = NEXT_S) -> None:

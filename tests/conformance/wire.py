@@ -71,7 +71,7 @@ def acquire(opcode: str, wait: int, lease: int, owner: int, key: bytes) -> bytes
 
 
 def numbered(opcode: str, number: int, key: bytes) -> bytes:
-    """`R` and `C` of a client; `T`, `B`, `V`, `R`, `N`, `X` of a server."""
+    """`R` and `C` of a client; `T`, `B`, `V`, `R`, `N`, `X`, `D` of a server."""
     return opcode.encode() + struct.pack(">Q", number) + key + b"\n"
 
 

@@ -108,12 +108,13 @@ async def closing_while_dialling_leaves_no_task_behind(ctx: Context) -> None:
     driver = await ctx.own_driver()
     before = (await driver.begin("tasks").answer())["tasks"]
     broker = await ctx.broker(addrs=[silent.address, UNREACHABLE], driver=driver)
-    assert not await broker.ready(0.1)
+    assert not await broker.ready(0)
+    session = await silent.session()
     began = now()
     await broker.close()
     assert now() - began < 4
     assert (await driver.begin("tasks").answer())["tasks"] == before
-    await (await silent.session()).wait_closed()
+    await session.wait_closed()
 
 
 @scenario("client-library")

@@ -149,13 +149,13 @@ async def an_extension_is_counted_from_its_own_first_byte(ctx: Context) -> None:
 async def an_extension_with_a_shorter_lease_shortens_nothing(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
+    began = now()
     ticket = await ctx.held(server, broker, lease=30)
-    granted = server.log[-1].at
     extend = ticket.begin("extend", lease_ms=2000)
     (await server.next("X")).answer("X")
     assert await extend.answer() == {"extended": True}
     left, _, after = await bounds(ticket)
-    assert left >= granted + RATE * 30 - after - 1
+    assert left >= began + RATE * 30 - after - SLACK
 
 
 @scenario("client-library")

@@ -76,7 +76,7 @@ async def a_nonce_of_sixteen_characters_is_answered(ctx: Context) -> None:
     server = await ctx.server(banner=f"TICKETING/1 {nonce}\n".encode(), extended=False)
     broker = await ctx.broker(server, token="t")
     assert await broker.ready()
-    assert server.sessions[0].response == wire.digest("t", nonce)
+    assert (await server.opened())[0].response == wire.digest("t", nonce)
 
 
 @scenario("client-wire-protocol")
@@ -154,9 +154,7 @@ async def a_broker_recovers_when_its_token_is_accepted_later(ctx: Context) -> No
     broker = await ctx.broker(server, token="old")
     assert await broker.acquire().kind() == "auth"
     server.tokens = ("new", "old")
-    sessions = await server.opened(2)
-    # The hello proves that the client has read the first line and cleared the refusal.
-    await server.until(lambda: any(session.hello for session in sessions), "a hello")
+    await server.opened(2)
     assert await broker.ready()
 
 

@@ -39,9 +39,9 @@ async def one_address_has_two_connections_and_several_have_one_each(ctx: Context
 async def requests_follow_the_latest_leader_hint(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
-    for here, there in ((first, second), (second, first), (first, second)):
+    for here, there in ((second, first), (first, second), (second, first)):
         there.name_leader(here.address)
-        await asyncio.sleep(0.1)
+        await broker.until_routed_to(here)
         acquire = broker.acquire()
         (await here.next("Q")).answer("B")
         assert await acquire.kind() == "busy"
@@ -73,7 +73,6 @@ async def nodes_are_used_round_robin_while_the_leader_is_unknown(ctx: Context) -
     assert not await broker.ready(0)
     for server in servers:
         await server.opened()
-    await asyncio.sleep(0.1)
     acquires = [broker.acquire(f"key-{number}") for number in range(6)]
     for server in servers:
         for _ in range(2):
@@ -109,6 +108,7 @@ async def a_node_without_a_domain_gets_no_acquires(ctx: Context) -> None:
 async def not_leading_is_retried_under_a_new_owner_at_the_hinted_leader(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
+    began = now()
     acquire = broker.acquire(wait=20)
     sent = await first.next("Q")
     sent.answer("V")
@@ -120,7 +120,7 @@ async def not_leading_is_retried_under_a_new_owner_at_the_hinted_leader(ctx: Con
     assert again.frame.number != sent.frame.number
     assert again.frame.number & wire.TOP_BIT
     assert again.frame.key == sent.frame.key
-    assert 20 - (again.at - sent.at) - 0.5 <= again.frame.wait <= 19
+    assert 20 - (again.at - began) <= again.frame.wait <= 19
     again.grant(9)
     assert (await acquire.ticket()).token == 9
     assert len(first.open_sessions) == 1  # `V` does not close the session.
@@ -167,12 +167,12 @@ async def a_try_acquire_is_retried_only_once(ctx: Context) -> None:
     acquire = broker.acquire(wait=0)
     sent = await first.next("Q")
     second.name_leader(second.address)
-    await asyncio.sleep(0.3)
+    await broker.until_routed_to(second)
     sent.answer("V")
     again = await second.next("Q")
     assert (sent.frame.wait, again.frame.wait) == (0, 0)
     first.name_leader(first.address)
-    await asyncio.sleep(0.3)
+    await broker.until_routed_to(first)
     again.answer("V")
     assert await acquire.kind() == "not_connected"
     await first.expect_silence(0.3)
@@ -263,14 +263,13 @@ async def at_most_eight_unconfigured_addresses_stay_connected(ctx: Context) -> N
     broker = await ctx.ready_broker(server, tls=str(issuer.ca))
     for node in unconfigured:
         server.open_sessions[0].send(wire.text("L", node.address))
-        await asyncio.sleep(0.05)
-    # The client evicts the oldest addresses, because the newest hint names the leader.
-    await unconfigured[-1].opened()
+        await node.opened()
 
     def dialled() -> int:
         return sum(not session.ended.is_set() for node in unconfigured for session in node.sessions)
 
     await server.until(lambda: dialled() <= 8, "eight connections at most")
+    # The client evicts the oldest addresses, because the newest hint names the leader.
     assert unconfigured[-1].open_sessions
     server.name_leader(server.address)
     assert await broker.ready()

@@ -184,6 +184,8 @@ UNCORRELATABLE = {
     "V": wire.numbered("V", OWNER, b"key"),
     "R of a token": wire.numbered("R", 12345, b"key"),
     "N of a token": wire.numbered("N", 12345, b"key"),
+    "D of a token": wire.numbered("D", 12345, b"key"),
+    "D of an owner": wire.numbered("D", OWNER, b"key"),
     "X": wire.numbered("X", 12345, b"key"),
     "R of an owner": wire.numbered("R", OWNER, b"key"),
     "N of an owner": wire.numbered("N", OWNER, b"key"),

@@ -17,7 +17,8 @@ async def the_wire_carries_the_remaining_wait_rounded_up(ctx: Context) -> None:
     began = now()
     acquire = broker.acquire(wait=20)
     await server.opened(2)
-    await asyncio.sleep(2.2 - (now() - began))
+    assert not await broker.ready(0)  # Calls start in order, so the wait has begun.
+    await asyncio.sleep(2.2)
     server.name_leader(server.address)
     request = await server.next("Q")
     assert 20 - (request.at - began) <= request.frame.wait <= 18
