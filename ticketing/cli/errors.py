@@ -78,14 +78,14 @@ def warn(text: str) -> None:
 
 def admin_failure(error: AdminError) -> CommandFailed:
     """Choose the exit code for a failed admin request."""
-    code = ExitCode.FAILURE
+    code, hint = ExitCode.FAILURE, error.hint
     if error.refused:
         code = ExitCode.REFUSED
     elif error.code in ("unreachable", "not_an_admin_plane", "no_leader", "not_leader"):
-        code = ExitCode.UNREACHABLE
+        code, hint = ExitCode.UNREACHABLE, hint or "run `ticketing status` to see which nodes are running"
     elif error.code == "indeterminate":
         code = ExitCode.INDETERMINATE
-    return CommandFailed(str(error), code, hint=error.hint)
+    return CommandFailed(str(error), code, hint=hint)
 
 
 def as_failure(error: BaseException) -> CommandFailed:

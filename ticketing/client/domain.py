@@ -72,7 +72,9 @@ class DomainTracker:
         assert first_token is not None, banner
         # The upper bits of a first token are Unix seconds.
         if not self._allow_ahead and (first_token >> 20) > time.time() + AHEAD_MAX_S:
-            self.reason = f"the domain {domain} is dated more than 60 days ahead of this machine's clock"
+            self.reason = (
+                f"the domain {domain} is dated more than 60 days ahead of this machine; check the clocks"
+            )
             return Verdict.REFUSED
         if self.current is None:
             verdict = Verdict.CURRENT

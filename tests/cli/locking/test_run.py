@@ -80,6 +80,7 @@ def test_hold_shorter_than_the_lease_ends_with_a_release(ticketing):
 
 def test_job_that_cannot_start_does_not_hold_the_lock(ticketing):
     assert ticketing.run("run", "typo", "--hold-at-least", "1m", "--", "no-such-command")[0] == 127
+    assert "sh -c" in ticketing.run("run", "typo", "--", "echo hi | wc")[2]
     ticketing.ok("acquire", "typo", "--wait", "0")
 
 

@@ -83,7 +83,7 @@ async def open_broker(
     except TicketError as error:
         code, hint = _FAILURES.get(error.kind, (ExitCode.FAILURE, ""))
         if error.kind == "auth" and access.token_from:
-            hint = f"check that the client token from {access.token_from} belongs to this cluster"
+            hint = f"check that the client token from {access.token_from} belongs to this cluster and was not rotated"
         failure = CommandFailed(str(error) or error.kind, code, hint=hint)
         if code in (ExitCode.BUSY, ExitCode.INDETERMINATE, ExitCode.UNREACHABLE):
             failure = with_diagnosis(failure, access)

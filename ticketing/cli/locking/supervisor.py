@@ -94,9 +94,13 @@ class Supervisor:
         try:
             return Child(job, environment, own_group=not self._terminal, mask=relay.original_mask)
         except OSError as error:
-            code = ExitCode.NOT_FOUND if isinstance(error, FileNotFoundError) else ExitCode.NOT_EXECUTABLE
+            code, hint = ExitCode.NOT_FOUND, "check PATH, or give the full path"
+            if not isinstance(error, FileNotFoundError):
+                code, hint = ExitCode.NOT_EXECUTABLE, "make the file executable, or name its interpreter"
+            elif " " in job.command[0]:
+                hint = "the command runs without a shell; write -- sh -c '...'"
             raise CommandFailed(
-                f"cannot run {self._name}: {(error.strerror or str(error)).lower()}", code
+                f"cannot run {self._name}: {(error.strerror or str(error)).lower()}", code, hint=hint
             ) from None
 
     async def _wait(self, child: Child, ticket: Ticket, deadline_s: float) -> int:
