@@ -32,8 +32,8 @@ async def denied_and_quota_refusals_are_final_and_spare_other_calls(ctx: Context
 @scenario("client-wire-protocol")
 async def a_clock_sample_precedes_the_first_request(ctx: Context) -> None:
     """A node sends `D` only to sessions that have sent a `W`."""
-    server = await ctx.server(scheduling=True)
-    (await ctx.broker(server)).acquire()
+    server, broker = await leader_and_broker(ctx)
+    broker.acquire()
     request = await server.next("Q")
     session = request.session
     assert session.received.index(session.clock_samples[0].raw) < session.received.index(request.frame.raw)

@@ -7,7 +7,7 @@ import random
 
 from tests.conformance.context import Acquire, Broker, Context, Ticket, now, scenario
 from tests.conformance.library import CallError
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, run_ticketing
 
 
 async def connected(ctx: Context, cluster: Cluster) -> Broker:
@@ -348,3 +348,22 @@ async def a_semaphore_admits_its_limit_and_reuses_slots(ctx: Context) -> None:
     following = await waiting.ticket()
     assert following.slot == permits[1].slot
     assert following.token > permits[1].token
+
+
+@scenario("client-library")
+async def a_scoped_token_is_limited_and_removable_on_real_nodes(ctx: Context) -> None:
+    async def token(*words: str) -> None:
+        done = await asyncio.to_thread(run_ticketing, "token", *words, folder=cluster.folder, within_s=60)
+        assert done.status == 0, done
+
+    cluster, secret = await ctx.cluster(), ctx.path("secret")
+    await token("add", "--name", "team", "--prefix", "team/", "--max-held", "1", "--out", str(secret))
+    issuer = str(cluster.folder / "ca" / "ca.pem")
+    broker = await ctx.broker(addrs=cluster.addresses, token=secret.read_text(), tls=issuer)
+    for call in (broker.acquire("other"), broker.lock("team/a", "other"), broker.lock("other", limit=2)):
+        assert await call.kind() == "denied"
+    ticket = await broker.lock("team/a").ticket()
+    assert await broker.lock("team/b").kind() == "busy"
+    assert await ticket.extended()
+    await token("remove", "team", "--disconnect", "--yes")
+    assert (await ticket.begin("release").failure()).kind == "auth"

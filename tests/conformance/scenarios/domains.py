@@ -67,6 +67,7 @@ async def another_domain_with_the_same_first_token_is_refused(ctx: Context) -> N
     session = foreign.open_sessions[0]
     foreign.name_leader(foreign.address)
     await session.wait_closed()
+    assert len(first.sessions) == 1  # Following the other domain would close this session.
     for _ in range(3):
         acquire = broker.acquire()
         (await first.next("Q")).answer("B")
