@@ -34,6 +34,30 @@ _EVENT_DETAILS = {
 class LeaseState:
     """One grant's expiry time, loss and release."""
 
+    __slots__ = (
+        "_domains",
+        "_granted_ns",
+        "_listeners",
+        "_longest_s",
+        "_lost",
+        "_release_failed",
+        "_settings",
+        "detached",
+        "domain",
+        "end_ns",
+        "extend_until_ns",
+        "key",
+        "lease_s",
+        "lost_while_held",
+        "next_extension_ns",
+        "other_keys",
+        "release",
+        "release_started",
+        "released",
+        "slot",
+        "token",
+    )
+
     def __init__(
         self,
         settings: Settings,

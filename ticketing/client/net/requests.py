@@ -65,6 +65,27 @@ class Claim:
 class Acquire:
     """One request for a key. It gets a random owner ID when it is sent, and that ID is never reused."""
 
+    __slots__ = (
+        "claim",
+        "domain",
+        "first_ns",
+        "future",
+        "key",
+        "leader_only",
+        "lease",
+        "outcome",
+        "owner",
+        "read_ns",
+        "response_due_ns",
+        "sent_ns",
+        "session",
+        "slot",
+        "state",
+        "token",
+        "wait_end_ns",
+        "waited_ms",
+    )
+
     # Set when the request is sent.
     owner: int
     domain: str | None
@@ -113,6 +134,23 @@ class Retryable:
 
     Any thread may call `resolve`, `wait` and `subscribe`.
     """
+
+    __slots__ = (
+        "_on_done",
+        "_waiters",
+        "attempts",
+        "deadline_ns",
+        "domain",
+        "expired_by_ns",
+        "fatal",
+        "finished",
+        "ident",
+        "key",
+        "opcode",
+        "outcome",
+        "response_due_ns",
+        "session",
+    )
 
     response_due_ns: int
     """Deadline of the current attempt."""
