@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import shutil
 
 import pytest
 
@@ -53,22 +54,11 @@ async def test_waiting_commands_keep_their_order_through_a_leader_kill(cluster, 
     assert tokens == sorted(tokens)
 
 
-async def test_scope_quota_and_removal_are_explained(cluster, start):
-    admin, billing = (
-        Ticketing(cluster.folder / path) for path in ("client.toml", "tokens/billing/client.toml")
-    )
-    admin.ok(
-        "token",
-        "add",
-        "--name",
-        "billing",
-        "--prefix",
-        "billing/",
-        "--max-held",
-        "1",
-        "--dir",
-        cluster.folder,
-    )
+async def test_scope_quota_and_removal_are_explained(cluster, start, tmp_path):
+    admin = Ticketing(cluster.folder / "client.toml")
+    rights = ("--prefix", "billing/", "--max-held", "1")
+    admin.ok("token", "add", "--name", "billing", *rights, "--dir", cluster.folder)
+    billing = Ticketing(shutil.copy(cluster.folder / "tokens/billing/client.toml", tmp_path))
     held = admin.ok("acquire", "shop", "--lease", "250")
     for words in (
         f"release shop {held} --json",
