@@ -39,6 +39,7 @@ def test_replace_a_node_whose_directory_is_lost(cluster):
     cluster.ok(*START)
     token = cluster.ok("acquire", "key", "--lease", "250")
     kill([cluster.pids()[1]])
+    until(lambda: cluster.run("status")[0] == 0)
     shutil.rmtree(cluster.path / "node-2")
     shutil.copytree(cluster.path / "node-1", cluster.path / "node-2", ignore=shutil.ignore_patterns("state"))
     file = cluster.path / "node-2/node.toml"
@@ -57,7 +58,7 @@ def test_replacing_a_running_local_node_names_both_steps(cluster):
 
 def test_recover_on_one_machine_and_end_the_wait(cluster):
     cluster.ok(*START)
-    kill_all(cluster)
+    cluster.ok("node", "stop", "--all", "--yes")
     follow(cluster, "quorum-loss", "All nodes on one machine")
     token = cluster.ok("acquire", "key", "--lease", "250")
 
