@@ -47,14 +47,15 @@ def test_only_the_fastest_majority_gets_an_entry_at_once(configuration, order, f
     assert driver.raft.commit_index == driver.raft.last_index
 
 
-def test_a_joint_configuration_keeps_a_majority_of_both_halves_up_to_date():
+@pytest.mark.parametrize("fastest", [(B, D), (C,)])
+def test_a_joint_configuration_keeps_a_majority_of_both_halves_up_to_date(fastest):
     configuration = with_learner(THREE, D)
     driver = busy_leader(B, C, D, configuration=configuration)
     driver.propose(b"x")
     joint = driver.raft.propose_configuration(ConfigurationChange(swapping(configuration, B, D)), driver.now)
     assert sent(driver.flush()) == {B: 1, C: 2, D: 2}
-    driver.acknowledge(B, D, match=joint - 1)
-    assert set(sent(driver.propose(b"y"))) == {B, D}
+    driver.acknowledge(*fastest, match=joint - 1)
+    assert set(sent(driver.propose(b"y"))) == set(fastest)
 
 
 def test_steady_load_sends_one_batch_per_interval_without_a_timer():
@@ -66,6 +67,15 @@ def test_steady_load_sends_one_batch_per_interval_without_a_timer():
         driver.acknowledge(*recipients)
         batches += [recipients[C]] if C in recipients else []
     assert batches == [10] * 4
+
+
+def test_a_member_with_a_full_window_does_not_hold_back_the_batches():
+    driver = busy_leader(B, C, D, E, configuration=FIVE, settings=RaftSettings(inflight_bytes_max=4_000))
+    for _ in range(45):
+        recipients = sent(driver.propose(b"x"))
+        driver.wait(MS)
+        driver.acknowledge(*(member for member in recipients if member != E))
+        assert driver.raft.last_index - driver.raft.progress(D).match <= 10
 
 
 def test_the_last_entries_of_a_burst_reach_every_member():
@@ -130,6 +140,7 @@ def test_delayed_entries_are_sent_before_they_are_compacted():
     driver = busy_leader(B, C, settings=RaftSettings(log_keep_bytes=1_000))
     for _ in range(30):
         driver.acknowledge(*sent(driver.propose(b"x")))
+        assert driver.raft.progress(C).next > driver.raft._replica.log.base_index
         assert driver.raft.progress(C).state is Flow.REPLICATE
 
 

@@ -358,7 +358,8 @@ class Replication:
                             self.batch_due_ns = min(self.batch_due_ns, now_ns + settings.fallback_ns)
                             continue
                     self._send_pipelined(progress, now_ns)
-                    if not may_delay:
+                    # A member with a full window gets here in every call, and must not use up the batch.
+                    if not may_delay and progress.next > log.last_index:
                         self._next_batch_ns = now_ns + settings.batch_ns
                 if progress.sent_round < round_:
                     self._send_append(progress, progress.next, progress.next - 1, now_ns)
