@@ -70,13 +70,9 @@ bench: $(STAMP)
 	$(BIN)/python -m benchmarks.compare ours --seconds 0.8
 	$(BIN)/python -m benchmarks.failover --trials 10
 
-# All systems side by side; installs those that are missing, writes docs/performance/ and the page. About 15 minutes.
-RESULTS := docs/performance/results.json
-bench-peers: $(STAMP)
-	$(BIN)/python -m benchmarks.compare single replicated open --results $(RESULTS)
-	$(BIN)/python -m benchmarks.failover --systems etcd-memory etcd-fsync zookeeper --results $(RESULTS)
-	$(BIN)/python -m benchmarks.failover --client published --trials 5 --results $(RESULTS)
-	$(BIN)/python -m benchmarks.page --results $(RESULTS)
+# Regenerates every published figure, in at most 14 minutes after the build. Needs root; installs the other systems.
+bench-peers: compiled
+	$(BIN)/python -m benchmarks.report
 
 # Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
 COMPILED := .compiled
@@ -93,9 +89,9 @@ test-compiled: compiled
 	cd $(COMPILED) && ../$(BIN)/python -m pytest -q tests/protocol tests/raft tests/locks tests/node tests/server tests/e2e
 	$(BIN)/python -m tests.compiled --seeds $(DIGESTS)
 
-# The compiled build beside the sources, the reference servers and Redis.
+# The compiled build beside the sources, the reference server and etcd.
 bench-compiled: compiled
-	$(BIN)/python -m benchmarks.compare compiled --without etcd-memory etcd-fsync zookeeper
+	$(BIN)/python -m benchmarks.compare replicated --without zookeeper redis
 
 mutants: $(STAMP)
 	$(BIN)/python -m tests.chaos.mutants --check
