@@ -362,13 +362,15 @@ fn concurrent_releases_share_one_frame() {
 
 #[test]
 fn settled_is_false_after_an_unanswered_release_or_extension_is_dropped() {
-    let server = LockServer::start();
-    let ahead = Arc::new(AtomicU64::new(0));
-    runtime().block_on(async {
-        let builder = TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
-        let broker = builder.connect().unwrap();
-        let mut context = Context::from_waker(Waker::noop());
-        for extended in [false, true] {
+    // Each case has its own broker, because advancing the clock also ends the sessions.
+    for extended in [false, true] {
+        let server = LockServer::start();
+        let ahead = Arc::new(AtomicU64::new(0));
+        runtime().block_on(async {
+            let builder =
+                TicketBroker::builder().addrs([server.address.clone()]).clock(Clock::moved(ahead.clone()));
+            let broker = builder.connect().unwrap();
+            let mut context = Context::from_waker(Waker::noop());
             let ticket = broker.acquire("k", 5 * SECOND, 10 * SECOND, Duration::ZERO).await.unwrap();
             server.read(false);
             if extended {
@@ -387,9 +389,9 @@ fn settled_is_false_after_an_unanswered_release_or_extension_is_dropped() {
             ahead.fetch_add(240 * NANOS, Ordering::SeqCst);
             assert!(broker.settled(Duration::ZERO).await);
             server.read(true);
-        }
-        broker.close().await;
-    });
+            broker.close().await;
+        });
+    }
 }
 
 #[test]

@@ -104,6 +104,7 @@ impl LockServer {
         locked(&self.state).links.drain(..).for_each(|link| link.abort());
     }
 
+    /// Pauses or resumes the server. No request sent after a pause is handled before the server resumes.
     pub(super) fn read(&self, whether: bool) {
         self.reading.send_replace(whether);
     }
@@ -188,6 +189,10 @@ async fn serve(
             size = reader.read(&mut chunk), if may_read => match size? {
                 0 => break,
                 size => {
+                    // The test may have paused the server while this read was already pending.
+                    if reading.wait_for(|may_read| *may_read).await.is_err() {
+                        break;
+                    }
                     data.extend_from_slice(&chunk[..size]);
                     let taken = answer(&data, &mut locked(&state), session, &answers);
                     data.drain(..taken);
