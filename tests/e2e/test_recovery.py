@@ -9,6 +9,7 @@ import pytest
 from tests.e2e.cluster import PROJECT
 from tests.e2e.waiting import until, until_async
 from tests.operations import test_upgrade
+from ticketing import TicketBroker
 
 previous = test_upgrade.previous
 
@@ -63,6 +64,19 @@ async def test_restart_waits_only_for_live_leases(make_cluster, open_session, si
     session = await open_session(await cluster.leader())
     assert session.banner.domain == status["domain"]
     assert (await session.acquire(b"seat", 5, 5)).token > held.token
+
+
+async def test_client_accepts_a_cluster_that_restarted_six_times(make_cluster):
+    cluster = make_cluster()
+    cluster.start()
+    await cluster.wait_healthy()
+    for _ in range(6):
+        await stop_all(cluster, clean=True)
+        await start_and_form(cluster)
+        await cluster.wait_healthy()
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        ticket = await broker.acquire("seat", 20, 30, 0)
+        assert await ticket.release()
 
 
 async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):

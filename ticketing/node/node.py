@@ -89,7 +89,14 @@ class Node:
         )
         self._records = DomainRecords(local, shell, iteration.begin)
         self.bootstrap = BootstrapDriver(
-            local, shell, peers, clock, self._records, on_recording=self._leave_for, on_formed=self._formed
+            local,
+            shell,
+            peers,
+            clock,
+            self._records,
+            journal,
+            on_recording=self._leave_for,
+            on_formed=self._formed,
         )
         self.router = PeerRouter(
             local,

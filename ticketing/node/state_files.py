@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
@@ -32,6 +33,8 @@ class LeaseBound(msgspec.Struct, frozen=True):
     remaining_ns: Duration
     exact_index: int = 0
     """The applied index of an exact bound; 0 for a running bound."""
+    next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The member's next fencing token at the time of the bound."""
 
     def after(self, elapsed_ns: int) -> LeaseBound:
         """Return this bound as it stands `elapsed_ns` later on the same clock."""
@@ -40,6 +43,12 @@ class LeaseBound(msgspec.Struct, frozen=True):
     def on_another_clock(self) -> LeaseBound:
         """Return this bound for a clock that may run faster."""
         return msgspec.structs.replace(self, remaining_ns=with_rate_margin(self.remaining_ns))
+
+
+def covers_an_epoch(bounds: Sequence[LeaseBound]) -> bool:
+    """Return whether the bounds name one epoch and come from exactly its members."""
+    reporters = tuple(sorted(bound.node_id for bound in bounds))
+    return len({bound.epoch for bound in bounds}) == 1 and reporters == bounds[0].epoch.node_ids
 
 
 def with_rate_margin(duration_ns: int) -> int:

@@ -76,6 +76,9 @@ class Process:
         other = self.cluster.machines[place]
         return abs(self.machine.wall_offset_ms - other.wall_offset_ms) <= 500
 
+    def lease_bound(self) -> None:
+        return None
+
     def leader_alive(self) -> bool:
         return self.cluster.has_leader(self)
 

@@ -10,6 +10,7 @@ from ticketing.node.bootstrap.messages import (
     Decline,
     Formed,
     Promise,
+    PromiseWithBound,
     Propose,
     Record,
     Recorded,
@@ -19,6 +20,7 @@ from ticketing.node.bootstrap.state import (
     BootstrapState,
 )
 from ticketing.node.peers.handshake import LinkPeer
+from ticketing.node.state import features
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
@@ -118,7 +120,11 @@ class Acceptor:
         incarnation = peer.facts.incarnation
         self._promised = _Promised(incarnation, proposal.domain_id, proposal.operator)
         fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
-        process.send(peer, Promise(proposal.domain_id, incarnation, process.earlier, fresh))
+        fields = (proposal.domain_id, incarnation, process.earlier, fresh)
+        bound = (
+            process.earlier_bound() if features.supports(incarnation, features.PROMISE_WITH_BOUND) else None
+        )
+        process.send(peer, Promise(*fields) if bound is None else PromiseWithBound(*fields, bound))
 
     def _on_record(self, peer: LinkPeer, state: InitialState) -> None:
         promised, self._promised = self._promised, None
@@ -149,7 +155,8 @@ class Acceptor:
             return "the initial state has a different configuration"
         if state.quarantine_s not in (0, QUARANTINE_S):
             return f"the initial state has an invalid lease wait of {state.quarantine_s} s"
-        lowest = max(first_token(0, process.earlier, 0), 1)
+        bound = process.earlier_bound()
+        lowest = max(first_token(0, process.earlier, 0), 1) if bound is None else bound.next_token + 1
         if not lowest <= state.first_token <= FIRST_TOKEN_MAX:
             return "the first token does not rise above an earlier one, or is out of range"
         return ""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from ticketing.node.bootstrap.messages import encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import DomainRecords
+from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
@@ -14,6 +15,7 @@ from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.state.initial import InitialState
 from ticketing.node.state.local import LocalProcess
+from ticketing.node.state_files import LeaseBound
 from ticketing.units import MS
 
 
@@ -27,6 +29,7 @@ class BootstrapDriver:
         peers: Peers,
         clock: ClockHealth,
         records: DomainRecords,
+        journal: LeaseJournal,
         *,
         on_recording: Callable[[InitialState], None],
         on_formed: Callable[[InitialState, int], None],
@@ -36,6 +39,7 @@ class BootstrapDriver:
         self._peers = peers
         self._clock = clock
         self._records = records
+        self._journal = journal
         self._on_recording = on_recording
         self._on_formed = on_formed
         self.protocol = Bootstrap(local.settings, local.incarnation, self, shell.elapsed_ns())
@@ -59,6 +63,10 @@ class BootstrapDriver:
     def domain(self) -> str:
         """Return the id of this process's domain, or ""."""
         return self._local.domain_id
+
+    def lease_bound(self) -> LeaseBound | None:
+        """Return this node's bound for its current or last domain, if it has a valid one."""
+        return self._journal.latest(self._local.member, self._shell.elapsed_ns())
 
     def tick(self, now_ns: int) -> None:
         """Run the protocol's timers. A non-member polls on every tick, because clock samples raise no event."""

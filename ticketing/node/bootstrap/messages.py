@@ -17,6 +17,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.node.state.initial import U63, DomainId, InitialState
+from ticketing.node.state_files import LeaseBound
 
 REASON_MAX = 400
 """In characters."""
@@ -45,6 +46,12 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Whether the permit is fresh by the sender's wall clock."""
 
 
+class PromiseWithBound(Promise, frozen=True, tag=7):
+    """A promise with the sender's bound for its previous domain. Older proposers cannot read it."""
+
+    bound: LeaseBound
+
+
 class Decline(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The node is not ready, or no longer is."""
 
@@ -70,7 +77,7 @@ class Formed(msgspec.Struct, frozen=True, array_like=True, tag=6):
     domain_id: DomainId
 
 
-BootstrapMessage = Propose | Promise | Decline | Record | Recorded | Formed
+BootstrapMessage = Propose | Promise | PromiseWithBound | Decline | Record | Recorded | Formed
 
 encode_bootstrap = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(BootstrapMessage)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -10,6 +11,7 @@ from ticketing.node.bootstrap.messages import (
     Decline,
     Formed,
     Promise,
+    PromiseWithBound,
     Propose,
     Record,
     Recorded,
@@ -25,6 +27,7 @@ from ticketing.node.state.initial import (
     new_domain_id,
     permit_is_fresh,
 )
+from ticketing.node.state_files import LeaseBound, covers_an_epoch
 from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
@@ -72,6 +75,14 @@ class FormRequest(NamedTuple):
     first: bool
     first_token: int
     since_ns: int
+
+
+def _reported_token(own: LeaseBound | None, promises: Collection[Promise]) -> int:
+    """Return the previous domain's highest next fencing token, or 0 unless all its members reported theirs."""
+    others = [promise.bound for promise in promises if isinstance(promise, PromiseWithBound)]
+    if own is None or len(others) < len(promises) or not covers_an_epoch([own, *others]):
+        return 0
+    return max(bound.next_token for bound in (own, *others))
 
 
 class Proposer:
@@ -236,7 +247,8 @@ class Proposer:
         promises = attempt.promises.values()
         earlier = max(process.earlier, *(promise.earlier_first_token for promise in promises))
         floor = max(settings.first_token_floor, request.first_token if request is not None else 0)
-        token = first_token(process.wall_ms, earlier, floor)
+        reported = _reported_token(process.earlier_bound(), promises)
+        token = first_token(process.wall_ms, earlier, floor, reported)
         if token > FIRST_TOKEN_MAX:
             self.attempt = None
             self.request = None

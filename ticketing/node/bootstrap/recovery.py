@@ -17,7 +17,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.state.initial import QUARANTINE_S, DomainId
 from ticketing.node.state.local import MemberState
 from ticketing.node.state.replicated import ReplicatedState
-from ticketing.node.state_files import Duration, Epoch, LeaseBound, with_rate_margin
+from ticketing.node.state_files import Duration, Epoch, LeaseBound, covers_an_epoch, with_rate_margin
 from ticketing.units import MS, SECOND
 
 QUARANTINE_NS = QUARANTINE_S * SECOND
@@ -41,9 +41,7 @@ decode_report = msgspec.msgpack.Decoder(Report).decode
 
 def required_wait_ns(bounds: Sequence[LeaseBound]) -> int:
     """Return how long old leases can still run, given one or more members' bounds."""
-    epoch = bounds[0].epoch
-    reporters = tuple(sorted(bound.node_id for bound in bounds))
-    if reporters != epoch.node_ids or any(bound.epoch != epoch for bound in bounds):
+    if not covers_an_epoch(bounds):
         return QUARANTINE_NS
     newest = max(bound.exact_index for bound in bounds)
     return max(bound.remaining_ns for bound in bounds if bound.exact_index in (0, newest))
@@ -126,9 +124,13 @@ class LeaseJournal:
         self._previous_at_ns = self._shell.elapsed_ns()
         self._previous = self._final_bound(member, self._previous_at_ns)
 
+    def latest(self, member: MemberState | None, now_ns: int) -> LeaseBound | None:
+        """Return the bound that this node would bring to a domain formed now."""
+        return self.previous(now_ns) if member is None else self._final_bound(member, now_ns)
+
     def expected_wait_ns(self, member: MemberState | None, now_ns: int) -> int:
         """Estimate the quarantine of a domain formed now, from this node's bound alone."""
-        bound = self.previous(now_ns) if member is None else self._final_bound(member, now_ns)
+        bound = self.latest(member, now_ns)
         return QUARANTINE_NS if bound is None else min(bound.remaining_ns, QUARANTINE_NS)
 
     def close(self, member: MemberState | None) -> None:
@@ -145,12 +147,19 @@ class LeaseJournal:
         if state.applied_index < self._removed_members_index:
             return self._running_bound(member, now_ns)
         remaining_ns = max(state.quarantine_left_ns(now_ns), state.table.last_expiry_ns() - now_ns)
-        return LeaseBound(_epoch(state), raft.me.node_id, remaining_ns, state.applied_index)
+        return LeaseBound(
+            _epoch(state), raft.me.node_id, remaining_ns, state.applied_index, state.table.next_token
+        )
 
     def _running_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
         until_ns = max(self._reserved_until_ns, self._removed_members_until_ns)
         remaining_ns = max(member.state.quarantine_left_ns(now_ns), until_ns - now_ns)
-        return LeaseBound(_epoch(member.state), member.raft.me.node_id, remaining_ns)
+        return LeaseBound(
+            _epoch(member.state),
+            member.raft.me.node_id,
+            remaining_ns,
+            next_token=member.state.table.next_token,
+        )
 
 
 class Quarantine:

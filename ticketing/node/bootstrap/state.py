@@ -9,6 +9,7 @@ from ticketing.node.bootstrap.messages import BootstrapMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.initial import InitialState
+from ticketing.node.state_files import LeaseBound
 from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
@@ -34,6 +35,9 @@ class BootstrapHost(Protocol):
 
     def domain(self) -> str:
         """Return the id of this process's domain, or ""."""
+
+    def lease_bound(self) -> LeaseBound | None:
+        """Return this node's bound for its current or last domain, if it has a valid one."""
 
 
 @dataclass
@@ -82,6 +86,11 @@ class BootstrapState:
         """The linked processes of each node, by incarnation. More than one blocks bootstrap."""
         self.observed_ns = now_ns
         self.output = BootstrapOutput()
+
+    def earlier_bound(self) -> LeaseBound | None:
+        """Return this node's lease bound, unless it has recorded a higher domain than the bound's."""
+        bound = self.host.lease_bound()
+        return bound if bound is not None and bound.next_token >= self.earlier else None
 
     # --- peers
 

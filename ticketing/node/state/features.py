@@ -1,4 +1,4 @@
-"""Which log entries a process can apply.
+"""Which log entries and messages a process understands.
 
 A process encodes its feature level in its incarnation, as the number of trailing zero bits. Raft's configuration
 therefore gives every leader the level of every member, even an unreachable one. Versions without feature levels draw
@@ -9,7 +9,9 @@ from __future__ import annotations
 
 GROUPS = 1
 """Key sets and semaphores."""
-CURRENT = GROUPS
+PROMISE_WITH_BOUND = 1
+"""Bootstrap promises that carry a lease bound."""
+CURRENT = 1
 
 
 def new_incarnation(random_bytes: bytes) -> int:

@@ -13,7 +13,13 @@ TOKENS_PER_S = 1 << 20
 """First tokens are Unix seconds times this."""
 
 EARLIER_DISTANCE = 1 << 40
-"""The minimum step between the first tokens of successive domains: about 12 days of `TOKENS_PER_S`."""
+"""The step above an earlier domain's first token if its last one is unknown: about 12 days of `TOKENS_PER_S`."""
+
+REPORTED_DISTANCE = 1 << 32
+"""The step above the tokens that all earlier members report: 68 minutes of `TOKENS_PER_S`.
+
+A leader rewrites its report at least every 254 s while it grants. See docs/internals/recovery.md#fencing-tokens.
+"""
 
 FIRST_TOKEN_MAX = 1 << 61
 """Fencing tokens stay below 2^62, so this leaves enough for any domain."""
@@ -72,12 +78,16 @@ class InitialState(msgspec.Struct, frozen=True, kw_only=True):
         raise KeyError(name)
 
 
-def first_token(wall_ms: int, earlier: int, floor: int) -> int:
+def first_token(wall_ms: int, earlier: int, floor: int, reported: int = 0) -> int:
     """Return a cluster domain's first fencing token. See docs/internals/specification.md#fields.
 
     `earlier` is the highest first token that any node has recorded, or 0. `floor` is the operator's minimum.
+    `reported` is the highest next token of all the previous domain's members, or 0 if any is unknown.
     """
-    above_earlier = earlier + EARLIER_DISTANCE if earlier else 0
+    if reported:
+        above_earlier = reported + REPORTED_DISTANCE
+    else:
+        above_earlier = earlier + EARLIER_DISTANCE if earlier else 0
     return max(wall_ms // 1000 * TOKENS_PER_S, above_earlier, floor)
 
 
