@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sys
+import tracemalloc
 
 import pytest
 
@@ -11,7 +11,6 @@ from tests.locks.manager.harness import BUDGET, FIRST_TOKEN, OWNER, Client, Harn
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Revoke
 from ticketing.locks.manager import cancellations, expiry, manager, scheduler
-from ticketing.locks.manager.keystate import Waiter
 from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.locks.manager.proposals import CANCELS_PER_BATCH
 from ticketing.protocol import frames
@@ -77,17 +76,22 @@ def test_limits_do_not_apply_to_releases() -> None:
     assert sorted(harness.take_replies(a)) == ["N9", f"R{token}", f"X{token}"]
 
 
-def test_a_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -> None:
+def test_a_keys_only_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -> None:
     harness = Harness()
     a, b = clients("ab")
-    harness.hold(a, 1)
+    keys = [b"key%d" % number for number in range(1_300)]
+    for key in keys:
+        harness.hold(a, 1, key)
     assert harness.lock_manager.keys.states == {}
-    harness.acquire(b, 2, op=0x51)
-    waiter = harness.lock_manager._waiters.by_owner[OWNER + 2]
-    assert isinstance(waiter, Waiter)
-    own = sys.getsizeof(waiter) + sum(sys.getsizeof(n) for n in (waiter.owner, waiter.read_ns, waiter.due_ns))
-    index = sys.getsizeof(dict.fromkeys(range(10_000))) / 5_461  # worst-case size of one dict entry
-    assert own + index < 500
+    tracemalloc.start()
+    try:
+        for number, key in enumerate(keys):
+            harness.acquire(b, 2 + number, key, op=frames.Q)
+        allocated = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert harness.lock_manager.waiting == len(keys)
+    assert allocated / len(keys) < 500
 
 
 # --- proposal budget

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.locks.manager.harness import OWNER, Harness, S, clients
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.manager import LOST, ManagerLimits
@@ -71,6 +73,26 @@ def test_repeated_revocation_restores_the_head_of_the_queue() -> None:
     harness.release(a, token)
     harness.drain()
     assert (harness.take_replies(b), harness.take_replies(c)) == (["A2"], [])
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_a_failed_revocation_keeps_its_grantee_ahead_of_later_arrivals(reconnects: bool) -> None:
+    harness = Harness()
+    a, b, c, d = clients("abcd")
+    revoke(harness, harness.hold(a, 1), "same")
+    harness.drain()
+    token = harness.hold(a, 1)
+    harness.acquire(b, 2)
+    revoke(harness, token, "same")
+    harness.acquire(c, 3)
+    if reconnects:
+        harness.end(b)
+        harness.wait(0.01)
+        harness.acquire(d, 2)
+    harness.drain()
+    harness.release(a, token)
+    harness.drain()
+    assert (harness.take_replies(d if reconnects else b), harness.take_replies(c)) == (["A2"], [])
 
 
 def test_head_cancelled_during_a_failed_revocation_is_not_restored() -> None:

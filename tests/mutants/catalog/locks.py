@@ -94,8 +94,8 @@ MUTANTS = (
     Mutant(
         "wait-too-short",
         "ticketing/locks/manager/keystate.py",
-        "read_ns + wait * SECOND",
-        "read_ns + (wait - 1) * SECOND",
+        "read_ns + self.wait * SECOND",
+        "read_ns + (self.wait - 1) * SECOND",
         "a wait ends a second early",
         "T too early",
     ),

@@ -27,6 +27,8 @@ class GroupGrants:
         """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
         self.grantees: dict[int, int] = {}
         """The number of sets and permits in flight by owner id. The scheduler adds its hand-overs of permits."""
+        self.ending: dict[KeyState, tuple[bytes, ...]] = {}
+        """For each command in flight that ends a set or permit: the names to settle once it is applied."""
         self.permits_in_flight = 0
         self.pending: dict[bytes, tuple[int, int]] = {}
         """By semaphore name: its limit and its number of permits in flight."""

@@ -13,6 +13,8 @@ from ticketing.units import SECOND
 
 NEVER_NS: Final = 1 << 62
 """Later than every deadline."""
+SERIAL_BITS: Final = 48
+"""A rank is an arrival time followed by a serial number of this width."""
 
 # Values of `KeyState.in_flight`.
 NOTHING: Final = 0
@@ -59,7 +61,6 @@ class Waiter:
         "behind",
         "due_ahead",
         "due_behind",
-        "due_ns",
         "group",
         "lease",
         "op",
@@ -72,8 +73,6 @@ class Waiter:
         "wait",
     )
 
-    rank: int
-    """The position in a total order of all waiters, set when it is queued. Every queue is sorted by it."""
     ahead: Waiter | None
     behind: Waiter | None
     due_ahead: Waiter | None
@@ -93,10 +92,21 @@ class Waiter:
         """Identifies the owner across all client tokens. Replies and grants carry `owner`."""
         self.read_ns = read_ns
         """Elapsed time, sampled after the request's bytes were read."""
-        self.due_ns = read_ns + wait * SECOND if wait else NEVER_NS
+        self.rank = 0
+        """The position by which every queue is sorted. To save memory, it stays 0 while no other request competes."""
         self.group: Group | None = None
         self.state: KeyState | None = None
         """The key it is waiting for; None while it is not waiting."""
+
+    @property
+    def due_ns(self) -> int:
+        """When the wait ends. Storing it would take 64 bytes per waiter."""
+        return self.read_ns + self.wait * SECOND if self.wait else NEVER_NS
+
+    def ensure_rank(self) -> int:
+        """Return the rank. A waiter that had none is ranked ahead of every later arrival."""
+        self.rank = self.rank or self.read_ns << SERIAL_BITS
+        return self.rank
 
 
 class Request:
@@ -150,7 +160,6 @@ class KeyState:
         "in_flight",
         "key",
         "last",
-        "related",
         "request",
         "try_waiter",
         "undelivered",
@@ -167,8 +176,6 @@ class KeyState:
         self.grantee: Waiter | None = None
         self.request: Request | None = None
         """The request that caused the command in flight, if any."""
-        self.related: tuple[bytes, ...] = ()
-        """The names to settle once the command in flight has ended a key set or permit."""
         self.backlog: deque[Request] | None = None
         """Requests that have not been proposed yet, in arrival order."""
         self.first: Waiter | None = None

@@ -243,9 +243,8 @@ class LockManager:
             state = self.keys.states[command.key]
             if self._scheduler.applied(state, command, outcome):
                 touched[state] = None
-            if state.related:
-                self._touch(state.related, touched)
-                state.related = ()
+            if state in self.groups.ending:
+                self._touch(self.groups.ending.pop(state), touched)
             if command.key in self.expiry.in_flight:
                 self.expiry.applied(command.key)
         if touched:

@@ -348,11 +348,11 @@ class KeyScheduler:
         if token_name or SEPARATOR in held.label:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
         if related:
-            state.related = related
+            self._groups.ending[state] = related
             if waiter is not None:
                 add_count(self._groups.grantees, waiter.owner_id, 1)
             if queue is not None:
-                self._waiters.unblocked.pop(queue, None)  # `related` settles it, without an extra iteration
+                self._waiters.unblocked.pop(queue, None)  # `ending` settles it, without an extra iteration
         # An extension overwrites the grant's timestamp, which leaves only the wall clock to measure by.
         self._stats.holds.add(
             (wall_ms - held.granted_wall_ms) * MS if held.renewal else now_ns - held.stamp_ns
@@ -406,7 +406,10 @@ class KeyScheduler:
     def take_over(self, state: KeyState, waiter: Waiter) -> None:
         """Redirect a grant in flight, whose session has ended, to a request with the same owner and lease."""
         self._stats.counters["taken_over"] += 1
+        former = state.grantee
+        assert former is not None
         self._set_grantee(state, waiter)
+        waiter.rank = former.ensure_rank()  # A failed revocation puts the grantee back in the queue.
 
     def _set_grantee(self, state: KeyState, waiter: Waiter) -> None:
         if waiter.state is not None:

@@ -15,7 +15,7 @@ from itertools import islice
 from operator import attrgetter
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import NEVER_NS, Group, KeyState, Waiter
+from ticketing.locks.manager.keystate import NEVER_NS, SERIAL_BITS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import WAIT_MAX
 
@@ -65,8 +65,12 @@ class WaitQueues:
         if age_ns is not None:
             if waiter.read_ns > self._newest_ns:
                 self._newest_ns = waiter.read_ns
-            self._serial += 1
-            waiter.rank = ((waiter.read_ns - age_ns if age_ns else self._newest_ns) << 48) + self._serial
+            if state.first or state.grantee or state.try_waiter or age_ns or waiter.group or not waiter.wait:
+                self._serial += 1
+                arrival_ns = waiter.read_ns - age_ns if age_ns else self._newest_ns
+                waiter.rank = (arrival_ns << SERIAL_BITS) + self._serial
+        else:
+            waiter.ensure_rank()
         waiter.state = state
         if waiter.wait or waiter.group:
             self._link_key(state, waiter)
@@ -140,7 +144,7 @@ class WaitQueues:
 
     def _link_key(self, state: KeyState, waiter: Waiter) -> None:
         ahead, behind = state.last, None
-        if ahead is not None and ahead.rank > waiter.rank:
+        if ahead is not None and (ahead.rank or ahead.ensure_rank()) > waiter.rank:
             # Walking the list instead would be quadratic when a long queue returns after a leader change.
             queue = self._sorted.setdefault(state, [])
             queue += queue_from(queue[-1].behind if queue else state.first)
@@ -188,7 +192,7 @@ class WaitQueues:
     def _link_due(self, waiter: Waiter) -> None:
         wait = waiter.wait
         ahead = self._due_last[wait]
-        while ahead is not None and ahead.due_ns > waiter.due_ns:
+        while ahead is not None and ahead.read_ns > waiter.read_ns:
             # Only a waiter that returns to the queue can be out of order.
             ahead = ahead.due_ahead
         behind = self._due_first[wait] if ahead is None else ahead.due_behind
