@@ -131,6 +131,26 @@ def test_a_reset_with_buffered_output_leaves_nothing_behind(on_loop, tmp_path):
     on_loop(scenario())
 
 
+@pytest.mark.parametrize("ending", ["reset", "reset with buffered output", "drain timeout"])
+def test_a_finishing_connection_leaves_nothing_behind(on_loop, tmp_path, ending):
+    async def scenario():
+        errors = []
+        async with scripted_server(tmp_path, limits=ShellLimits(drain_s=0.05)) as server:
+            asyncio.get_running_loop().set_exception_handler(lambda _loop, context: errors.append(context))
+            server.shell.clients.loop_connections = 0
+            with contextlib.ExitStack() as stack:
+                for _ in range(2):  # The second socket reuses the descriptor.
+                    client, session = await connect(server, stack)
+                    server.shell.finish(session, bytes(16 << 20 if "buffered" in ending else 1))
+                    if "reset" in ending:
+                        reset(client)
+                    assert await server.node.next("ended") == (session, False)
+                    assert not server.shell.clients.poller._watched
+        assert not errors
+
+    on_loop(scenario())
+
+
 def test_a_late_unwatch_spares_the_next_socket_with_that_number(on_loop):
     async def scenario():
         poller, readable = Poller(asyncio.get_running_loop()), asyncio.Event()
