@@ -118,12 +118,14 @@ async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, lo
         await log_in(node, old_secret)
 
     file = node.folder / "node.tokens.toml"
-    valid = file.read_text()
-    file.write_text(valid.replace("prefixes", "# prefixes"))
+    # The node watches the file, and would load a truncated one as an empty list.
+    valid, invalid = (shutil.copy(file, root / name) for name in ("valid", "invalid"))
+    invalid.write_text(valid.read_text().replace("prefixes", "# prefixes"))
+    invalid.replace(file)
     with pytest.raises(ConnectionError, match="prefixes: is missing"):
         await node.admin_request("POST", "/v1/reload")
     assert (await new.acquire_group([b"other"], 5, 5)).what == "D"
-    file.write_text(valid)
+    valid.replace(file)
 
     run(root, "token add")
     for which, session in (("--old", unnamed), ("", old), ("billing", new)):
