@@ -126,6 +126,23 @@ async def test_read_only_token_gets_no_fingerprints(server):
     assert fingerprint(CLIENT_TOKEN) in json.dumps(await server.get("/v1/status"))
 
 
+async def test_read_only_token_gets_no_fingerprints_from_audit_events(server):
+    reason = f"client token {fingerprint(CLIENT_TOKEN)} added"
+    await request(server.admin, "POST", "/v1/reload", {"reason": reason})
+    for kind, expected in (("read-only", "client token (hidden) added"), ("admin", reason)):
+        stream = await EventReader.follow(server.admin, "?kinds=audit&after=0", TOKENS[kind])
+        with contextlib.closing(stream):
+            assert (await stream.lines())[-1]["facts"]["why"] == expected
+
+
+async def test_read_only_streams_leave_slots_for_an_operator(server):
+    async with contextlib.AsyncExitStack() as stack:
+        for kind, slots in (("read-only", 12), ("admin", 4)):
+            for expected in [200] * slots + [503]:
+                send = await stack.enter_async_context(connection(server))
+                assert await send("GET", "/v1/events", TOKENS[kind]) == expected
+
+
 async def test_read_only_connections_cannot_lock_out_an_operator(server):
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(70):

@@ -89,7 +89,7 @@ class AdminServer:
         self._reload = reload
         self._open = _OPEN | {"/metrics"} if settings().metrics_open else _OPEN
         self._commands = CommandRunner(log)
-        self._stream = EventStream(node)
+        self._stream = EventStream(node, self._is_read_only)
         self._connections = AdminConnections(log)
         app = web.Application(middlewares=[self._guard], client_max_size=BODY_BYTES_MAX)
         app.router.add_get("/livez", self._livez)
@@ -153,6 +153,10 @@ class AdminServer:
             self._exception_handler.report(error, f"admin API: {request.method} {request.path}")
             return error_response(ApiError(500, "internal", "internal error; see the node's log"))
 
+    def _is_read_only(self, request: web.Request) -> bool:
+        caller = caller_of(request, self._settings())
+        return caller is None or caller.read_only
+
     async def _livez(self, _request: web.Request) -> web.Response:
         return json_response({"live": True})
 
@@ -162,9 +166,9 @@ class AdminServer:
         return json_response({"ready": ready}, status=200 if ready else 503)
 
     async def _status(self, request: web.Request) -> web.Response:
-        status, caller = self._node.status(), caller_of(request, self._settings())
+        status = self._node.status()
         status["process"] = process = self._process_status()
-        if caller is None or caller.read_only:
+        if self._is_read_only(request):
             process["loaded"] = {}  # A fingerprint would allow guessing a weak full token offline.
         return json_response(status)
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -15,25 +17,30 @@ from ticketing.server.admin.messages import (
     parse_number,
     read_query,
 )
+from ticketing.server.fingerprints import FINGERPRINT_CHARS
 from ticketing.server.node_api import NodeApi
 
 READERS_MAX = 16
+READ_ONLY_READERS_MAX = 12
+"""The remaining slots are reserved for the full admin token."""
 BATCH_MAX = 256
 SILENCE_S = 3.0
 """After this long without output a reader gets a blank line, even if events that it filters out keep occurring."""
 STUCK_S = 10.0
 """A reader that accepts no data for this long is disconnected."""
 _NUMBER_LIMIT = 1 << 62
+_FINGERPRINT = re.compile(rf"\b[0-9a-f]{{{FINGERPRINT_CHARS}}}\b")
 
 
 class EventStream:
     """Serves the event stream. Each reader has a position in the node's event log and no buffer of its own."""
 
-    def __init__(self, node: NodeApi) -> None:
+    def __init__(self, node: NodeApi, is_read_only: Callable[[web.Request], bool]) -> None:
+        self._is_read_only = is_read_only
         self._node = node
         self._closed = False
-        self._readers: dict[asyncio.Event, None] = {}
-        """One flag per reader, set when there are new events or the stream closes."""
+        self._readers: dict[asyncio.Event, bool] = {}
+        """One flag per reader, set when there are new events or the stream closes, and whether it is read-only."""
 
     def add_to(self, router: web.UrlDispatcher) -> None:
         """Register the route."""
@@ -54,11 +61,15 @@ class EventStream:
         after = parse_number("after", query["after"], _NUMBER_LIMIT) if query["after"] else events.newest
         if len(self._readers) >= READERS_MAX:
             raise ApiError(503, "too_many_readers", f"the limit of {READERS_MAX} readers is reached")
+        read_only = self._is_read_only(request)
+        if read_only and sum(self._readers.values()) >= READ_ONLY_READERS_MAX:
+            message = f"the limit of {READ_ONLY_READERS_MAX} read-only readers is reached"
+            raise ApiError(503, "too_many_readers", message, "close another reader, such as `ticketing top`")
         response = web.StreamResponse(
             headers={"Content-Type": "application/jsonl", "Cache-Control": "no-store"}
         )
         changed = asyncio.Event()
-        self._readers[changed] = None
+        self._readers[changed] = read_only
         events.listen(changed.set)
         try:
             await response.prepare(request)
@@ -91,9 +102,18 @@ class EventStream:
             batch.append({"kind": "gap", "lost": lost})
             after = 0 if lost is None else after + lost
         batch += [event for event in found if not kinds or event["kind"] in kinds]
+        if self._readers[changed]:
+            batch = list(map(_without_fingerprints, batch))
         if batch:
             await lines.write(b"".join(msgspec.json.encode(event) + b"\n" for event in batch))
         return int(found[-1]["number"]) if found else after
+
+
+def _without_fingerprints(event: dict[str, Any]) -> dict[str, Any]:
+    """Hide the fingerprints that `ticketing token` gives as reasons. They allow guessing a weak token offline."""
+    if event["kind"] != "audit" or not (why := event["facts"].get("why")):
+        return event
+    return event | {"facts": event["facts"] | {"why": _FINGERPRINT.sub("(hidden)", why)}}
 
 
 class _LineWriter:
