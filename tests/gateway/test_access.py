@@ -101,7 +101,7 @@ async def test_removed_token_stops_waiting_although_its_sessions_stay_open(api, 
 async def test_disconnected_token_stops_without_a_recheck(cluster, start, key):
     gateway = await start(cluster, recheck_s=600, trusted_s=600)
     caller = gateway.using(add_token(cluster, key, "--prefix", key))
-    grant = await caller.ok("acquire", key=key)
+    grant = await caller.ok("acquire", key=key, lease=250)
     await asyncio.to_thread(remove_token, cluster, key, "--disconnect")
     await eventually(lambda: caller.code("release", **grant), "auth")
     await gateway.ok("release", **grant)

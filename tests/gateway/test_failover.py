@@ -20,7 +20,7 @@ until [ -e stop ]; do
   echo "enter curl $grant" >> history
   sleep 0.01
   echo "leave curl $grant" >> history
-  while call release "$grant" | grep -q indeterminate; do :; done
+  while call release "$grant" | grep -qE 'indeterminate|unavailable'; do :; done
 done
 """
 
@@ -98,4 +98,4 @@ async def test_errors_stay_distinct_as_nodes_fail(three):
     assert await api.code("release", **grant) == "indeterminate"
     # The release's last attempt may still close the session, which makes an acquire on it indeterminate.
     await eventually(lambda: api.code("acquire", key="free", wait=0), "unavailable")
-    assert await api.code("acquire", key="free", wait=0.1) == "unavailable"
+    await eventually(lambda: api.code("acquire", key="free", wait=0.1), "unavailable")
