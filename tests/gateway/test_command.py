@@ -4,12 +4,13 @@ import asyncio
 import contextlib
 import resource
 import signal
+import socket
 
 import pytest
 
 from tests.cli.processes import TIMEOUT_S, Ticketing
 from tests.cli.test_dev import dev
-from tests.gateway.support import Api, eventually, gateway_process, queued
+from tests.gateway.support import Api, certificates, eventually, gateway_process, queued
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.config.directory.create import make_cluster
 
@@ -35,7 +36,7 @@ def test_bad_options(cluster, options, message):
 async def test_stop_ends_waits_and_keeps_grants(api, cluster, key):
     with gateway_process(cluster) as (stopping, process):
         process.send_signal(signal.SIGHUP)
-        grant = await stopping.ok("acquire", key=key)
+        grant = await stopping.ok("acquire", key=key, lease=250)
         waiter = asyncio.create_task(stopping.code("acquire", key=key))
         async with stopping.raw(), stopping.raw(stopping.head("Content-Length: 9")):
             await queued(cluster, key, 1)
@@ -67,7 +68,7 @@ async def test_dev_starts_a_gateway_for_its_own_cluster():
         assert process.returncode == 0
 
 
-async def test_cluster_with_tls(monkeypatch):
+async def test_cluster_with_tls(monkeypatch, start, tmp_path):
     monkeypatch.setattr(
         "ticketing.cli.local.cluster.make_cluster",
         lambda specs, **options: make_cluster(specs, **options | {"tls": True}),
@@ -75,3 +76,12 @@ async def test_cluster_with_tls(monkeypatch):
     with DevCluster(1) as cluster, gateway_process(cluster) as (api, _):
         await eventually(lambda: api.code("acquire", key="a"), "ok")
         assert await api.using("wrong").code("acquire", key="b") == "auth"
+        assert (await api.request("GET", "/readyz")).code == "ok"
+        for options in ({"tls": str(certificates(tmp_path / "other")[0])}, {"tls": "off", "check_s": 0.05}):
+            assert (await (await start(cluster, **options)).request("GET", "/readyz")).code == "unavailable"
+
+
+async def test_silent_node_does_not_delay_readiness(cluster, start):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        addrs = (f"127.0.0.1:{silent.getsockname()[1]}", cluster.nodes[0].spec.client)
+        assert (await (await start(addrs=addrs, check_s=600)).request("GET", "/readyz")).code == "ok"

@@ -130,13 +130,22 @@ async def test_reset_after_the_response_keeps_the_grant(api, key):
     assert await api.code("acquire", key=key, wait=1) == "timeout"
 
 
-async def test_connection_is_reused_until_it_idles(cluster, start, key):
-    api = await start(cluster, idle_s=2)
+async def test_connection_is_reused(api, key):
     async with api.raw() as (reader, writer):
         for _ in range(300):
             writer.write(api.encode(key=key, wait=0))
             assert b"Connection: close" not in await reader.readuntil(b"}")
-        assert await reader.read() == b""
+
+
+@pytest.mark.parametrize(
+    ("version", "idle_s"), [(b"HTTP/1.1", 0), (b"HTTP/1.0", 600), (b"HTTP/1.1\r\nConnection: close", 600)]
+)
+async def test_connection_closes_when_idle_or_on_request(cluster, start, key, version, idle_s):
+    api = await start(cluster, idle_s=idle_s)
+    async with api.raw(api.encode(key=key).replace(b"HTTP/1.1", version)) as (reader, _):
+        head, body = (await reader.read()).split(b"\r\n\r\n")
+    assert head.split()[1] == b"200"
+    assert b"Content-Length: %d" % len(body) in head.splitlines()
 
 
 async def test_full_gateway_refuses_waiters_and_serves_holders(cluster, start, key):

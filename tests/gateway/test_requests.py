@@ -12,6 +12,7 @@ from ticketing import TicketErrorKind
 from ticketing.gateway.openapi import document
 from ticketing.gateway.operations import PROBLEMS
 from ticketing.gateway.settings import Limits
+from ticketing.protocol.handshake import Banner, build_banner
 
 JSON = {"Content-Type": "application/json"}
 
@@ -86,6 +87,33 @@ async def test_bad_body_is_refused_and_the_connection_closes(start, header, body
     api = await start(body_s=body_s)
     async with api.raw(api.head(header) + body) as (reader, _):
         assert (await reader.read()).split()[1] == status
+
+
+async def test_oversized_headers_are_refused_at_once(start):
+    api = await start(headers_s=600)
+    async with api.raw(api.head(*(f"X-{n}: {'a' * 7000}" for n in range(5)))) as (reader, _):
+        assert (await reader.read()).split()[1] == b"400"
+
+
+@pytest.mark.parametrize(
+    ("banner", "code"),
+    [
+        (build_banner(Banner("n" * 16, domain="1.0123456789abcdef")), "ok"),
+        (build_banner(Banner("n" * 16)), "unavailable"),
+        (b"SSH-2.0\n", "unavailable"),
+        (b"", "unavailable"),
+    ],
+    ids=["member", "not formed", "another service", "closes"],
+)
+async def test_readiness_needs_a_cluster_member(start, events, banner, code):
+    def greet(_, writer):
+        writer.write(banner)
+        writer.close()
+
+    async with await asyncio.start_server(greet, "127.0.0.1", 0) as node:
+        api = await start(addrs=(f"127.0.0.1:{node.sockets[0].getsockname()[1]}",))
+        assert (await api.request("GET", "/readyz")).code == code
+    assert ("not ready" in events) == (code != "ok")
 
 
 async def test_expect_continue(start):

@@ -69,14 +69,18 @@ class Brokers:
         self._rechecks = asyncio.Semaphore(self._limits.checks)
         """Separate from the queue, so that wrong tokens cannot delay known ones."""
 
+    def trusted(self, token: str) -> Entry | None:
+        """Return a token's entry if it needs no new handshake."""
+        entry = self._current.get(token)
+        return entry if entry and time.monotonic() - entry.checked_s < self._limits.trusted_s else None
+
     async def get(self, token: str, network: str) -> Entry:
         """Return the entry for a caller from `network`, or raise the problem `auth`, `busy` or `unavailable`."""
         if self.closed:
             raise stopping()
-        entry, now_s = self._current.get(token), time.monotonic()
-        if entry is not None and now_s - entry.checked_s < self._limits.trusted_s:
+        if entry := self.trusted(token):
             return entry
-        if now_s < self._rejected_until_s.get(token, 0):
+        if time.monotonic() < self._rejected_until_s.get(token, 0):
             raise token_rejected(token)
         if token not in self._checks:
             self._checks[token] = asyncio.create_task(self._admit(token, network))

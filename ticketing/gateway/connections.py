@@ -85,6 +85,9 @@ class Caller(HttpConnection, asyncio.Protocol):
             if data := data[: self._budget]:
                 self._budget -= len(data)
                 self._http.data_received(data)
+            if not self.reusable:
+                # NUL is invalid in headers and in JSON. aiohttp then refuses a truncated head instead of waiting.
+                self._http.data_received(b"\0")
 
     def pause_writing(self) -> None:
         """Disconnect a caller that does not read its responses."""

@@ -2,62 +2,66 @@
 
 from __future__ import annotations
 
-import msgspec
-from aiohttp import web
+from aiohttp import HttpVersion11, web
 
 from ticketing.client import AuthError, Indeterminate, TicketError
 from ticketing.clock import best_effort_elapsed_ns
 from ticketing.gateway.brokers import Brokers, Entry, stopping
 from ticketing.gateway.connections import Caller
-from ticketing.gateway.health import Reachability
+from ticketing.gateway.health import Readiness
 from ticketing.gateway.models import Acquire, Health
 from ticketing.gateway.openapi import document
 from ticketing.gateway.operations import PROBLEMS, Call
 from ticketing.gateway.parsing import client_token, read_body
 from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.gateway.responses import json_response, send_json
 from ticketing.gateway.routes import ROUTES, Route
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.gateway.token_check import token_rejected
+from ticketing.server.log import Log
 from ticketing.server.net.http import PlainTransport
 
 
 class Handler:
     """The request handler for aiohttp, which cancels it when the caller disconnects."""
 
-    def __init__(self, settings: GatewaySettings, brokers: Brokers, *, loopback: bool) -> None:
+    def __init__(self, settings: GatewaySettings, brokers: Brokers, log: Log, *, loopback: bool) -> None:
         self._limits = settings.limits
         self._brokers = brokers
         self._loopback = loopback
-        self._reachability = Reachability(settings.addrs)
+        self._readiness = Readiness(settings, log)
         self._public = {"/livez": Health(ok=True), "/readyz": Health(ok=True), "/openapi.json": document()}
         self._waiting = 0
 
-    async def __call__(self, request: web.BaseRequest) -> web.Response:
+    async def __call__(self, request: web.BaseRequest) -> web.StreamResponse:
         """Respond to a request. Only an authenticated one keeps its connection open."""
         try:
             route = _find_route(request)
             if route.operation is not None:
                 return await self._lock_request(request, route)
-            if request.path == "/readyz" and not await self._reachability.any_node():
-                response = ProblemError(Problem.UNAVAILABLE, "no node accepts connections").response()
+            if request.path == "/readyz" and not await self._readiness.any_member():
+                detail = "no cluster member responds; see the gateway's log"
+                response = ProblemError(Problem.UNAVAILABLE, detail).response()
             else:
-                response = _json(self._public[request.path])
+                response = json_response(self._public[request.path])
         except ProblemError as error:
             response = error.response()
         response.force_close()
         return response
 
-    async def _lock_request(self, request: web.BaseRequest, route: Route) -> web.Response:
+    async def _lock_request(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
         received_ns, caller = best_effort_elapsed_ns(), _caller_of(request)
         assert route.request is not None
         assert route.operation is not None
-        caller.extend_deadline()
+        if not request.content.is_eof():
+            caller.extend_deadline()
         body = await read_body(request, route.request, self._limits.body_s)
         token = client_token(request)
         if not token and not self._loopback:
             raise token_rejected()  # A local cluster without tokens must not become public.
-        caller.extend_deadline()
-        entry = await self._brokers.get(token, caller.network)
+        if (entry := self._brokers.trusted(token)) is None:
+            caller.extend_deadline()
+            entry = await self._brokers.get(token, caller.network)
         waits = isinstance(body, Acquire) and body.wait > 0
         if waits and self._waiting >= self._limits.waiting:
             detail = f"{self._waiting} callers are waiting at this gateway; retry, or raise its --max-waiting"
@@ -65,16 +69,22 @@ class Handler:
         self._waiting += waits
         try:
             with caller, entry as broker:
-                response = _json(await route.operation(Call(broker, received_ns, caller.has_left), body))
+                result = await route.operation(Call(broker, received_ns, caller.has_left), body)
+            if request.keep_alive and request.version == HttpVersion11 and self._may_reuse(caller):
+                return send_json(caller, result)
+            response = json_response(result)
         except TicketError as error:
             response = self._translate(error, entry).response()
         except ProblemError as error:
             response = error.response()
         finally:
             self._waiting -= waits
-        if not caller.reusable or self._brokers.closed:
+        if not self._may_reuse(caller):
             response.force_close()
         return response
+
+    def _may_reuse(self, caller: Caller) -> bool:
+        return caller.reusable and not self._brokers.closed
 
     def _translate(self, error: TicketError, entry: Entry) -> ProblemError:
         if isinstance(error, AuthError) and not entry.rejected:
@@ -103,7 +113,3 @@ def _caller_of(request: web.BaseRequest) -> Caller:
         raise ProblemError(Problem.UNAVAILABLE, "the connection has closed")
     assert isinstance(transport.connection, Caller)
     return transport.connection
-
-
-def _json(body: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(body), content_type="application/json")

@@ -1,38 +1,69 @@
-"""The readiness check. Without a client token, the gateway can only test whether nodes accept connections."""
+"""The readiness check. Without a client token, the gateway can verify a node's certificate and read its banner."""
 
 from __future__ import annotations
 
 import asyncio
+import ssl
 import time
 
+from ticketing.client import TicketError, tls
+from ticketing.gateway.settings import GatewaySettings
+from ticketing.gateway.token_check import silent_logger
 from ticketing.protocol.fields import split_address
+from ticketing.protocol.handshake import parse_banner
+from ticketing.server.log import Log
 
-CONNECT_S = 0.5
 CACHE_S = 1.0
 
 
-class Reachability:
-    """Probes the nodes on demand, at most once per `CACHE_S` however many callers ask."""
+class Readiness:
+    """Probes the nodes on demand. Callers share one probe, and its result for `CACHE_S`."""
 
-    def __init__(self, addresses: tuple[str, ...]) -> None:
-        self._addresses = addresses
-        self._probe: asyncio.Future[list[bool]] | None = None
-        self._started_s = 0.0
+    def __init__(self, settings: GatewaySettings, log: Log) -> None:
+        self._settings = settings
+        self._log = log
+        self._probe: asyncio.Task[bool] | None = None
+        self._finished_s = 0.0
 
-    async def any_node(self) -> bool:
-        """Return whether some node accepts a TCP connection."""
-        if self._probe is None or time.monotonic() - self._started_s > CACHE_S:
-            self._started_s = time.monotonic()
-            self._probe = asyncio.gather(*map(_accepts, self._addresses))
-        return any(await asyncio.shield(self._probe))
+    async def any_member(self) -> bool:
+        """Return whether some node responds as a member of a formed cluster."""
+        if self._probe is None or (self._probe.done() and time.monotonic() - self._finished_s > CACHE_S):
+            self._probe = asyncio.create_task(self._check())
+        return await asyncio.shield(self._probe)
 
+    async def _check(self) -> bool:
+        try:
+            problems = await self._problems()
+        except TicketError as error:
+            problems = [str(error)]
+        self._finished_s = time.monotonic()
+        if problems:
+            self._log("warning", "not ready", reason="; ".join(problems))
+        return not problems
 
-async def _accepts(address: str) -> bool:
-    try:
-        async with asyncio.timeout(CONNECT_S):
-            loop = asyncio.get_running_loop()
-            transport, _ = await loop.create_connection(asyncio.Protocol, *split_address(address))
-    except OSError:
-        return False
-    transport.close()
-    return True
+    async def _problems(self) -> list[str]:
+        """Return why each node is unusable, or an empty list as soon as one is usable."""
+        # The CA file may have been renewed.
+        context = await asyncio.to_thread(tls.context, self._settings.cluster_tls, silent_logger())
+        async with asyncio.TaskGroup() as group:
+            probes = [group.create_task(self._problem(address, context)) for address in self._settings.addrs]
+            for finished in asyncio.as_completed(probes):
+                if not await finished:
+                    for probe in probes:
+                        probe.cancel()
+                    return []
+        return [probe.result() for probe in probes]
+
+    async def _problem(self, address: str, context: ssl.SSLContext | None) -> str:
+        try:
+            async with asyncio.timeout(self._settings.limits.check_s):
+                reader, writer = await asyncio.open_connection(*split_address(address), ssl=context)
+                try:
+                    banner = parse_banner((await reader.readline()).removesuffix(b"\n"))
+                finally:
+                    writer.transport.abort()
+        except TimeoutError:
+            return f"{address}: no response; check the node and the gateway's --tls"
+        except (OSError, ValueError) as error:
+            return f"{address}: {error}"
+        return "" if banner.domain else f"{address}: not in a formed cluster; run `ticketing status`"

@@ -62,8 +62,8 @@ ROUTES = {
     "/livez": Route("Check that the gateway runs", "For process supervisors.", models.Health),
     "/readyz": Route(
         "Check that the gateway can reach the cluster",
-        "For load balancers. It passes while some node accepts TCP connections, so that an election does not take "
-        "every gateway out of service.",
+        "For load balancers. It passes while some node completes any TLS handshake and responds as a member of a "
+        "formed cluster. It needs no leader, so that an election does not take every gateway out of service.",
         models.Health,
         (Problem.UNAVAILABLE,),
     ),

@@ -50,7 +50,7 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
     certificate = None if settings.identity is None else Certificate(settings.identity, log)
     brokers = Brokers(settings, log)
     server = web.Server(
-        Handler(settings, brokers, loopback=is_loopback(host)),
+        Handler(settings, brokers, log, loopback=is_loopback(host)),
         handler_cancellation=True,
         access_log=None,
         logger=http_log(log, "request failed"),

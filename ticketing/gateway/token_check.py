@@ -25,11 +25,18 @@ def token_rejected(token: str = "") -> ProblemError:
     )
 
 
-def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
-    """Create a broker that does not log, because every wrong token would cause a line for each node."""
+def silent_logger() -> logging.Logger:
+    """Return a disabled logger for the library, because every wrong token would cause a line for each node."""
     logger = logging.getLogger("ticketing.gateway.client")
     logger.disabled = True
-    return TicketBroker(settings.addrs, token=token, tls=settings.cluster_tls, name="gateway", logger=logger)
+    return logger
+
+
+def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
+    """Create a broker without connecting it."""
+    return TicketBroker(
+        settings.addrs, token=token, tls=settings.cluster_tls, name="gateway", logger=silent_logger()
+    )
 
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:

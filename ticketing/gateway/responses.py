@@ -1,0 +1,46 @@
+"""Successful responses."""
+
+from __future__ import annotations
+
+import functools
+import time
+from email.utils import formatdate
+
+import msgspec
+from aiohttp import web
+
+from ticketing.gateway.connections import Caller
+
+_OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nDate: %b\r\nContent-Length: %d\r\n\r\n%b"
+
+
+class _Sent(web.StreamResponse):
+    """Tells aiohttp that the response is already written and that the connection stays open."""
+
+    keep_alive = True
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        pass
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        pass
+
+
+_SENT = _Sent()
+
+
+def json_response(body: object) -> web.Response:
+    """Return a response for aiohttp to write."""
+    return web.Response(body=msgspec.json.encode(body), content_type="application/json")
+
+
+def send_json(caller: Caller, body: object) -> web.StreamResponse:
+    """Respond on a persistent HTTP/1.1 connection. A template costs less CPU than aiohttp's header handling."""
+    data = msgspec.json.encode(body)
+    caller.write(_OK % (_date(int(time.time())), len(data), data))
+    return _SENT
+
+
+@functools.lru_cache(maxsize=1)
+def _date(second: int) -> bytes:
+    return formatdate(second, usegmt=True).encode()
