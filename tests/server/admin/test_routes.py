@@ -265,8 +265,10 @@ def test_reader_resumes_or_gets_a_gap(on_loop: Run, tmp_path: Path, monkeypatch:
             for _ in range(3_000):
                 events.add("audit", event="many")
             reader = await EventReader.follow(server.admin, f"?after={mark + 1}")
-            gap, *_rest = await reader.lines()
-            assert gap == {"kind": "gap", "lost": 3_000 - 2_048}
+            gap, *kept = await reader.lines()
+            assert len(kept) == 2_048
+            # The node may add its own events at any time, so count from the oldest one that it kept.
+            assert gap == {"kind": "gap", "lost": kept[0]["number"] - (mark + 2)}
             reader.close()
             reader = await EventReader.follow(server.admin, f"?after={1 << 40}")
             assert await reader.next() == {"kind": "gap", "lost": None}
