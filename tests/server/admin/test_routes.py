@@ -285,7 +285,7 @@ def test_idle_stream_gets_blank_lines_and_closes_with_the_node(
     async def scenario() -> None:
         async with standalone(tmp_path) as server:
             await server.get("/v1/status")
-            reader = await EventReader.follow(server.admin, "?kinds=overload")
+            reader = await EventReader.follow(server.admin, "?kinds=lock")
             assert await reader.next() is None
             monkeypatch.setattr(stream, "SILENCE_S", 100.0)
             running = asyncio.ensure_future(server.service.run())
