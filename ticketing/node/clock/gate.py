@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from ticketing.node.clock.messages import ClockProbe, ClockReply
 from ticketing.node.clock.samples import READING_ERROR_NS, SAMPLE_VALID_NS, PeerClock
-from ticketing.node.clock.view import ClockView as ClockView
+from ticketing.node.clock.view import ClockView
 from ticketing.raft.quorum import majority
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
