@@ -14,7 +14,7 @@ import pytest
 
 from tests.cli.processes import TIMEOUT_S, Ticketing, command, until
 from ticketing.cli.local.cluster import DevCluster, free_ports
-from ticketing.cli.local.processes import start_detached
+from ticketing.cli.local.processes import _detached, start_detached
 from ticketing.server.state_dir import running_pid
 
 pytestmark = pytest.mark.process
@@ -207,6 +207,9 @@ def test_operations_keep_a_held_lock(tmp_path: Path) -> None:
         for state in folder.rglob("state"):
             if pid := running_pid(state):
                 os.kill(pid, signal.SIGKILL)
+        while _detached:
+            with _detached.pop() as process:
+                process.kill()
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import socket
@@ -12,7 +11,7 @@ import pytest
 
 from ticketing.cli.errors import CommandFailed
 from ticketing.cli.local.cluster import free_ports
-from ticketing.cli.local.processes import node_pid, start_detached
+from ticketing.cli.local.processes import _detached, node_pid, start_detached
 from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.node.settings import NodeSpec
@@ -35,8 +34,9 @@ def test_slow_start_is_not_reported_as_an_exit(tmp_path: Path, monkeypatch: pyte
     with pytest.raises(CommandFailed, match=r"process \d+") as failed:
         start_detached(tmp_path / "c/node-1")
     pid = int(re.findall(r"process (\d+)", str(failed.value))[0])
-    os.kill(pid, signal.SIGKILL)
-    assert os.waitpid(pid, 0)[0] == pid
+    process = _detached.pop()
+    process.kill()
+    assert (process.pid, process.wait()) == (pid, -signal.SIGKILL)
 
 
 def test_failed_start_shows_the_log(tmp_path: Path) -> None:
