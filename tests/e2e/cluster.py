@@ -271,7 +271,7 @@ class Cluster:
         return await until_async(agreed, "all nodes agree on a serving leader", within_s)
 
     async def wait_healthy(self, within_s: float = 30.0) -> NodeProcess:
-        """Wait until every node is a voter and no membership change is pending. Return the leader."""
+        """Wait until all nodes are voters with one leader and no membership change is pending. Return the leader."""
 
         async def filled() -> NodeProcess | None:
             statuses = await asyncio.gather(*(node.status() for node in self.nodes))
@@ -288,6 +288,10 @@ class Cluster:
                 or sorted(voter["place"] for voter in voters) != places
                 or {(voter["place"], voter["node_id"]) for voter in voters} != living
                 or any(status and status["role"] not in ("leader", "follower") for status in statuses)
+                or any(
+                    status and (status["leader"] or {}).get("place") != leading["place"]
+                    for status in statuses
+                )
             ):
                 return None
             return next(node for node in self.nodes if node.place == leading["place"])

@@ -5,6 +5,7 @@ import contextlib
 
 import pytest
 
+from tests.e2e.cluster import wait_status
 from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
 
@@ -45,7 +46,7 @@ async def test_waiters_are_served_in_arrival_order(cluster, call, how):
             served.append(number)
 
     async def queue_has(length):
-        return (await leader.status())["locks"]["waiting"] == length
+        return (await wait_status(leader))["locks"]["waiting"] == length
 
     async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         brokers = [

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.e2e.cluster import PROJECT
+from tests.e2e.cluster import PROJECT, wait_status
 from tests.e2e.waiting import until, until_async
 from tests.operations import test_upgrade
 from ticketing import TicketBroker
@@ -17,15 +17,17 @@ previous = test_upgrade.previous
 async def stop_all(cluster, *, clean):
     for node in cluster.nodes:
         if clean:
+            await node.pause()  # A standalone node could exit between the signals.
             node.signal(signal.SIGTERM)
             node.signal(signal.SIGINT)
+            node.resume()
             await node.ended()
         else:
             node.kill()
 
 
 async def start_and_form(cluster):
-    """Return the first node's status once the new domain has a leader."""
+    """Return the first node's status once every node has joined the new domain and knows its leader."""
     first = cluster.nodes[0]
     cluster.start()
     await until_async(first.status, "the admin API responds")
@@ -33,10 +35,11 @@ async def start_and_form(cluster):
         await first.admin_request("POST", "/v1/form", {})
 
     async def led():
-        status = await first.status()
-        return status if status and status["leader"] else None
+        statuses = [await node.status() for node in cluster.nodes]
+        return all(status and status["leader"] for status in statuses)
 
-    return await until_async(led, "the new domain has a leader")
+    await until_async(led, "the new domain has a leader")
+    return await wait_status(first)
 
 
 @pytest.mark.parametrize("size", [1, 3])

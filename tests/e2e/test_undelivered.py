@@ -6,6 +6,7 @@ import struct
 
 import pytest
 
+from tests.e2e.cluster import wait_status
 from tests.e2e.waiting import until_async
 from tests.e2e.wire import bytes_until_closed
 
@@ -37,7 +38,7 @@ async def test_standalone_node_reads_requests_from_a_reset_connection(make_clust
     await reset(client)
     node.resume()
     await assert_only_the_delivered_grant_is_held(await open_session(node))
-    assert (await node.status())["counters"]["lock_undeliverable"] > 0
+    assert (await wait_status(node))["counters"]["lock_undeliverable"] > 0
 
 
 async def test_undelivered_key_set_and_permit_are_released(make_cluster, open_session):
@@ -53,7 +54,7 @@ async def test_undelivered_key_set_and_permit_are_released(make_cluster, open_se
     node.resume()
 
     async def both_released():
-        return (await node.status())["counters"]["lock_undeliverable"] == 2
+        return (await wait_status(node))["counters"]["lock_undeliverable"] == 2
 
     await until_async(both_released, "both grants are released")
     assert (await rival.acquire_group([b"b", b"a"], 5, 200)).what == "G"
@@ -75,10 +76,10 @@ async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluste
     followers = cluster.others(leader)
     client = await open_session(leader)
     assert (await client.acquire(b"delivered", 5, 200)).what == "G"
-    before = (await leader.status())["raft"]["last_index"]
+    before = (await wait_status(leader))["raft"]["last_index"]
 
     async def has_the_grants(node):
-        return int((await node.status())["raft"]["last_index"]) > int(before)
+        return int((await wait_status(node))["raft"]["last_index"]) > int(before)
 
     for follower in followers:
         await follower.pause()
