@@ -117,6 +117,7 @@ class Scenario:
         self._client_addresses = {spec.client: spec.name for spec in self.places}
         self.invariants = Invariants(
             world,
+            self.history.calls,
             rates_hold=swarm.rates_hold,
             delta_ns=swarm.delta_ns,
             every_index=not swarm.long and world.chance(0.1),

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.raft.invariants import Witness, entry_at
-from tests.sim.clients.lock_client import KEYS as SET_KEYS
 from tests.sim.history import Request
+from tests.sim.history.calls import Call
 from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration, check_groups
 from tests.sim.invariants.clocks import Clocks
@@ -45,6 +45,7 @@ class Invariants:
     def __init__(
         self,
         world: World,
+        calls: list[Call],
         *,
         rates_hold: bool,
         delta_ns: int,
@@ -52,6 +53,7 @@ class Invariants:
         snapshot_ns: int = 0,
     ) -> None:
         self.world = world
+        self._calls = calls
         self.domains: dict[str, Domain] = {}
         self.grants = 0
         self.snapshots = 0
@@ -387,7 +389,7 @@ class Invariants:
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
         state = lead.lock_manager.keys.states.get(change.key)
-        if state is None or change.key in SET_KEYS or change.key in lead.lock_manager.keys.paused:
+        if state is None or change.key in lead.lock_manager.keys.paused:
             return
         waiter = state.first
         while waiter is not None and waiter.group is None:
@@ -398,6 +400,7 @@ class Invariants:
                 and waiter.owner != asked_again
                 and waiter.owner_id not in lead.lock_manager.proposals.cancelling
                 and waiter.owner_id not in lead.lock_manager._table.cancelled
+                and not any(len(call.keys) > 1 and change.key in call.keys for call in self._calls)
             ):
                 raise Violation(
                     "no key free in a hand-over",
