@@ -11,7 +11,7 @@ GROUPS = 1
 """Key sets and semaphores."""
 PROMISE_WITH_BOUND = 1
 """Bootstrap promises that carry a lease bound."""
-CURRENT = 1
+CURRENT = 2
 
 
 def new_incarnation(random_bytes: bytes) -> int:
