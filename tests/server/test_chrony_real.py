@@ -73,3 +73,26 @@ async def test_authentication_of_a_real_source(tmp_path, authority, option, show
         assert not refused.synchronised
         assert "501" in refused.detail
     assert not chrony.check(unprivileged, 5).synchronised
+
+
+async def test_chrony_itself_can_require_authentication(tmp_path):
+    """This needs only the UDP port, which the sandbox of the systemd unit allows."""
+    port = free_client_port(2)
+    keys = tmp_path / "keys"
+    keys.write_text(f"1 SHA256 HEX:{'5A' * 32}\n")
+    server = (
+        "local stratum 1",
+        "bindaddress 127.0.0.1",
+        "allow 127.0.0.1",
+        f"port {port}",
+        f"keyfile {keys}",
+    )
+    client = ("authselectmode require", f"keyfile {keys}", f"cmdport {port + 1}")
+    source = f"server 127.0.0.1 port {port} minpoll -4 maxpoll -4"
+    command = script(tmp_path, f'exec chronyc -h 127.0.0.1 -p {port + 1} "$@"')
+    async with chronyd(*server):
+        async with chronyd(*client, f"{source} key 1"):
+            await until(lambda: chrony.check(command, 5).synchronised, "chronyd synchronises", 30)
+        async with chronyd(*client, source):
+            await until(lambda: ",377," in subprocess.getoutput(f"{command} -c sources"), "8 samples", 30)
+            assert not chrony.check(command, 5).synchronised
