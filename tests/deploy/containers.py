@@ -178,7 +178,9 @@ class Pod:
 
     def initialise(self):
         """Apply fsGroup to the persistent volume and run the init container."""
-        for path in (self.volumes["node"], *self.volumes["node"].rglob("*")):
+        volume, policy = self.volumes["node"], self._spec["securityContext"].get("fsGroupChangePolicy")
+        matches = volume.stat().st_gid == self._group and volume.stat().st_mode & 0o2770 == 0o2770
+        for path in () if matches and policy == "OnRootMismatch" else (volume, *volume.rglob("*")):
             os.chown(path, -1, self._group)
             path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
         self._init.check(*self._command("initContainers"))

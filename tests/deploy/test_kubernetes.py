@@ -68,7 +68,19 @@ def test_kubernetes_cannot_cost_the_cluster_its_majority(tmp_path):
     liveness = container["livenessProbe"]
     assert liveness["httpGet"]["path"] == "/livez"
     assert liveness["periodSeconds"] * liveness["failureThreshold"] >= 30
+    assert container["readinessProbe"]["httpGet"]["path"] == "/readyz?voter=true"
     assert "cpu" not in container["resources"]["limits"]
+
+
+def test_volume_fits_xfs_and_keeps_the_size_of_an_installed_manifest(tmp_path):
+    directory = init(tmp_path, pod_hosts())
+
+    def size(*options):
+        out = deploy(directory, "kubernetes", "--image", "ticketing:test", "--force", *options)
+        *_, stateful_set = yaml.safe_load_all((out / "ticketing.yaml").read_text())
+        return stateful_set["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+
+    assert [size(), size("--storage", "64Mi"), size()] == ["1Gi", "64Mi", "64Mi"]
 
 
 @pytest.mark.process
@@ -90,7 +102,10 @@ async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, networ
     assert second.main.process.wait(40) == 0
     permit = second.volumes["node"] / "state/permit.json"
     permit.unlink(missing_ok=True)
+    record = second.volumes["node"] / "state/record.json"
+    changed_ns = record.stat().st_ctime_ns
     second.initialise()
+    assert record.stat().st_ctime_ns == changed_ns
     assert not permit.exists()
     second.start()
     await until(second.main.is_healthy, "the restarted pod rejoins", 60)

@@ -15,6 +15,7 @@ from ticketing.deploy.cluster import ClusterDirectory
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
+from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import TOKENS_SUFFIX
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
@@ -24,9 +25,23 @@ from ticketing.node.state_files import PERMIT
 _POD_HOST = re.compile(
     r"node-1(?P<suffix>\.(?P<service>[a-z][a-z0-9-]*)\.(?P<namespace>[a-z0-9-]+)\.svc(\..+)?)"
 )
+_QUANTITY = r"[1-9]\d*[MGT]i?"
+
+STORAGE = "1Gi"
+"""The state is tiny, but mkfs.xfs refuses a volume below 300 MiB."""
 
 
-def kubernetes_files(cluster: ClusterDirectory, image: str) -> Files:
+def volume_size(given: str | None, out: Path) -> str:
+    """Return the given size, or else that of the manifest in `out`, because Kubernetes refuses to change it."""
+    if given is not None and not re.fullmatch(_QUANTITY, given):
+        raise config_error(f"{given!r} is not a size such as 1Gi or 500Mi", key="--storage")
+    manifest = out / "ticketing.yaml"
+    text = read_bytes(manifest).decode(errors="replace") if manifest.is_file() else ""
+    earlier = re.search(rf"\bstorage: ({_QUANTITY})", text)
+    return given or (earlier[1] if earlier else STORAGE)
+
+
+def kubernetes_files(cluster: ClusterDirectory, image: str, storage: str = STORAGE) -> Files:
     """Return the manifests and the script. The Service name and namespace come from the nodes' host names."""
     ports = _ports(cluster.specs[0])
     service, namespace = _service_and_namespace(cluster, ports)
@@ -39,6 +54,7 @@ def kubernetes_files(cluster: ClusterDirectory, image: str) -> Files:
         service=service,
         namespace=namespace,
         image=json.dumps(image),
+        storage=storage,
         replicas=len(cluster.nodes),
         scheme="HTTPS" if cluster.nodes["node-1"].settings.tls else "HTTP",
         grace_s=cluster.stop_timeout_s,

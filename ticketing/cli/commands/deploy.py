@@ -98,17 +98,25 @@ def compose(
 
 @app.command(epilog=example("ticketing deploy kubernetes --image registry.example/ticketing:1"))
 def kubernetes(
-    image: Image, directory: Directory = None, out: Out = None, force: Force = False, output: Output = "text"
+    image: Image,
+    storage: Annotated[
+        str | None,
+        typer.Option(metavar="SIZE", help="Each volume's size. Default: as in the last manifest, or 1Gi."),
+    ] = None,
+    directory: Directory = None,
+    out: Out = None,
+    force: Force = False,
+    output: Output = "text",
 ) -> int:
     """Write Kubernetes manifests and a rollout script.
 
     The nodes' hosts must be pod DNS names, such as node-1.ticketing.default.svc.cluster.local. They determine
     the Service name and the namespace.
     """
-    from ticketing.deploy.kubernetes import kubernetes_files
+    from ticketing.deploy.kubernetes import kubernetes_files, volume_size
 
     cluster, out = _read(directory, out, "kubernetes")
-    files = kubernetes_files(cluster, image)
+    files = kubernetes_files(cluster, image, volume_size(storage, out))
     _check_image(cluster, image)
     return _write(
         files, out, [f"kubectl apply -f {_quote(out)}", f"sh {_quote(out / 'rollout.sh')}"], force, output

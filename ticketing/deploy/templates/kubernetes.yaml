@@ -60,6 +60,8 @@ spec:
         runAsGroup: 10001
         runAsNonRoot: true
         fsGroup: 10001
+        # The default changes every file at each start, which makes the node distrust its state.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         # Installs the one-time bootstrap permit, unless this volume has already been part of a cluster.
@@ -105,7 +107,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: admin, scheme: <<scheme>>}
+            # The disruption budget counts ready pods, so a node that does not vote yet must not be ready.
+            httpGet: {path: "/readyz?voter=true", port: admin, scheme: <<scheme>>}
             periodSeconds: 3
             timeoutSeconds: 3
           resources:
@@ -119,4 +122,4 @@ spec:
     - metadata: {name: node}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: 64Mi}}
+        resources: {requests: {storage: <<storage>>}}
