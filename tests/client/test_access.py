@@ -38,8 +38,8 @@ async def test_denied_background_release_is_unsettled_until_expiry(new_server, n
 
 
 async def test_removed_token_fails_calls_without_waiting(new_server, new_broker, clock):
-    server = await new_server()
-    broker = new_broker(server)
+    server = await new_server(tokens=("mine",))
+    broker = new_broker(server, token="mine")
     ticket = await held(server, broker)
     waiting = asyncio.create_task(acquiring(broker))
     await server.next(frames.Q)

@@ -131,4 +131,4 @@ def test_errors_have_a_kind_and_can_be_pickled():
 
 @pytest.mark.parametrize("text", ["node", "tcp://node:5225", " node:5225,\n", "node node:5225"])
 def test_constructor_accepts_the_commands_address_spellings(text):
-    assert TicketBroker([text])._settings.addresses == ("node:5225",)
+    assert TicketBroker([text])._settings.access.addresses == ("node:5225",)

@@ -124,7 +124,7 @@ MUTANTS = (
         "any-hint-followed-without-tls",
         "an_unconfigured_remote_leader_is_not_dialled_without_tls",
         "client/net/pool.py",
-        "if not (local or verified(self._settings.tls)):",
+        "if not (local or verified(self._settings.access.tls)):",
         "if False:",
     ),
     Mutant(

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 
 from ticketing.client.errors import (
-    AUTH_REJECTED,
     OUT_OF_SCOPE,
     AccessDenied,
     AuthError,
@@ -39,7 +38,7 @@ from ticketing.client.net.requests import (
     Acquire,
     Claim,
 )
-from ticketing.client.net.session import GRANTS, CloseReason
+from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventKind, failure_detail
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import (
@@ -189,10 +188,11 @@ def describe_keys(keys: tuple[bytes, ...]) -> str:
     return ", ".join(map(escaped, keys))
 
 
-def refusal_error(refusal: CloseReason | None) -> TicketError:
-    """Build the error for a cluster that refuses this client at every address."""
+def refusal_error(dispatcher: Dispatcher) -> TicketError:
+    """Build the error for a cluster that refuses this client."""
+    refusal = dispatcher.pool.refusal
     if refusal is None or refusal.kind == AUTH_FAILED:
-        return AuthError(AUTH_REJECTED)
+        return AuthError(dispatcher.settings.access.describe_rejection())
     kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 
@@ -237,7 +237,7 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
     if outcome == NOT_LEADING:
         return NotConnected(f"cannot acquire '{key}': the leader is changing; retry shortly")
     if outcome == REFUSED:
-        return refusal_error(dispatcher.pool.refusal)
+        return refusal_error(dispatcher)
     if outcome == CLOSED:
         return BrokerClosed(f"cannot acquire '{key}': {dispatcher.closing_reason}")
     assert outcome == UNANSWERED, outcome

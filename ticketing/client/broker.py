@@ -10,16 +10,16 @@ import sys
 import warnings
 from collections.abc import Callable, Iterable
 from functools import partial
-from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 from ticketing.client import arguments
 from ticketing.client import tls as tls_modes
+from ticketing.client.access import ClusterAccess, ConfigFile, Configured
 from ticketing.client.acquire import acquire, refusal_error
 from ticketing.client.arguments import Seconds
 from ticketing.client.domain import DomainTracker
-from ticketing.client.errors import BrokerClosed, InvalidInputError, TicketError
+from ticketing.client.errors import BrokerClosed, TicketError
 from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Keys, Lock, LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
@@ -34,7 +34,6 @@ from ticketing.client.threads import GlobalLock
 from ticketing.client.ticket import Ticket
 from ticketing.client.tls import TlsMode
 from ticketing.clock import Clock, best_effort_elapsed_ns
-from ticketing.inputs.values import token_spellings
 from ticketing.protocol.fields import LEASE_MAX
 from ticketing.units import SECOND
 
@@ -66,7 +65,8 @@ class TicketBroker:
         Args:
             addrs: The nodes' client addresses, or a load balancer's, as `host:port`.
             token: One of the cluster's client tokens.
-            tls: `off`, `system-roots`, `insecure-skip-verify` or the path of a CA file.
+            tls: `off`, `system-roots`, `insecure-skip-verify` or the path of a CA file, which is read again
+                when it changes.
             name: The program name that operators see. Defaults to the script's name.
             logger: Defaults to the logger `ticketing.client`.
             allow_future_domain: Accept a domain dated more than 60 days ahead of this machine's clock.
@@ -80,9 +80,7 @@ class TicketBroker:
         arguments.check_callback("on_event", on_event)
         logger = logger or logging.getLogger("ticketing.client")
         self._settings = Settings(
-            addresses=arguments.addresses(addrs),
-            tokens=token_spellings(arguments.token_text(token)),
-            tls=tls_modes.context(tls, logger),
+            access=ClusterAccess(Configured(addrs, token, tls), ClientLogger(logger)),
             name=name,
             logger=ClientLogger(logger),
             clock=clock,
@@ -100,7 +98,8 @@ class TicketBroker:
     def from_config(cls, path: str | os.PathLike[str] | None = None, **options: Any) -> TicketBroker:
         """Create a broker for the cluster that the `ticketing` command would use.
 
-        `TICKETING_ADDRS`, `TICKETING_TOKEN` and `TICKETING_TLS` override the file.
+        `TICKETING_ADDRS`, `TICKETING_TOKEN` and `TICKETING_TLS` override the file. Whenever a connection fails,
+        the broker reads the file again, so a new client token or address needs no restart.
 
         Args:
             path: A `client.toml` or its directory. Defaults to `TICKETING_CONFIG`, and then to the first
@@ -111,25 +110,18 @@ class TicketBroker:
             InvalidInputError: The configuration is missing or invalid.
 
         """
-        # Imported here, so that other programs do not load the TOML parser.
-        from ticketing.inputs.client_file import ConnectionFlags, find_access
-        from ticketing.inputs.problems import ConfigError
-
-        flags = ConnectionFlags(config=None if path is None else os.fspath(path))
-        try:
-            access = find_access(flags, os.environ, Path.cwd())
-        except ConfigError as error:
-            problems = [each._replace(key="") if each.key == "--config" else each for each in error.problems]
-            hint = "pass the path of a valid client.toml, or set TICKETING_CONFIG or TICKETING_ADDRS"
-            text = "; ".join(map(str, [*problems, hint]))
-            raise InvalidInputError(text, "path", path, "a client.toml or its directory") from None
-        broker = cls(**{"addrs": access.addrs, "token": access.token, "tls": access.tls, **options})
-        for warning in access.warnings:
+        if "addrs" in options:
+            options["addrs"] = arguments.addresses(options["addrs"])  # an iterator can be read only once
+        file = ConfigFile(path, {name: options.pop(name) for name in Configured._fields if name in options})
+        broker = cls(**file.read()._asdict(), **options)
+        if file.found_file:
+            broker._settings.access.read_config = file.read
+        for warning in file.warnings:
             broker._settings.logger.warning("%s", warning)
         return broker
 
     def __repr__(self) -> str:
-        return f"<TicketBroker {', '.join(self._settings.addresses)}>"
+        return f"<TicketBroker {', '.join(self._settings.access.addresses)}>"
 
     # A real copy would close the shared connections when it is collected.
     def __copy__(self) -> TicketBroker:
@@ -348,7 +340,7 @@ class TicketBroker:
         """Return True once a serving leader is connected, or False after `timeout` seconds.
 
         Raises:
-            AuthError: Every address rejects the client token.
+            AuthError: The cluster rejects the client token.
 
         """
         work = partial(_wait_ready, arguments.nanoseconds("timeout", timeout))
@@ -470,5 +462,5 @@ async def _wait_ready(timeout_ns: int, dispatcher: Dispatcher) -> bool:
     if dispatcher.closing:
         raise BrokerClosed("the broker is closed")
     if dispatcher.pool.token_refused:
-        raise refusal_error(dispatcher.pool.refusal)
+        raise refusal_error(dispatcher)
     return ready

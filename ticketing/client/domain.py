@@ -16,7 +16,7 @@ from ticketing.protocol.handshake import Banner
 _switching = GlobalLock()
 
 AHEAD_MAX_S = 60 * 86_400
-"""Refuse a first token dated further ahead than this. Each bootstrap adds at most 12 days."""
+"""Refuse a first token dated further ahead than this."""
 
 
 class Verdict(Enum):
@@ -73,7 +73,8 @@ class DomainTracker:
         # The upper bits of a first token are Unix seconds.
         if not self._allow_ahead and (first_token >> 20) > time.time() + AHEAD_MAX_S:
             self.reason = (
-                f"the domain {domain} is dated more than 60 days ahead of this machine; check the clocks"
+                f"the domain {domain} is dated more than 60 days ahead of this machine; check this machine's "
+                "clock, and if it is right, set `allow_future_domain` to accept the cluster"
             )
             return Verdict.REFUSED
         if self.current is None:

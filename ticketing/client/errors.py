@@ -6,7 +6,6 @@ import asyncio
 from enum import StrEnum
 
 OUT_OF_SCOPE = "the client token is limited to other keys; `ticketing token list` shows its prefixes"
-AUTH_REJECTED = "the cluster rejected the client token (auth_failed), which is wrong or was removed"
 
 
 class TicketErrorKind(StrEnum):
@@ -91,7 +90,7 @@ class InsufficientLease(_FixedKindError):  # noqa: N818
 
 
 class AuthError(_FixedKindError):
-    """The cluster rejected the client token."""
+    """The cluster rejected the client token, or needs one."""
 
     kind = TicketErrorKind.AUTH
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import socket
-import ssl
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
+from ticketing.client.access import ClusterAccess
 from ticketing.client.telemetry import ClientLogger, EventEmitter
 from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text
@@ -18,10 +18,7 @@ from ticketing.protocol.fields import hello_text
 class Settings:
     """Options shared by all of a broker's connections."""
 
-    addresses: tuple[str, ...]
-    tokens: tuple[str, ...] = field(repr=False)
-    """Spellings of the client token, in the order in which they are tried."""
-    tls: ssl.SSLContext | None
+    access: ClusterAccess
     name: str
     logger: ClientLogger
     clock: Clock

@@ -45,6 +45,11 @@ def context(mode: TlsMode, logger: Logger) -> ssl.SSLContext | None:
     return tls
 
 
+def absolute(mode: TlsMode) -> TlsMode:
+    """Return a CA file as an absolute `Path`, and any other mode unchanged."""
+    return mode if mode in (None, "", OFF, SYSTEM_ROOTS, INSECURE) else Path(str(mode)).absolute()
+
+
 def verified(tls: ssl.SSLContext | None) -> bool:
     """Return whether servers must prove their host name."""
     return tls is not None and tls.verify_mode == ssl.CERT_REQUIRED and tls.check_hostname

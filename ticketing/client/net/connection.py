@@ -69,7 +69,6 @@ class Connection:
         """The node that the latest session reached."""
         self.attempted = False
         """The first attempt has succeeded or failed."""
-        self.configured = address in settings.addresses
         self.session: Session | None = None
         self.error: CloseReason | None = None
         """Why the last attempt or session failed. None while a session is open."""
@@ -83,10 +82,21 @@ class Connection:
         self._resolver = Resolver(self._host, port)
         self._backoff = Backoff()
         self._rotation = number
+        self._tokens = settings.access.tokens
         self._spelling = 0
         self._socket: socket.socket | None = None
         self._pending: asyncio.Task[Session] | asyncio.TimerHandle | None = None
         self._established = self._stopped = False
+
+    @property
+    def configured(self) -> bool:
+        """Whether the address comes from the configuration, and not from a leader hint."""
+        return self.address in self._settings.access.addresses
+
+    @property
+    def has_old_token(self) -> bool:
+        """Whether the client token has changed since the latest attempt."""
+        return self._tokens != self._settings.access.tokens
 
     @property
     def is_indirect(self) -> bool:
@@ -144,9 +154,11 @@ class Connection:
         self.failures = 0 if self._established else self.failures + 1
         self._established = False
         self.session = self._socket = None
+        if reason.kind != REDIAL:
+            self._settings.access.reload()
         if reason.kind == AUTH_FAILED:
-            self._spelling = (self._spelling + 1) % len(self._settings.tokens)
-        if reason.kind == REDIAL or (reason.kind == AUTH_FAILED and self._spelling):
+            self._spelling = (self._spelling + 1) % len(self._tokens)
+        if reason.kind == REDIAL or (reason.kind == AUTH_FAILED and (self._spelling or self.has_old_token)):
             self.failures = 0
             self.dial()
             return
@@ -160,8 +172,10 @@ class Connection:
 
     async def _open_session(self) -> Session:
         sock = await self._connect_any()
-        session = self.session = self._new_session(self.address, self._settings.tokens[self._spelling])
-        tls = self._settings.tls
+        if self.has_old_token:
+            self._tokens, self._spelling, self.error = self._settings.access.tokens, 0, None
+        session = self.session = self._new_session(self.address, self._tokens[self._spelling])
+        tls = self._settings.access.current_tls()
         try:
             async with asyncio.timeout(_STEP_S):
                 await self._loop.create_connection(

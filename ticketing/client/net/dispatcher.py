@@ -40,7 +40,7 @@ class Dispatcher:
         self.domains = domains
         self.clock = settings.clock
         self.pool = ConnectionPool(loop, settings, domains, self._new_session, self._pool_changed)
-        self.retries = RetryQueue(loop, self.clock, domains, self.pool)
+        self.retries = RetryQueue(loop, settings, domains, self.pool)
         self.waiting: dict[Acquire, None] = {}
         """Unsent acquires that have no session, in arrival order."""
         self.closing = False
@@ -118,12 +118,16 @@ class Dispatcher:
         if not self.retries.add(release):
             self.settings.logger.warning("cannot queue a release; the key is held until its lease expires")
 
-    def reclaim(self, requests: list[Acquire], reason: CloseReason) -> None:
-        """Reroute the unsent acquires of a closed session, and cancel the sent ones."""
+    def reclaim(self, requests: list[Acquire], reason: CloseReason, token: str) -> None:
+        """Reroute the unsent acquires of a closed session that used `token`, and cancel the sent ones."""
+        access = self.settings.access
+        if reason.kind == AUTH_FAILED and requests:
+            access.reload()
+        rejected = reason.kind == AUTH_FAILED and token in access.tokens
         for request in requests:
             if request.state == QUEUED:
                 self.submit(request)
-            elif request.state == SENT and reason.kind == AUTH_FAILED:
+            elif request.state == SENT and rejected:
                 # A legacy server rejects the client token late, but has processed no request. Other servers do this
                 # when the token is removed, and a grant may then exist that this client cannot cancel.
                 if request.session is not None and request.session.extended:

@@ -66,7 +66,7 @@ class ConnectionPool:
         if self.connections or self._stopped:
             return
         self._startup_timer = self._loop.call_later(STARTUP_S, self._end_startup)
-        addresses = self._settings.addresses
+        addresses = self._settings.access.addresses
         # A single address gets a spare connection, because one socket can fail unnoticed.
         for address in addresses * 2 if len(addresses) == 1 else addresses:
             self._connect(address)
@@ -97,10 +97,18 @@ class ConnectionPool:
 
     @property
     def refusal(self) -> CloseReason | None:
-        """The reason, if every configured address fails in a way that retrying will not fix."""
-        errors = [connection.error for connection in self.connections if connection.configured]
-        permanent = all(error and error.kind in (AUTH_FAILED, PROTOCOL, "tls") for error in errors)
-        return errors[0] if errors and permanent and not self.sessions else None
+        """Why the cluster refuses this client, if most addresses fail in a way that retrying will not fix.
+
+        A minority proves nothing: a node that missed a rotation rejects the current client token.
+        """
+        if self.sessions:
+            return None
+        configured = [each for each in self.connections if each.configured]
+        errors = [each.error for each in configured if each.error and not each.has_old_token]
+        rejections = [error for error in errors if error.kind == AUTH_FAILED]
+        permanent = rejections + [error for error in errors if error.kind in (PROTOCOL, "tls")]
+        half_reject = rejections and len(errors) == len(configured) == 2 * len(rejections)
+        return permanent[0] if 2 * len(permanent) > len(configured) or half_reject else None
 
     @property
     def token_refused(self) -> bool:
@@ -129,7 +137,9 @@ class ConnectionPool:
         """Add a session. Its domain counts only once its node names a serving leader."""
         connection = next(each for each in self.connections if each.session is session)
         if not (
-            connection.configured or verified(self._settings.tls) or session.domain == self._domains.current
+            connection.configured
+            or verified(self._settings.access.tls)
+            or session.domain == self._domains.current
         ):
             # Behind a tunnel, a hinted loopback port may belong to an unrelated local cluster.
             session.close(PROTOCOL, "the hinted address belongs to another cluster")
@@ -234,6 +244,9 @@ class ConnectionPool:
         connection.stop()
 
     def _connection_down(self, connection: Connection) -> None:
+        for address in self._settings.access.addresses:
+            if all(each.address != address for each in self.connections):
+                self._connect(address)  # the configuration has changed
         needed = connection.configured or connection.address == self.leader
         if not needed and connection.failures >= HINTED_FAILURES_MAX:
             self._disconnect(connection)
@@ -248,7 +261,7 @@ class ConnectionPool:
             return
         # Without verified TLS a hint could be forged, so it must not lead away from this machine.
         local = all(is_loopback(split_address(each)[0].lower()) for each in (source, address))
-        if not (local or verified(self._settings.tls)):
+        if not (local or verified(self._settings.access.tls)):
             return
         self._settings.logger.info("connecting to the leader at %s, which is not configured", address)
         self._connect(address)

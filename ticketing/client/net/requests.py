@@ -27,7 +27,7 @@ WAIT_OVER = 1
 NO_SESSION = 2
 """A try-acquire found no usable session."""
 REFUSED = 3
-"""Every address refuses this client."""
+"""The cluster refuses this client."""
 CLOSED = 4
 """The broker was closed before the request was sent."""
 

@@ -6,7 +6,6 @@ import asyncio
 
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import (
-    AUTH_REJECTED,
     OUT_OF_SCOPE,
     AccessDenied,
     AuthError,
@@ -17,7 +16,7 @@ from ticketing.client.futures import post
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
-from ticketing.clock import Clock
+from ticketing.client.settings import Settings
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE
 from ticketing.units import SECOND
@@ -38,7 +37,11 @@ class RetryQueue:
     """A bounded set of unanswered retryable requests."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, clock: Clock, domains: DomainTracker, pool: ConnectionPool
+        self,
+        loop: asyncio.AbstractEventLoop,
+        settings: Settings,
+        domains: DomainTracker,
+        pool: ConnectionPool,
     ) -> None:
         self.open: dict[Retryable, None] = {}
         """Other threads read and add to this, so always iterate over a copy."""
@@ -46,11 +49,12 @@ class RetryQueue:
         self.unsettled_until_ns = 0
         """Until then a grant may exist whose background cancel or release was never answered."""
         self._loop = loop
+        self._access = settings.access
         self._domains = domains
         self._resumed_in = domains.current
         self._pool = pool
         self._without_session: dict[Retryable, None] = {}
-        self._timer = DeadlineTimer(loop, clock, self._expire)
+        self._timer = DeadlineTimer(loop, settings.clock, self._expire)
 
     def add(self, request: Retryable, now: int = 0, *, send: bool = True) -> bool:
         """Accept a request, or return False if the queue is full or stopped.
@@ -84,7 +88,7 @@ class RetryQueue:
             return AccessDenied(f"{failed}: {OUT_OF_SCOPE}")
         result = "it may be held until its lease expires" if releasing else "the old lease still applies"
         if self._pool.token_refused:
-            return AuthError(f"{failed}: {AUTH_REJECTED}; {result}")
+            return AuthError(f"{failed}: {self._access.describe_rejection()}; {result}")
         cause = f"no response within {RETRY_NS // SECOND} s{self._pool.describe_problems()}"
         return TicketError(TicketErrorKind.IO, f"{failed}: {cause}; try again, or {result}")
 

@@ -111,7 +111,7 @@ class SessionListener(Protocol):
 class AcquireListener(Protocol):
     """Takes over acquires that a session cannot complete."""
 
-    def reclaim(self, requests: list[Acquire], reason: CloseReason) -> None:
+    def reclaim(self, requests: list[Acquire], reason: CloseReason, token: str) -> None:
         """The session closed with these requests unsent or unanswered."""
 
     def release_unwanted(self, request: Acquire) -> None:
@@ -159,6 +159,7 @@ class Session(asyncio.BufferedProtocol):
         self._loop = loop
         self._clock = settings.clock
         self._hello = settings.hello()
+        self._token = token
         self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
         self._transport: asyncio.Transport | None = None
@@ -563,7 +564,7 @@ class Session(asyncio.BufferedProtocol):
         retryable = [item for item in self._queue if isinstance(item, Retryable)] + self._in_flight.drain()
         self._queue, self._acquires = [], {}
         self._listener.session_closed(self)
-        self._dispatcher.reclaim(acquires, reason)
+        self._dispatcher.reclaim(acquires, reason, self._token)
         for request in retryable:
             request.session = None
             request.fatal = False

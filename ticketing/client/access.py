@@ -1,0 +1,125 @@
+"""A broker's addresses, client token and TLS context, which follow the files that they came from."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ticketing.client import arguments, tls
+from ticketing.client.errors import InvalidInputError, TicketError
+from ticketing.client.telemetry import ClientLogger
+from ticketing.client.tls import TlsMode
+from ticketing.inputs.values import token_spellings
+
+
+class Configured(NamedTuple):
+    """The constructor's arguments that say how to reach the cluster."""
+
+    addrs: Iterable[str]
+    token: str
+    tls: TlsMode
+
+
+class ClusterAccess:
+    """How to reach the cluster. The threads of a broker share it, and each attribute is replaced whole."""
+
+    def __init__(self, configured: Configured, logger: ClientLogger) -> None:
+        self.addresses = arguments.addresses(configured.addrs)
+        self.tokens = token_spellings(arguments.token_text(configured.token))
+        """Spellings of the client token, in the order in which they are tried."""
+        self._mode = tls.absolute(configured.tls)
+        self._ca_signature = _signature(self._mode)
+        self.tls = tls.context(configured.tls, logger.logger)
+        self.read_config: Callable[[], Configured] | None = None
+        """Reads `client.toml` again, or raises `TicketError`."""
+        self._logger = logger
+        self._problem = ""
+
+    def current_tls(self) -> ssl.SSLContext | None:
+        """Return the context for a new connection, reading the CA file again if it has changed."""
+        mode = self._mode
+        signature = _signature(mode)
+        if signature != self._ca_signature:
+            try:
+                self.tls = tls.context(mode, self._logger.logger)
+            except TicketError as error:
+                self._report(error)
+            else:
+                self._ca_signature = signature
+        return self.tls
+
+    def reload(self) -> None:
+        """Apply changes in `client.toml` after a connection has failed. An invalid file changes nothing."""
+        if self.read_config is None:
+            return
+        try:
+            configured = self.read_config()
+            addresses = arguments.addresses(configured.addrs)
+            tokens = token_spellings(arguments.token_text(configured.token))
+            mode = tls.absolute(configured.tls)
+            if mode != self._mode and mode not in (None, tls.OFF, tls.INSECURE):  # never a weaker mode
+                signature = _signature(mode)
+                self.tls = tls.context(mode, self._logger.logger)
+                self._mode, self._ca_signature = mode, signature
+        except TicketError as error:
+            self._report(error)
+            return
+        if (addresses, tokens) != (self.addresses, self.tokens):
+            self.addresses, self.tokens = addresses, tokens
+            self._logger.info("using the changed addresses or client token from the configuration")
+
+    def describe_rejection(self) -> str:
+        """Explain why the cluster answered `auth_failed`."""
+        if self.tokens == ("",):
+            return (
+                "the cluster needs a client token, and none was given (auth_failed); "
+                "create the broker with `TicketBroker.from_config()`, or pass `token=` from client.toml"
+            )
+        return "the cluster rejected the client token (auth_failed), which is wrong or was removed"
+
+    def _report(self, error: TicketError) -> None:
+        if str(error) != self._problem:
+            self._problem = str(error)
+            self._logger.warning("keeping the previous connection settings: %s", error)
+
+
+def _signature(mode: TlsMode) -> tuple[int, ...] | None:
+    """Return a value that changes when the CA file does. Take it before reading, so that no change is missed."""
+    try:
+        stat = mode.stat() if isinstance(mode, Path) else None
+    except OSError:
+        return None
+    return stat and (stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
+
+
+class ConfigFile:
+    """The configuration that `from_config` found. Later changes of directory or environment do not affect it."""
+
+    def __init__(self, path: str | os.PathLike[str] | None, overrides: dict[str, Any]) -> None:
+        self.warnings: tuple[object, ...] = ()
+        self.found_file = False
+        self._path = None if path is None else os.fspath(path)
+        self._overrides = overrides
+        self._environment = dict(os.environ)
+        self._directory = Path.cwd()
+
+    def read(self) -> Configured:
+        """Return the current settings, or raise `InvalidInputError`."""
+        # Imported here, so that other programs do not load the TOML parser.
+        from ticketing.inputs.client_file import ConnectionFlags, find_access
+        from ticketing.inputs.problems import ConfigError
+
+        try:
+            found = find_access(ConnectionFlags(config=self._path), self._environment, self._directory)
+        except ConfigError as error:
+            problems = [each._replace(key="") if each.key == "--config" else each for each in error.problems]
+            hint = "pass the path of a valid client.toml, or set TICKETING_CONFIG or TICKETING_ADDRS"
+            text = "; ".join(map(str, [*problems, hint]))
+            raise InvalidInputError(text, "path", self._path, "a client.toml or its directory") from None
+        # Without this, a deleted file would send the search on to the file of another cluster.
+        self._path = None if found.file is None else str(found.file)
+        self.found_file, self.warnings = found.file is not None, found.warnings
+        return Configured(found.addrs, found.token, found.tls)._replace(**self._overrides)
