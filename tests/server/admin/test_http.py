@@ -57,6 +57,13 @@ def test_health_routes_need_no_token(on_loop: Run, tmp_path: Path) -> None:
             body: dict[str, object] = {"leader_serves": True, "serving": False}
             server.node.status = lambda: body
             assert await request(server, "GET", "/readyz", token=None) == (200, {"ready": True})
+            for role, stopping, code in (
+                ("learner", False, 503),
+                ("follower", False, 200),
+                ("leader", True, 503),
+            ):
+                body |= {"role": role, "stopping": stopping}
+                assert (await request(server, "GET", "/readyz?voter=true", token=None))[0] == code
 
     on_loop(scenario())
 

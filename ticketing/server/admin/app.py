@@ -160,9 +160,11 @@ class AdminServer:
     async def _livez(self, _request: web.Request) -> web.Response:
         return json_response({"live": True})
 
-    async def _readyz(self, _request: web.Request) -> web.Response:
+    async def _readyz(self, request: web.Request) -> web.Response:
         status = self._node.status()
         ready = bool(status.get("serving") or status.get("leader_serves"))
+        if request.query.get("voter") == "true":
+            ready = ready and status.get("role") in ("leader", "follower") and not status.get("stopping")
         return json_response({"ready": ready}, status=200 if ready else 503)
 
     async def _status(self, request: web.Request) -> web.Response:
