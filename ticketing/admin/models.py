@@ -35,6 +35,29 @@ class Addresses(Model, frozen=True):
     admin: str | None = None
 
 
+class ListedNode(Addresses, frozen=True):
+    """One node of a node list."""
+
+    generation: Count = 0
+
+
+class NodeList(Model, frozen=True):
+    """A cluster's nodes. Each replacement and resize raises the generation."""
+
+    generation: Count = 0
+    nodes: tuple[ListedNode, ...] = ()
+
+
+class RetiredHost(Model, frozen=True):
+    """A replaced or removed installation that has tried to connect."""
+
+    place: str = ""
+    address: str = ""
+    generation: Count = 0
+    attempts: Count = 0
+    last_attempt_ms: Number | None = None
+
+
 class Member(Addresses, frozen=True):
     """One process in the Raft configuration, as the responding node sees it."""
 
@@ -112,6 +135,12 @@ class MembershipStatus(Model, frozen=True):
     lost_voters: tuple[str, ...] = ()
     peers_in_domain: tuple[str, ...] = ()
     form_wait_s: Number | None = None
+    cluster: str | None = None
+    """The digest of the configuration that all nodes must share in order to bootstrap."""
+    node_list: NodeList = NodeList()
+    config_outdated: bool = False
+    """The node uses a newer list than the one in its node.toml."""
+    retired: tuple[RetiredHost, ...] = ()
 
 
 class Links(Model, frozen=True):
@@ -172,6 +201,7 @@ class NodeStatus(Model, frozen=True):
 
     place: str = ""
     version: str | None = None
+    feature_level: Count = 0
     standalone: bool = False
     node_id: str | None = None
     incarnation: str | None = None
@@ -301,12 +331,25 @@ class Change(Model, frozen=True):
     learner: Learner = Learner()
 
 
+class Resize(Model, frozen=True):
+    """A change between three and five voters."""
+
+    state: str = ""
+    """`waiting`, `catching_up`, `swapping` or `done`."""
+    why: str = ""
+    generation: Count = 0
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
+
+
 class Members(Model, frozen=True):
     """The response of `GET /v1/members`."""
 
     members: tuple[Member, ...] = ()
     changes: tuple[Change, ...] = ()
     highest_node_id: str | None = None
+    node_list: NodeList = NodeList()
+    resize: Resize | None = None
 
 
 class CanStop(Model, frozen=True):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import hashlib
+import json
+from collections.abc import Sequence
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -10,6 +13,12 @@ from ticketing.node.state_files import LeaseBound
 from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.units import MS, SECOND
+
+NODES = "nodes.json"
+"""The file in `state/` that holds the newest `NodeList`."""
+GENERATION_MAX = 2**31 - 1
+
+Generation = Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
 
 
 class NodeSpec(NamedTuple):
@@ -19,6 +28,48 @@ class NodeSpec(NamedTuple):
     client: str
     peer: str
     admin: str
+    generation: Any = 0
+    """Identifies the installation. A replacement has a higher one than its predecessor."""
+
+
+class NodeList(msgspec.Struct, frozen=True):
+    """A cluster's nodes. Each replacement and resize makes a list of a higher generation, and the highest wins.
+
+    The field names are part of the wire format and of `nodes.json`.
+    """
+
+    generation: Generation
+    nodes: Annotated[tuple[NodeSpec, ...], msgspec.Meta(min_length=1, max_length=5)]
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The node names, in order."""
+        return tuple(spec.name for spec in self.nodes)
+
+    def find(self, name: str) -> NodeSpec | None:
+        """Return the node with this name, if any."""
+        return next((spec for spec in self.nodes if spec.name == name), None)
+
+    def retires(self, name: str, generation: int, list_generation: int) -> bool:
+        """Return whether an installation was replaced or removed. `list_generation` is that of its own list.
+
+        A new node is missing from this list too, but its generation is higher. Lists of equal generation differ
+        only by a mistake, which must not stop a node.
+        """
+        spec = self.find(name)
+        if spec is not None:
+            return generation < int(spec.generation)
+        return generation <= self.generation and list_generation < self.generation
+
+
+def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int) -> str:
+    """Hash the settings on which nodes must agree before they bootstrap together.
+
+    Timing, limits, secrets and listen addresses are excluded because they can change one node at a time.
+    Generations are excluded because older versions do not know them.
+    """
+    shared = [1, [[node.name, node.client, node.peer, node.admin] for node in nodes], delta_ms, first_token]
+    return hashlib.sha256(json.dumps(shared, separators=(",", ":")).encode()).hexdigest()
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +101,10 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """This node's name, such as `node-2`."""
     places: tuple[NodeSpec, ...]
     """All 1, 3 or 5 nodes in configuration order."""
+    generation: int = 0
+    """The generation of the list in `places`."""
+    stored_nodes: NodeList | None = None
+    """The content of `state/nodes.json`."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()
     """Client tokens with full rights. The empty token is accepted only if `named_tokens` is empty too."""
@@ -85,6 +140,15 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits = Limits()
     snapshot_bytes_per_s: int = 64 * MIB
     version: str = ""
+    admin_secrets: tuple[str, ...] = ()
+    """Every admin token, also the read-only ones, so that nodes can compare their tokens."""
+    token_revision: int = 0
+    """Rises with each change of the client and admin tokens. 0 if the files state none."""
+
+    @property
+    def node_list(self) -> NodeList:
+        """The nodes with their generation."""
+        return NodeList(self.generation, self.places)
 
     @property
     def names(self) -> tuple[str, ...]:

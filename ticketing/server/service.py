@@ -82,13 +82,13 @@ class Listeners:
 
     def bound_addresses(self, place: NodeSpec) -> NodeSpec:
         """Return the node's addresses with port 0 replaced by the bound port, and unused addresses cleared."""
-        fields = {"peer": "", "admin": ""}
+        fields = {"client": place.client, "peer": "", "admin": ""}
         for purpose, sockets in self.sockets.items():
             address = getattr(place, purpose)
             if address and sockets:
                 host, port = split_address(address, allow_zero_port=True)
                 fields[purpose] = join_address(host, port or port_of(sockets[0]))
-        return place._replace(**fields)
+        return place._replace(client=fields["client"], peer=fields["peer"], admin=fields["admin"])
 
 
 class Service:

@@ -26,7 +26,9 @@ from ticketing.node.membership.liveness import redundancy
 from ticketing.node.membership.rejoin import Rejoin
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.peers.links import Peers
+from ticketing.node.settings import NodeList
 from ticketing.node.shell import Shell
+from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.core import Raft
@@ -69,6 +71,7 @@ class StatusReporter:
         status: dict[str, Any] = {
             "format": STATUS_FORMAT,
             "version": settings.version,
+            "feature_level": features.CURRENT,
             "place": spec.name,
             "standalone": settings.standalone,
             "incarnation": str(local.incarnation),
@@ -132,6 +135,8 @@ class StatusReporter:
             lost_voters=tuple(record.place for record in local.member_records if record.member in lost),
             peers_in_domain=tuple(peer.place for peer in peers if peer.domain),
             form_wait_s=_seconds(journal.expected_wait_ns(local.member, now_ns)),
+            cluster=local.settings.cluster,
+            node_list=describe_nodes(local.settings.node_list),
         )
         replacements = [] if coordinator is None else coordinator.replacements(now_ns)
         return as_json(status) | {
@@ -229,6 +234,11 @@ class StatusReporter:
 
     def _now(self) -> tuple[int, int]:
         return read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+
+
+def describe_nodes(nodes: NodeList) -> models.NodeList:
+    """Return a node list as the admin API shows it."""
+    return models.NodeList(nodes.generation, tuple(models.ListedNode(*spec) for spec in nodes.nodes))
 
 
 def describe_replacement(view: ReplacementView) -> dict[str, Any]:
