@@ -192,3 +192,12 @@ def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> ssl.
             except ssl.SSLError as error:
                 return error
     return None
+
+
+def test_clients_need_no_token_only_on_loopback(tmp_path: Path) -> None:
+    write_cluster(plan(auth=False), tmp_path / "cluster")
+    node = load_node(tmp_path / "cluster/node-1")
+    assert (node.settings.node.client_tokens, node.warnings) == ((), ())
+    assert node.settings.admin_token
+    with pytest.raises(ConfigError, match="only on loopback"):
+        plan(hosts=HOSTS, auth=False)

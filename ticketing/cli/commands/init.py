@@ -59,6 +59,10 @@ def init(
             help="Let the nodes bootstrap by themselves once. Disable this on ephemeral disks.",
         ),
     ] = True,
+    auth: Annotated[
+        bool,
+        typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
+    ] = True,
     ssh_user: Annotated[
         str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")
     ] = "",
@@ -76,6 +80,7 @@ def init(
         tls=tls,
         first_token=parse_first_token(first_token),
         permit=permit,
+        auth=auth,
         now_ms=time.time_ns() // MS,
     )
     if ssh_user and not (host and re.fullmatch(r"\w[\w.-]*", ssh_user)):
@@ -88,6 +93,8 @@ def init(
         _explain(cluster, folder)
     if not cluster.tls and not _local(cluster):
         warn("without TLS, anyone on the network can take over sessions; use this only on a trusted network")
+    if not auth:
+        warn("clients need no token, so every user of this machine can take and release locks")
     return ExitCode.DONE
 
 
@@ -125,7 +132,7 @@ def _explain(cluster: Cluster, folder: Path) -> None:
         write_line(f"  {node.name + '/':13} clients at {node.client}")
     enter = "" if folder in (Path(CLUSTER_FOLDER), Path()) else f"cd {shlex.quote(str(folder))} && "
     if cluster.ssh_user:
-        write_line(f"Next: {enter}ticketing config push")
+        write_line(f"Next: {enter}ticketing deploy systemd")
     elif _local(cluster):
         write_line(f"Next: {enter}ticketing node start --all")
     else:

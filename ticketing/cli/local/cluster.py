@@ -14,8 +14,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.processes import START_S, NodeProcess, stop_nodes
@@ -46,9 +44,7 @@ class DevCluster:
         self.home = self.folder / CLUSTER_FOLDER
         self.config = self.home / CLIENT_FILE
         self.admin_config = self.home / ADMIN_FILE
-        self.cluster = _plan(ports or [0] * nodes)
-        if not auth:
-            self.cluster = msgspec.structs.replace(self.cluster, client_token="")
+        self.cluster = _plan(ports or [0] * nodes, auth=auth)
         self.nodes: list[DevNode] = []
 
     def __enter__(self) -> DevCluster:
@@ -125,7 +121,7 @@ class DevCluster:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def _plan(client_ports: Sequence[int]) -> Cluster:
+def _plan(client_ports: Sequence[int], *, auth: bool) -> Cluster:
     standalone = len(client_ports) == 1
     wanted = [port for port in client_ports if port]
     free = free_ports(3 * len(client_ports), avoid=wanted)
@@ -140,7 +136,7 @@ def _plan(client_ports: Sequence[int]) -> Cluster:
                 admin=f"{HOST}:{admin}",
             )
         )
-    return make_cluster(specs, tls=False, permit=not standalone, now_ms=time.time_ns() // MS)
+    return make_cluster(specs, tls=False, permit=not standalone, auth=auth, now_ms=time.time_ns() // MS)
 
 
 def free_ports(count: int, avoid: Sequence[int] = ()) -> Iterator[int]:

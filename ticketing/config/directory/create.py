@@ -64,6 +64,7 @@ def plan_cluster(
     tls: bool | None = None,
     first_token: int = 0,
     permit: bool = True,
+    auth: bool = True,
     now_ms: int,
 ) -> Cluster:
     """Choose addresses and secrets for a new cluster, or raise `ConfigError` with every invalid option.
@@ -87,6 +88,11 @@ def plan_cluster(
         )
     if not 0 <= first_token <= FIRST_TOKEN_MAX:
         problems.append(Problem(None, "--first-token", "must be from 0 to 2^61"))
+    if not auth and not all(map(is_loopback, names)):
+        message = (
+            "works only on loopback, because anyone who reaches a node could take locks; omit it or --host"
+        )
+        problems.append(Problem(None, "--no-auth", message))
     if problems:
         raise ConfigError(problems)
     places = tuple(
@@ -98,21 +104,28 @@ def plan_cluster(
         tls=any(not is_loopback(host) for host in names) if tls is None else tls,
         first_token=first_token,
         permit=permit and nodes > 1,
+        auth=auth,
         now_ms=now_ms,
     )
 
 
 def make_cluster(
-    places: Sequence[NodeSpec], *, tls: bool, first_token: int = 0, permit: bool = True, now_ms: int
+    places: Sequence[NodeSpec],
+    *,
+    tls: bool,
+    first_token: int = 0,
+    permit: bool = True,
+    auth: bool = True,
+    now_ms: int,
 ) -> Cluster:
-    """Generate the secrets for a cluster of the given nodes."""
+    """Generate the secrets for a cluster of the given nodes. Without `auth`, clients need no token."""
     return Cluster(
         places=tuple(places),
         tls=tls,
         first_token=first_token,
         permit=secrets.token_hex(16) if permit else "",
         permit_made_ms=now_ms if permit else 0,
-        client_token=secrets.token_urlsafe(32),
+        client_token=secrets.token_urlsafe(32) if auth else "",
         peer_secret=secrets.token_urlsafe(32),
         admin_token=secrets.token_urlsafe(32),
     )
