@@ -30,11 +30,14 @@ CONFIG = Option("--config", "FILE", "The cluster's client.toml, or its directory
 ADDR = Option("--addr", "HOST:PORT", "A node's client address. Repeat it or use commas.", repeated=True)
 TOKEN_FILE = Option("--token-file", "FILE", "Read the client token from this file.")
 TLS = Option("--tls", "MODE", f"{', '.join(TLS_WORDS)}, or a CA file.", suggestions=TLS_WORDS)
+ALLOW_FUTURE_DOMAIN = Option(
+    "--allow-future-domain", None, "Accept a cluster whose fencing tokens are dated over 60 days ahead."
+)
 OUTPUT = Option("--output -o", "FORMAT", "Print text or json.", "text", suggestions=("text", "json"))
 JSON = Option("--json", None, "Short for --output json.")
 KEY = Option("--key", "KEY", "Give the key here if it starts with a hyphen.")
 
-_CONNECTION = (CONFIG, ADDR, TOKEN_FILE, TLS)
+_CONNECTION = (CONFIG, ADDR, TOKEN_FILE, TLS, ALLOW_FUTURE_DOMAIN)
 _LEASE = (
     Option(
         "--lease",

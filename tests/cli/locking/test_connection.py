@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+import time
 from pathlib import Path
 from unittest import mock
 
@@ -10,6 +11,7 @@ import pytest
 
 from tests.cli.conftest import RunCli
 from tests.cli.fake_admin import FakeAdmin
+from tests.client.support.threaded_server import ThreadedServer
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, TicketError
@@ -79,7 +81,7 @@ def test_silent_address_gets_time_even_with_wait_0(fake_admin: FakeAdmin, run_cl
 
 async def test_token_refused_between_two_polls_is_not_an_outage():
     broker = mock.Mock(wait_ready=mock.AsyncMock(side_effect=[False, TicketError("auth", "refused")]))
-    broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind=AUTH_FAILED)}
+    broker.connection_errors.return_value = {"127.0.0.1:1": mock.Mock(kind=AUTH_FAILED, detail="")}
     with pytest.raises(TicketError, match="refused"):
         await request_lock(broker, Access(("127.0.0.1:1",), "", "off", None), LockRequest(("k",), 0, 30, 0))
 
@@ -94,3 +96,24 @@ def test_acquire_keeps_its_released_timeout_code_in_an_outage(
     broker.lock.return_value.acquire.side_effect = LockTimeout("timed out")
     monkeypatch.setattr("ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: broker)
     assert run_cli(command, "k", "--wait", "5", "--", "true")[0] == code
+
+
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("acquire k --wait 200", 0),
+        ("release k 7", 10),
+        ("run k --wait 1h -- true", 0),
+        ("bench --time 0.1", 0),
+    ],
+)
+def test_domain_dated_ahead_names_the_flag_that_accepts_it(isolated, run_cli, line, code):
+    node = ThreadedServer()
+    node.server.domain = f"{int(time.time() + 90 * 86_400) << 20}.00112233445566ff"
+    name, *words = line.split()
+    try:
+        refused, _, err = run_cli(name, "--addr", f"{refusing()},{node.address}", *words)
+        assert (refused, "--allow-future-domain" in err, "ticketing form" in err) == (7, True, False)
+        assert run_cli(name, "--addr", node.address, "--allow-future-domain", *words)[0] == code
+    finally:
+        node.stop()

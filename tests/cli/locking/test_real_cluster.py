@@ -84,3 +84,11 @@ async def test_scope_quota_and_removal_are_explained(cluster, start, tmp_path):
     assert job.returncode == 11
     assert err.count("cannot extend 'billing/job': the cluster rejected the client token") == 1, err
     assert billing.run("acquire", "billing/job")[0] == 8
+
+
+async def test_wrong_token_with_one_node_down_exits_8(cluster):
+    ticketing = Ticketing(cluster.folder / "client.toml")
+    (await cluster.leader()).kill()
+    for words in ("acquire k --wait 0", "release k 7", "run k --wait 1h -- true"):
+        code, _, err = ticketing.run(*words.split(), TICKETING_TOKEN="wrong")
+        assert (code, "TICKETING_TOKEN" in err, "ticketing form" in err) == (8, True, False)

@@ -12,6 +12,7 @@ from ticketing.cli.arguments import client_access, seconds, wants_json, whole_nu
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.bench_load import Load, Result, report, run_load
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
+from ticketing.cli.option_table import ALLOW_FUTURE_DOMAIN
 from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import Access, ConnectionFlags, read_client_file
@@ -38,6 +39,9 @@ def bench(
     addr: Addr = None,
     token_file: TokenFile = None,
     tls: Tls = None,
+    allow_future_domain: Annotated[
+        bool, typer.Option(ALLOW_FUTURE_DOMAIN.flags, help=ALLOW_FUTURE_DOMAIN.help)
+    ] = False,
     output: Output = "text",
 ) -> int:
     """Measure lock throughput and latency.
@@ -63,7 +67,9 @@ def bench(
             result = asyncio.run(_run(read_client_file(cluster.config), load, debug=debug))
     else:
         flags = ConnectionFlags(config=config, addrs=addr or (), token_file=token_file, tls=tls)
-        result = asyncio.run(_run(client_access(flags), load, debug=debug))
+        result = asyncio.run(
+            _run(client_access(flags), load, debug=debug, allow_future_domain=allow_future_domain)
+        )
     stats = report(load, result)
     if as_json:
         write_json(stats)
@@ -77,8 +83,10 @@ def bench(
     return ExitCode.DONE
 
 
-async def _run(access: Access, load: Load, *, debug: bool) -> Result:
-    async with open_broker(access, debug=debug, name="ticketing-bench") as broker:
+async def _run(access: Access, load: Load, *, debug: bool, allow_future_domain: bool = False) -> Result:
+    async with open_broker(
+        access, debug=debug, name="ticketing-bench", allow_future_domain=allow_future_domain
+    ) as broker:
         await wait_for_leader(broker, access)
         say(f"Running {load.clients} clients on {load.keys} keys for {load.seconds:g} s.")
         return await run_load(broker, load, time.perf_counter_ns)

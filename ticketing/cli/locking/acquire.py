@@ -7,6 +7,7 @@ import math
 import os
 import signal
 from argparse import Namespace
+from contextlib import AbstractAsyncContextManager
 
 from ticketing.cli.arguments import Invocation, parse_key, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
@@ -15,7 +16,7 @@ from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
 from ticketing.cli.output import write_json, write_line
-from ticketing.client import Ticket
+from ticketing.client import Ticket, TicketBroker
 from ticketing.inputs.client_file import Access
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
 
@@ -70,8 +71,12 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug:
     """Acquire the lock, run the job if there is one, and return the exit code."""
     as_json = wants_json(options.output)
     fail_code = None if options.fail_code is None else whole_number(options.fail_code, "--fail-code", 0, 255)
+    access = find_cluster(options)
+    connection = open_broker(
+        access, debug=debug, name=request.name, allow_future_domain=options.allow_future_domain
+    )
     try:
-        return asyncio.run(_acquire(request, find_cluster(options), job, as_json=as_json, debug=debug))
+        return asyncio.run(_acquire(connection, request, access, job, as_json=as_json))
     except CommandFailed as failure:
         failure.quiet = request.quiet and failure.code == ExitCode.NOT_ACQUIRED
         if fail_code is not None and ExitCode.NOT_ACQUIRED <= failure.code <= ExitCode.REFUSED:
@@ -80,7 +85,12 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug:
 
 
 async def _acquire(
-    request: LockRequest, access: Access, job: Job | None, *, as_json: bool, debug: bool
+    connection: AbstractAsyncContextManager[TicketBroker],
+    request: LockRequest,
+    access: Access,
+    job: Job | None,
+    *,
+    as_json: bool,
 ) -> int:
     supervisor = None if job is None else Supervisor(job)
     waiting: asyncio.Task[Ticket] | None = None
@@ -98,7 +108,7 @@ async def _acquire(
     numbers = STOP_SIGNALS if supervisor is None else supervisor.signals
     with SignalRelay(numbers, leave_queue, identify_sender=job is not None) as relay:
         # Closing the broker does not release a ticket that is still referenced, so a lock can outlive this process.
-        async with open_broker(access, debug=debug, name=request.name) as broker:
+        async with connection as broker:
             waiting = asyncio.create_task(request_lock(broker, access, request))
             try:
                 ticket = await waiting

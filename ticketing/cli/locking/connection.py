@@ -21,6 +21,8 @@ CONNECT_S = 5.0
 """The least time allowed for reaching a leader, because connecting and elections are not waiting for the lock."""
 
 _POLL_S = 0.25
+_DATED_AHEAD = "days ahead"
+"""The library reports a domain that is dated ahead as a protocol error with these words."""
 _STATUS_HINT = "run `ticketing status` to see the cause and the next step"
 _FAILURES = {
     "busy": (
@@ -29,7 +31,7 @@ _FAILURES = {
     ),
     "conflict": (
         ExitCode.BUSY,
-        "every holder of a key must use the same --limit, or none; see `ticketing locks show KEY`",
+        "`ticketing locks show KEY` shows how the key is used; `ticketing run --limit N` takes a semaphore's permit",
     ),
     "unsupported": (ExitCode.BUSY, "upgrade every node; `ticketing status` lists their versions"),
     "indeterminate": (ExitCode.INDETERMINATE, _STATUS_HINT),
@@ -69,18 +71,25 @@ def find_cluster(options: Namespace) -> Access:
 
 @contextlib.asynccontextmanager
 async def open_broker(
-    access: Access, *, debug: bool = False, name: str = "ticketing"
+    access: Access, *, debug: bool = False, name: str = "ticketing", allow_future_domain: bool = False
 ) -> AsyncIterator[TicketBroker]:
     """Yield a broker, and turn a `TicketError` from the block into `CommandFailed`. Only `debug` shows its log."""
     logger = logging.getLogger("ticketing.cli")
     logger.disabled = not debug
     try:
         broker = TicketBroker(
-            list(access.addrs), token=access.token, tls=access.tls, name=name, logger=logger
+            list(access.addrs),
+            token=access.token,
+            tls=access.tls,
+            name=name,
+            logger=logger,
+            allow_future_domain=allow_future_domain,
         )
         async with contextlib.aclosing(broker):
             yield broker
     except TicketError as error:
+        if error.kind in ("protocol", "not_connected") and _DATED_AHEAD in str(error):
+            raise _dated_ahead(str(error)) from error
         code, hint = _FAILURES.get(error.kind, (ExitCode.FAILURE, ""))
         if error.kind == "auth" and access.token_from:
             hint = f"check that the client token from {access.token_from} belongs to this cluster and was not rotated"
@@ -98,11 +107,10 @@ async def wait_for_leader(
     while not await broker.wait_ready(_POLL_S):
         waited_s = time.monotonic() - started_s
         # A refusal can be listed before `wait_ready` raises it, and must not be reported as an outage.
-        down = {
-            addr
-            for addr, error in broker.connection_errors().items()
-            if error.kind not in ("auth_failed", "protocol")
-        }
+        errors = broker.connection_errors()
+        down = {addr for addr, error in errors.items() if error.kind not in ("auth_failed", "protocol")}
+        if any(_DATED_AHEAD in error.detail for error in errors.values()):
+            raise _unreachable(broker, access)
         if waited_s >= within_s and (waited_s >= CONNECT_S or down >= set(access.addrs)):
             raise _unreachable(broker, access)
         if waited_s >= CONNECT_S and not quiet:
@@ -152,8 +160,17 @@ def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
     return failure if holder else with_diagnosis(failure, access)
 
 
+def _dated_ahead(message: str) -> CommandFailed:
+    return CommandFailed(
+        message, ExitCode.UNREACHABLE, hint="if this machine's clock is right, add --allow-future-domain"
+    )
+
+
 def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
     errors = broker.connection_errors()
+    for error in errors.values():
+        if _DATED_AHEAD in error.detail:
+            return _dated_ahead(error.detail)
     details = "".join(
         f"\n  {addr}: {errors[addr].detail if addr in errors else 'not serving'}" for addr in access.addrs
     )

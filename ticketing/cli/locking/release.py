@@ -9,7 +9,6 @@ from ticketing.cli.arguments import Invocation, fencing_token, parse_key, wants_
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
 from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
 from ticketing.cli.output import printable, write_json, write_line
-from ticketing.inputs.client_file import Access
 
 
 def execute(options: Namespace, invocation: Invocation) -> int:
@@ -19,7 +18,7 @@ def execute(options: Namespace, invocation: Invocation) -> int:
     if len(given) != 2:
         raise usage_error("expected a key and a fencing token", hint="ticketing release KEY TOKEN")
     key, token = parse_key(given[0], None), fencing_token(given[1])
-    released = asyncio.run(_release(find_cluster(options), key, token, debug=invocation.debug))
+    released = asyncio.run(_release(options, key, token, debug=invocation.debug))
     if as_json:
         write_json({"key": key, "token": str(token), "released": released})
     elif released:
@@ -32,7 +31,8 @@ def execute(options: Namespace, invocation: Invocation) -> int:
     return ExitCode.DONE
 
 
-async def _release(access: Access, key: str, token: int, *, debug: bool) -> bool:
-    async with open_broker(access, debug=debug) as broker:
+async def _release(options: Namespace, key: str, token: int, *, debug: bool) -> bool:
+    access = find_cluster(options)
+    async with open_broker(access, debug=debug, allow_future_domain=options.allow_future_domain) as broker:
         await wait_for_leader(broker, access)
         return await broker.release(key, token)
