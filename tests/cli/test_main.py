@@ -247,3 +247,10 @@ def test_quick_commands_import_nothing_heavy(command: str, forbidden: tuple[str,
         check=False,
     )
     assert done.stdout.splitlines() == ["[]"], done.stderr
+
+
+def test_windows_is_told_what_is_supported(run_cli, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "win32")
+        code, out, err = run_cli("acquire", "k")
+    assert (code, out, "Linux or macOS" in err, "WSL" in err) == (2, "", True, True)

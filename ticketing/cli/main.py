@@ -9,6 +9,10 @@ from collections.abc import Sequence
 
 INTERRUPTED = 130
 NOT_INSTALLED = 2
+_UNSUPPORTED_SYSTEM = (
+    "error: the ticketing command does not run on Windows; it needs Linux or macOS\n"
+    "hint: run it in WSL 2 or a Linux container. Windows programs can take locks through the HTTP gateway.\n"
+)
 _DEPENDENCIES = (
     "aiohttp",
     "cryptography",
@@ -26,6 +30,9 @@ _DEPENDENCIES = (
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
+    if sys.platform == "win32":
+        sys.stderr.write(_UNSUPPORTED_SYSTEM)
+        return NOT_INSTALLED
     words = sys.argv[1:] if arguments is None else arguments
     _fill_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
