@@ -8,9 +8,22 @@ import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
+
+
+def own_command(*arguments: str) -> list[str]:
+    """Return the command line that runs `ticketing` in a new process.
+
+    Without `-P`, a user's own `ticketing` or `email` package in the current directory would replace the real one.
+    That directory stays on the path only if this copy of ticketing is in it, as in a checkout that is not installed.
+    """
+    in_checkout = False
+    with contextlib.suppress(OSError):
+        in_checkout = Path(__file__).parents[2].samefile(".")
+    return [sys.executable, *([] if in_checkout else ["-P"]), "-m", "ticketing", *arguments]
 
 
 def in_terminal_foreground() -> bool:

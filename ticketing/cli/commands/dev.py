@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Collection, Iterator
 from typing import Annotated, Any
@@ -19,7 +18,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.local.cluster import HOST, DevCluster
 from ticketing.cli.options import Output, example, new_app
 from ticketing.cli.output import write_json, write_line
-from ticketing.cli.process_control import caught_signals, die_with_parent
+from ticketing.cli.process_control import caught_signals, die_with_parent, own_command
 from ticketing.config.topology import size_error
 from ticketing.inputs.addresses import PORT_MAX
 from ticketing.inputs.client_file import read_client_file
@@ -92,7 +91,7 @@ def _gateway(cluster: DevCluster, port: int) -> Iterator[str]:
     """Run a gateway process for the cluster, and yield its URL."""
     options = ["--json", "--config", str(cluster.config), "--listen", f"{HOST}:{port}"]
     with subprocess.Popen(  # noqa: S603
-        [sys.executable, "-m", "ticketing", "gateway", *options],
+        own_command("gateway", *options),
         # The user's variables would point it at another cluster.
         env={name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")},
         stdout=subprocess.PIPE,

@@ -7,7 +7,6 @@ import os
 import select
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -15,7 +14,7 @@ from pathlib import Path
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.owner import node_owner
 from ticketing.cli.polling import attempts
-from ticketing.cli.process_control import die_with_parent
+from ticketing.cli.process_control import die_with_parent, own_command
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.config.ownership import give_to_owner
@@ -52,16 +51,7 @@ class NodeProcess:
         self.name = name
         self.file = file.absolute()
         self.log = self.file.parent / LOG
-        self._command = [
-            sys.executable,
-            "-m",
-            "ticketing",
-            "node",
-            "start",
-            "--config",
-            str(self.file),
-            *options,
-        ]
+        self._command = own_command("node", "start", "--config", str(self.file), *options)
         self._detach = detach
         self._echo = threading.Thread(target=self._copy_log, daemon=True) if echo else None
         self._owner = node_owner(self.file)
