@@ -15,7 +15,20 @@ from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
 
-GUIDE = Path(__file__).parents[2] / "docs/guides/testing.md"
+ROOT = Path(__file__).parents[2]
+GUIDE = ROOT / "docs/guides/testing.md"
+OWN_PACKAGE = """
+import sys
+
+assert "ticketing" not in sys.modules
+import ticketing
+
+def test_unrelated():
+    assert ticketing.PRICE == 12
+
+def test_with_the_fixture(ticketing_node):
+    pass
+"""
 FROM_CONFIG = """
 from ticketing import TicketBroker
 
@@ -58,20 +71,32 @@ def test_nodes_are_independent_and_clean_up_after_an_error(node):
         other.broker()
 
 
-def test_the_guide_runs_in_another_project_despite_inherited_settings(tmp_path, node):
+def run_pytest(project, plugin, **variables):
+    """Run pytest as `python -m pytest` does, with the project first on the import path."""
+    variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-m", "pytest", "-q", "-p", plugin]
+    return subprocess.run(
+        command, cwd=project, env=os.environ | variables, capture_output=True, text=True, timeout=100
+    ).stdout
+
+
+@pytest.mark.parametrize("plugin", ["pytest_ticketing", "ticketing.testing.plugin"])
+def test_the_guide_runs_in_another_project_despite_inherited_settings(tmp_path, node, plugin):
     examples = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     (tmp_path / "test_app.py").write_text("\n".join([*examples, FROM_CONFIG]))
-    result = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "ticketing.testing.plugin"],
-        cwd=tmp_path,
-        env=os.environ | {"TICKETING_ADDRS": node.address, "TICKETING_TOKEN": node.token},
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
+    (tmp_path / "uvloop.py").write_text("raise SystemExit('the node imported from the project')")
+    assert "4 passed" in run_pytest(
+        tmp_path, plugin, TICKETING_ADDRS=node.address, TICKETING_TOKEN=node.token
     )
-    assert result.returncode == 0, result.stdout
-    assert "4 passed" in result.stdout
+
+
+def test_a_project_keeps_its_own_package_named_ticketing(tmp_path):
+    (tmp_path / "ticketing").mkdir()
+    (tmp_path / "ticketing/__init__.py").write_text("PRICE = 12")
+    (tmp_path / "test_app.py").write_text(OWN_PACKAGE)
+    output = run_pytest(tmp_path, "pytest_ticketing")
+    assert "1 passed, 1 error" in output
+    assert f"{tmp_path}/ticketing/__init__.py'> hides the lock service's package" in output
 
 
 def test_loading_the_plugin_imports_no_server_dependency():

@@ -1,7 +1,4 @@
-"""`TemporaryNode`.
-
-pytest loads this module in every project that has ticketing installed, so the server-side imports are lazy.
-"""
+"""`TemporaryNode`. Its server-side imports are lazy, so that a client-only install can import this module."""
 
 from __future__ import annotations
 
