@@ -10,13 +10,13 @@ import msgspec
 from ticketing import __version__
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
 from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
-from ticketing.config.topology import check_nodes, cluster_digest, listen_addresses
+from ticketing.config.topology import check_nodes, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
 from ticketing.inputs.files import read_bytes, reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.node.settings import Limits, NodeSettings, NodeSpec
+from ticketing.node.settings import Limits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.raft.types import RaftSettings
 from ticketing.server.fingerprints import signatures
 from ticketing.server.settings import ServerSettings, ShellLimits, TlsFiles
@@ -94,6 +94,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     node = NodeSettings(
         place=model.node.place,
         places=nodes,
+        generation=model.cluster.generation,
         standalone=len(nodes) == 1,
         client_tokens=tokens,
         named_tokens=rights_by_secret(named, CLIENT),

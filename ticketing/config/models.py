@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.inputs.layout import STATE_FOLDER
-from ticketing.node.settings import Limits
+from ticketing.node.settings import Generation, Limits
 from ticketing.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.raft.types import MIB, RaftSettings
 from ticketing.server.settings import ShellLimits
@@ -39,6 +39,8 @@ class NodeEntry(msgspec.Struct, frozen=True, kw_only=True):
     """Peer address; by default the client port + 1000. A standalone node has none."""
     admin: str = ""
     """Admin API address; by default the client port + 2000."""
+    generation: Generation = 0
+    """Set by `node replace` and `resize`. The cluster refuses an installation with a lower one."""
 
 
 class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +48,8 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
 
     nodes: tuple[NodeEntry, ...]
     """The nodes of the cluster."""
+    generation: Generation = 0
+    """The version of the node list, set by `node replace` and `resize`. Nodes use the highest that they know."""
     delta_ms: Annotated[int, msgspec.Meta(ge=10, le=60_000)] = 500
     """Largest difference between wall clocks at which locks are granted."""
     first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0

@@ -191,8 +191,11 @@ def _move(spec: NodeSpec, host: str | None) -> NodeSpec:
         host = parse_host(host)
     except ValueError as error:
         raise config_error(str(error), key="--host") from None
-    ports = {role: parse_address(address).port for role, address in node_addresses(spec).items()}
-    return spec._replace(**{role: str(Address(host, port)) for role, port in ports.items()})
+    client, peer, admin = (
+        address and str(Address(host, parse_address(address).port))
+        for address in (spec.client, spec.peer, spec.admin)
+    )
+    return spec._replace(client=client, peer=peer, admin=admin)
 
 
 def _address_edits(node: LoadedNode, new: NodeSpec) -> dict[str, str]:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 import re
-from collections.abc import Sequence
 
 from ticketing.config.models import ClusterTable, NodeEntry, NodeFile
 from ticketing.inputs.addresses import (
@@ -28,7 +25,6 @@ from ticketing.node.settings import NodeSpec
 
 NODE_COUNTS = (1, 3, 5)
 
-_DIGEST_FORMAT = 1
 _NAME = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,38}[a-z0-9])?")
 
 
@@ -70,9 +66,7 @@ def check_nodes(file: TomlFile, cluster: ClusterTable) -> tuple[NodeSpec, ...]:
         if complete:
             text = {role: str(address) for role, address in found.items()}
             nodes.append(
-                NodeSpec(
-                    name=table.name, client=text["client"], peer=text.get("peer", ""), admin=text["admin"]
-                )
+                NodeSpec(table.name, text["client"], text.get("peer", ""), text["admin"], table.generation)
             )
     _check_mixed(file, hosts)
     return tuple(nodes)
@@ -167,15 +161,6 @@ def _check_mixed(file: TomlFile, hosts: list[tuple[str, str]]) -> None:
     if loopback and len(loopback) < len(hosts):
         for key in loopback:
             file.problem(key, "is on loopback, where the other nodes' machines cannot reach it")
-
-
-def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int) -> str:
-    """Hash the settings on which nodes must agree before they bootstrap together.
-
-    Timing, limits, secrets and listen addresses are excluded because they can change one node at a time.
-    """
-    shared = [_DIGEST_FORMAT, [list(node) for node in nodes], delta_ms, first_token]
-    return hashlib.sha256(json.dumps(shared, separators=(",", ":")).encode()).hexdigest()
 
 
 def node_addresses(node: NodeSpec) -> dict[str, str]:
