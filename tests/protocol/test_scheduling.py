@@ -1,4 +1,4 @@
-"""The frames that `+w` announces."""
+"""The frames that `+w` and `+r` announce."""
 
 import json
 from pathlib import Path
@@ -22,14 +22,20 @@ def decode(kind, data):
     return found, whole.problem
 
 
-@pytest.mark.parametrize("case", GOLDEN["requests"], ids=lambda case: case["name"])
+@pytest.mark.parametrize(
+    "case", GOLDEN["requests"] + GOLDEN["requests_with_options"], ids=lambda case: case["name"]
+)
 def test_golden_request(case):
     head = case["wait"], case["lease"], int(case["owner"])
     rest = [key.encode() for key in case["keys"]], case["limit"], case["first_us"], case["now_us"]
-    assert frames.encode_w(*head, *rest) == bytes.fromhex(case["hex"])
+    options = (
+        frames.Options(case["other_limits"], tuple(map(int, case["holds"]))) if "holds" in case else None
+    )
+    assert frames.encode_w(*head, *rest, options) == bytes.fromhex(case["hex"])
     (request,), _ = decode(RequestDecoder, bytes.fromhex(case["hex"]))
     assert request[:4] == (frames.W, *head)
     assert frames.split_w(request[4]) == rest
+    assert frames.options_of(request[4]) == options
     assert frames.reply_key(frames.W, request[4]) == rest[0][0]
 
 
@@ -44,18 +50,38 @@ def test_golden_reply(case):
     assert (op, key) == (data[0], b"s")
 
 
-@pytest.mark.parametrize("text", [b"", b"a ", b"a  b", b"a \xff", b"a\r", b"k" * 129, b"k " * 16 + b"k"])
+@pytest.mark.parametrize("case", GOLDEN["replies_to_options"], ids=lambda case: case["name"])
+def test_golden_conflict_with_its_limit(case):
+    data, owner = bytes.fromhex(case["hex"]), int(case["owner"])
+    assert frames.encode_conflict_limit(owner, case["limit"], b"s") == data
+    assert decode(ReplyDecoder, data) == ([(frames.CONFLICT_LIMIT, 0, owner, case["limit"], b"s")], None)
+
+
+@pytest.mark.parametrize("text", [b"z", b"oo", b"h", b"h-1", b"h" + b"9" * 20, b"\xff", b"h1 " * 33])
+def test_unknown_options_leave_the_session_open(text):
+    (request,), problem = decode(RequestDecoder, HEADER + b"a\r" + text + b"\n")
+    assert (problem, frames.reply_key(frames.W, request[4])) == (None, b"a")
+    with pytest.raises(ValueError, match="unsupported option"):
+        frames.options_of(request[4])
+
+
+@pytest.mark.parametrize("text", [b"", b"a ", b"a  b", b"a \xff", b"\ro", b"k" * 129, b"k " * 16 + b"k"])
 def test_invalid_keys_are_refused(text):
     assert decode(RequestDecoder, HEADER + text + b"\n") == ([], "bad_key")
 
 
 def test_largest_set_fits_and_nothing_longer_is_buffered():
-    text = b" ".join([b"k" * 128] * 16)
+    text = b" ".join([b"k" * 128] * 16) + b"\r" + b" " * 2_048
     assert len(decode(RequestDecoder, HEADER + text + b"\n")[0]) == 1
     assert decode(RequestDecoder, HEADER + text + b"k") == ([], "bad_frame")
 
 
-@pytest.mark.parametrize("scheduling", [False, True])
-def test_banner_announces_the_frames(scheduling):
-    line = build_banner(Banner("n" * 16, extended=True, scheduling=scheduling))
-    assert (b"+w" in line) == parse_banner(line[:-1]).scheduling == scheduling
+@pytest.mark.parametrize(
+    ("field", "flag"), [("scheduling", b"+w"), ("readers", b"+r"), ("leaderless", b"+o")]
+)
+@pytest.mark.parametrize("present", [False, True])
+def test_banner_flags(field, flag, present):
+    banner = Banner("n" * 16, extended=True, **{field: present})
+    line = build_banner(banner)
+    assert (flag in line) == present
+    assert parse_banner(line[:-1]) == banner

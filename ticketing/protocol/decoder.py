@@ -16,6 +16,7 @@ from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
     KEY_LINE_MAX,
     LEASE_MAX,
+    OPTIONS_BYTES_MAX,
     OWNER_TOP_BIT,
     REASON_BYTES_MAX,
     SET_KEYS_MAX,
@@ -55,7 +56,7 @@ For `W` the last field holds the rest of the frame, which `frames.split_w` parse
 Reply = tuple[int, int, int, int, bytes]
 """(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
 
-`R N X D` put their echoed id in the token field, even when it is an owner.
+`R N X D` put their echoed id in the token field, even when it is an owner. `J` puts its limit in waited_ms.
 """
 
 MALFORMED: Final = "malformed"
@@ -69,7 +70,7 @@ def _sizes(table: dict[int, int]) -> bytes:
 _ACQUIRE_SIZE: Final = frames.ACQUIRE_HEADER.size
 _EXTEND_SIZE: Final = frames.EXTEND_HEADER.size
 _W_SIZE: Final = _ACQUIRE_SIZE + frames.W_OPTIONS.size
-_W_TEXT_MAX: Final = SET_KEYS_MAX * (KEY_BYTES_MAX + 1) - 1
+_W_TEXT_MAX: Final = SET_KEYS_MAX * (KEY_BYTES_MAX + 1) + OPTIONS_BYTES_MAX
 _ID_SIZE: Final = frames.ID_HEADER.size
 _GRANTED_SIZE: Final = frames.GRANTED_HEADER.size
 _WAITED_SIZE: Final = frames.GRANTED_WAITED_HEADER.size
@@ -91,6 +92,7 @@ _REPLY_SIZES: Final = _sizes(
         frames.TIMEOUT: _ID_SIZE,
         frames.PERMIT: frames.PERMIT_HEADER.size,
         frames.CONFLICT: _ID_SIZE,
+        frames.CONFLICT_LIMIT: frames.CONFLICT_LIMIT_HEADER.size,
         frames.UNSUPPORTED: _ID_SIZE,
         frames.DENIED: _ID_SIZE,
         frames.BUSY: _ID_SIZE,
@@ -113,6 +115,7 @@ _unpack_id: Final = frames.ID_HEADER.unpack_from
 _unpack_extend: Final = frames.EXTEND_HEADER.unpack_from
 _unpack_granted: Final = frames.GRANTED_HEADER.unpack_from
 _unpack_waited: Final = frames.GRANTED_WAITED_HEADER.unpack_from
+_unpack_permit: Final = frames.PERMIT_HEADER.unpack_from
 
 
 class _Decoder:
@@ -240,14 +243,16 @@ class ReplyDecoder(_Decoder):
                         append((opcode, ident, 0, 0, key))
                     else:
                         append((opcode, 0, ident, 0, key))
+                elif opcode == frames.CONFLICT_LIMIT:
+                    _, owner, limit = frames.CONFLICT_LIMIT_HEADER.unpack_from(data, position)
+                    append((opcode, 0, owner, limit, key))
                 else:
                     waited = 0
-                    if header == _WAITED_SIZE:
-                        _, token, owner, waited = _unpack_waited(data, position)
-                    elif opcode == frames.PERMIT:
-                        _, token, owner, waited = frames.PERMIT_HEADER.unpack_from(data, position)
-                    else:
+                    if header == _GRANTED_SIZE:
                         _, token, owner = _unpack_granted(data, position)
+                    else:
+                        unpack = _unpack_waited if header == _WAITED_SIZE else _unpack_permit
+                        _, token, owner, waited = unpack(data, position)
                     if not 0 < token < TOKEN_LIMIT:
                         break
                     append((opcode, token, owner, waited, key))
@@ -304,7 +309,7 @@ def _keys_problem(text: bytes) -> str | None:
         and CARRIAGE_RETURN not in text
     ):
         return None
-    keys = text.split(b" ")
+    keys = text.partition(b"\r")[0].split(b" ")
     if len(keys) > SET_KEYS_MAX:
         return f"the key set has {len(keys)} keys, more than {SET_KEYS_MAX}"
     return next(filter(None, map(key_problem, keys)), None)

@@ -24,6 +24,12 @@ SET_KEYS_MAX: Final = 16
 """The largest key set."""
 PERMITS_MAX: Final = 10_000
 """The largest limit of a semaphore."""
+SHARED: Final = 0xFFFF
+"""The limit of a reader. It marks the request as shared, and is the most readers that one key admits."""
+HOLDS_MAX: Final = 32
+"""The most grants that a request can name as held by its caller."""
+OPTIONS_BYTES_MAX: Final = 2_048
+"""The length limit of the options of a `W` frame."""
 HELLO_BYTES_MAX: Final = 64
 """The length limit of the client name in an `H` frame."""
 ADDRESS_BYTES_MAX: Final = 120

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
+
+from ticketing.protocol.fields import HOLDS_MAX
 
 # Client to server.
 ACQUIRE: Final = 0x41
@@ -17,7 +19,7 @@ ACQUIRE: Final = 0x41
 Q: Final = 0x51
 """`Q`: acquire, answered by GRANTED_WAITED, or by NOT_LEADING on a node that is not the leader."""
 W: Final = 0x57
-"""`W`: acquire a key, a key set or a permit, queueing by the time at which the call began."""
+"""`W`: acquire a key, a key set, a permit or a shared lock, queueing by the time at which the call began."""
 RELEASE: Final = 0x52
 CANCEL: Final = 0x43
 EXTEND: Final = 0x58
@@ -29,6 +31,8 @@ GRANTED: Final = 0x41
 GRANTED_WAITED: Final = 0x47
 PERMIT: Final = 0x50
 CONFLICT: Final = 0x4B
+CONFLICT_LIMIT: Final = 0x4A
+"""`J`: replaces CONFLICT for a `W` with options, and names the limit in use."""
 UNSUPPORTED: Final = 0x55
 DENIED: Final = 0x44
 TIMEOUT: Final = 0x54
@@ -80,6 +84,7 @@ GRANTED_HEADER = Struct(">BQQ")
 GRANTED_WAITED_HEADER = Struct(">BQQI")
 PERMIT_HEADER = Struct(">BQQQ")
 """The last field combines slot and waited; see `split_permit`."""
+CONFLICT_LIMIT_HEADER = Struct(">BQH")
 W_OPTIONS = Struct(">HQQ")
 """Follows ACQUIRE_HEADER in `W`: limit, first_us and now_us."""
 
@@ -88,6 +93,15 @@ _pack_acquire: Final = ACQUIRE_HEADER.pack
 _pack_extend: Final = EXTEND_HEADER.pack
 _pack_granted: Final = GRANTED_HEADER.pack
 _pack_granted_waited: Final = GRANTED_WAITED_HEADER.pack
+
+
+class Options(NamedTuple):
+    """The options of a `W`, which need a `+r` server. Even empty ones ask for `J` instead of `K`."""
+
+    other_limits: bool = False
+    """Queue for a semaphore although it is in use with another limit."""
+    holds: tuple[int, ...] = ()
+    """The fencing tokens of up to HOLDS_MAX grants that the caller keeps while it waits."""
 
 
 def encode_acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
@@ -103,23 +117,56 @@ def encode_q(wait: int, lease: int, owner: int, key: bytes) -> bytes:
 
 
 def encode_w(
-    wait: int, lease: int, owner: int, keys: Sequence[bytes], limit: int, first_us: int, now_us: int
+    wait: int,
+    lease: int,
+    owner: int,
+    keys: Sequence[bytes],
+    limit: int,
+    first_us: int,
+    now_us: int,
+    options: Options | None = None,
 ) -> bytes:
     """Encode `W`, which needs a `+w` server.
 
-    `limit` is 0 for a lock or key set. `first_us` and `now_us` are the client's elapsed clock when the call began
-    and now. Equal values mark a new request.
+    `limit` is 0 for a lock or key set, and SHARED for a reader. `first_us` and `now_us` are the client's elapsed
+    clock when the call began and now. Equal values mark a new request. SHARED and `options` need a `+r` server.
     """
     text = b" ".join(keys)
     assert NEWLINE not in text
     assert text.count(b" ") == len(keys) - 1
+    if options is not None:
+        words = [b"o"] if options.other_limits else []
+        words += [b"h%d" % token for token in options.holds]
+        text += b"\r" + b" ".join(words)
     return _pack_acquire(W, wait, lease, owner) + W_OPTIONS.pack(limit, first_us, now_us) + text + b"\n"
 
 
 def split_w(tail: bytes) -> tuple[list[bytes], int, int, int]:
     """Return (keys, limit, first_us, now_us) from the last field of a decoded `W`."""
     limit, first_us, now_us = W_OPTIONS.unpack_from(tail)
-    return tail[W_OPTIONS.size :].split(b" "), limit, first_us, now_us
+    return tail[W_OPTIONS.size :].partition(b"\r")[0].split(b" "), limit, first_us, now_us
+
+
+def options_of(tail: bytes) -> Options | None:
+    """Return the options from the last field of a decoded `W`, or None if it has none.
+
+    Raises:
+        ValueError: An option is unknown or out of range. The server replies `U`.
+
+    """
+    start = tail.find(b"\r", W_OPTIONS.size)
+    if start < 0:
+        return None
+    other_limits = False
+    holds: list[int] = []
+    for word in tail[start + 1 :].split():
+        if word == b"o":
+            other_limits = True
+        elif word[:1] == b"h" and word[1:].isdigit() and len(word) <= 20 and len(holds) < HOLDS_MAX:
+            holds.append(int(word[1:]))
+        else:
+            raise ValueError(f"unsupported option {word[:24]!r}")
+    return Options(other_limits, tuple(holds))
 
 
 def reply_key(op: int, key: bytes) -> bytes:
@@ -176,8 +223,13 @@ def encode_conflict(owner: int, key: bytes) -> bytes:
     return _pack_id(CONFLICT, owner) + key + b"\n"
 
 
+def encode_conflict_limit(owner: int, limit: int, key: bytes) -> bytes:
+    """Encode `J`, for a W with options: a requested name is in use with `limit`, or as a lock if that is 0."""
+    return CONFLICT_LIMIT_HEADER.pack(CONFLICT_LIMIT, owner, limit) + key + b"\n"
+
+
 def encode_unsupported(owner: int, key: bytes) -> bytes:
-    """Encode `U`, for W only: some member does not support key sets and semaphores."""
+    """Encode `U`, for W only: some member is too old for this request."""
     return _pack_id(UNSUPPORTED, owner) + key + b"\n"
 
 

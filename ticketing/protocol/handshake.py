@@ -87,6 +87,10 @@ class Banner(NamedTuple):
     version: str = "1"
     scheduling: bool = False
     """`+w`: the server supports `W P K U D`."""
+    readers: bool = False
+    """`+r`: the server supports shared locks, the options of `W`, and `J`."""
+    leaderless: bool = False
+    """`+o`: an outage. This member has known no serving leader for longer than an election takes."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
@@ -113,8 +117,12 @@ def build_banner(banner: Banner) -> bytes:
         parts.append("+x")
     if banner.scheduling:
         parts.append("+w")
+    if banner.readers:
+        parts.append("+r")
     if banner.standalone:
         parts.append("+s")
+    if banner.leaderless:
+        parts.append("+o")
     if banner.domain is not None:
         parsed = parse_domain(banner.domain)
         assert parsed is not None, banner
@@ -154,7 +162,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "w", "s", "d", "n"):
+        if name in ("x", "w", "r", "s", "o", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -166,7 +174,8 @@ def parse_banner(line: bytes) -> Banner:
     address = known.get("n")
     if address is not None and address_problem(address) is not None:
         raise BannerError(f"the server's banner has an invalid address: '{escaped(address.encode())}'")
-    return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, "w" in known)
+    flags = {"scheduling": "w" in known, "readers": "r" in known, "leaderless": "o" in known}
+    return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, **flags)
 
 
 def _nonce_problem(nonce: str) -> str | None:

@@ -21,8 +21,8 @@ class GroupGrants:
     def __init__(
         self, held: HeldKeys, keys: ActiveKeys, proposals: ProposalBuffer, quotas: HeldQuotas, key_limit: int
     ) -> None:
-        self.enabled = False
-        """Every member can apply `Grant`. Until then, requests for key sets and permits receive `U`."""
+        self.level = 0
+        """The feature level that every member has. A request that needs a higher one receives `U`."""
         self.in_flight: deque[KeyState] = deque()
         """The grantee and batch of each `Grant`, in log order. These states belong to no key."""
         self.grantees: dict[int, int] = {}
@@ -37,6 +37,19 @@ class GroupGrants:
         self._proposals = proposals
         self._quotas = quotas
         self._key_limit = key_limit
+
+    @property
+    def enabled(self) -> bool:
+        """Whether every member can apply `Grant`."""
+        return self.level > 0
+
+    @enabled.setter
+    def enabled(self, value: bool) -> None:
+        self.level = int(value)
+
+    def level_in_flight(self) -> int:
+        """Return the feature level that a node needs to apply the grants in flight."""
+        return 1 if self.in_flight else 0
 
     def keys_left(self) -> int:
         """Return how many more keys fit the key limit. Each key of a set and each permit counts."""

@@ -24,6 +24,8 @@ class WaiterView(NamedTuple):
     keys: tuple[bytes, ...]
     """All keys of a requested key set, otherwise empty."""
     token_name: str
+    limit: int = 0
+    """A semaphore's limit, SHARED for a reader, otherwise 0."""
 
 
 class QueuePage(NamedTuple):
@@ -65,10 +67,19 @@ def queue_page(
     queue: list[WaiterView] = []
     while waiter is not None and len(queue) < limit:
         name, source, token_name = waiter.session.name, waiter.session.source, waiter.session.rights.name
-        keys = waiter.group.keys if waiter.group and not waiter.group.limit else ()
+        asked = waiter.group.limit if waiter.group else 0
+        keys = waiter.group.keys if waiter.group and not asked else ()
         queue.append(
             WaiterView(
-                waiter.owner, name, source, waiter.read_ns, waiter.due_ns, waiter.lease, keys, token_name
+                waiter.owner,
+                name,
+                source,
+                waiter.read_ns,
+                waiter.due_ns,
+                waiter.lease,
+                keys,
+                token_name,
+                asked,
             )
         )
         waiter = waiter.behind

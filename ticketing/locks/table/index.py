@@ -36,13 +36,21 @@ class HeldKeys:
         self.count = 0
         """The number of records."""
         self.groups = 0
-        """How many of them are key sets or permits."""
+        """How many of them are key sets, permits or readers."""
         self.permits = 0
+        self.readers = 0
+        self.shared_keys = 0
+        """The number of keys that readers hold."""
         self.aliases = 0
         """The number of keys in sets, not counting each set's first."""
         self.semaphores: dict[bytes, Semaphore] = {}
         self.by_token_name: dict[str, int] = {}
         """The number of keys and permits that each named client token holds."""
+
+    @property
+    def level(self) -> int:
+        """The feature level that a node needs to hold these records."""
+        return 1 if self.groups else 0
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""

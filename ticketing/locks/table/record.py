@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from ticketing.locks.token_names import SEPARATOR
+from ticketing.protocol.fields import SHARED
 from ticketing.units import SECOND
 
 EARLIEST_NS = -(1 << 62)
@@ -63,16 +64,21 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
 
 
 class GroupRecord(LockRecord, gc=False, eq=False):
-    """A held key set or permit. It is one record, so it is extended, expired and released as a whole.
+    """A held key set, permit or shared lock. It is one record, so it is extended, expired and released as a whole.
 
-    `key` is a set's first key, or the `permit_key` of a permit.
+    `key` is a set's first key, or else a `permit_key`. A reader holds a permit whose limit is SHARED.
     """
 
     keys: tuple[bytes, ...] = ()
     """All keys of the set, or the semaphore's name alone."""
     limit: int = 0
-    """The semaphore's limit, or 0 for a set."""
+    """The limit that the holder asked for, or 0 for a set."""
     slot: int = 0
+
+    @property
+    def shared(self) -> bool:
+        """Whether the holder is a reader."""
+        return self.limit == SHARED
 
 
 def permit_key(name: bytes, slot: int) -> bytes:

@@ -11,12 +11,19 @@ GROUPS = 1
 """Key sets and semaphores."""
 PROMISE_WITH_BOUND = 1
 """Bootstrap promises that carry a lease bound."""
+READERS = 2
+"""Shared locks, and semaphores whose holders have different limits."""
 CURRENT = 2
 
 
 def new_incarnation(random_bytes: bytes) -> int:
     """Turn 8 random bytes into a 63-bit incarnation of the current level."""
     return (int.from_bytes(random_bytes) >> (CURRENT + 1) | 1) << CURRENT
+
+
+def level_of(incarnation: int) -> int:
+    """Return the highest level that both this version and the given process have."""
+    return max(level for level in range(CURRENT + 1) if supports(incarnation, level))
 
 
 def supports(incarnation: int, level: int) -> bool:
