@@ -47,13 +47,11 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Simulates SEEDS seeds from FIRST (docs/internals/simulation.md). An interrupted run resumes from RECORD,
-# unless the source has changed.
+# Simulates SEEDS seeds from FIRST (docs/internals/simulation.md).
 SEEDS ?= 1000
 FIRST ?= 0
-RECORD ?= build/sim.json
 sim: $(STAMP)
-	$(BIN)/python -m tests.sim --seeds $(FIRST)..$$(($(FIRST) + $(SEEDS) - 1)) --jobs 2 --resume $(RECORD)
+	$(BIN)/python -m tests.sim --seeds $(FIRST)..$$(($(FIRST) + $(SEEDS) - 1)) --jobs 2
 
 # Regenerates the reference pages from the code.
 docs: $(STAMP)
@@ -93,6 +91,7 @@ test-compiled: compiled
 bench-compiled: compiled
 	$(BIN)/python -m benchmarks.compare replicated --without zookeeper redis
 
+# Refreshes tests/mutants/seeds.json, which `make test-slow` replays.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.chaos.mutants --check
 	$(BIN)/python -m tests.conformance.mutants --check

@@ -18,8 +18,7 @@ from pathlib import Path
 
 from tests.e2e.cluster import environment
 from tests.mutants.catalog import MUTANTS as SIMULATOR_MUTANTS
-from tests.mutants.mutant import Mutant
-from tests.mutants.search import ROOT
+from tests.mutants.mutant import ROOT, Mutant
 
 NEEDED = ("ticketing", "tests", "pyproject.toml")
 SHARED = (

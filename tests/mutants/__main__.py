@@ -1,24 +1,81 @@
-"""Prints the first seed that catches each mutant. Exits 1 if a mutant survives or no longer matches the source."""
+"""Finds a simulator seed that catches each mutant, and records it in seeds.json.
+
+Exits with 1 if a mutant survives or no longer matches the source, or if a seed fails without any mutant.
+"""
 
 import argparse
-import functools
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, wait
 
+from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
-from tests.mutants.search import ROOT, first_failure, search
+from tests.mutants.mutant import ROOT, Mutant
+from tests.mutants.search import first_catch, workers
+
+BATCH = 8
+"""Seeds for each task. Loading a mutant costs about half a seed."""
+
+
+def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
+    """Share the time equally among the mutants that are not caught yet. Return whether all went well."""
+    known = seeds.load()
+    recorded = {mutant.name: known[mutant.name] for mutant in MUTANTS if mutant.name in known}
+    batches = dict.fromkeys(wanted, 0)
+    """The mutants that are not caught yet, and how many tasks each has had."""
+    until_s = time.monotonic() + minutes * 60
+    running, failing, healthy = {}, {}, True
+
+    def next_task() -> tuple[Mutant, list[int]]:
+        mutant = min(batches, key=batches.get)
+        entry = recorded.setdefault(mutant.name, seeds.Recorded())
+        batches[mutant] += 1
+        if batches[mutant] == 1 and entry.seed is not None:
+            return mutant, [entry.seed]
+        entry.searched += BATCH
+        return mutant, [entry.candidate(number) for number in range(entry.searched - BATCH, entry.searched)]
+
+    with workers(jobs) as pool:
+        while True:
+            while batches and len(running) < jobs and time.monotonic() < until_s:
+                mutant, candidates = next_task()
+                running[pool.submit(first_catch, mutant, candidates, until_s)] = mutant
+            if not running:
+                break
+            for task in wait(running, return_when=FIRST_COMPLETED).done:
+                mutant = running.pop(task)
+                if mutant not in batches:
+                    continue
+                if task.exception() is not None:
+                    print(f"{mutant.name:36} BREAKS THE SIMULATOR: {task.exception()!r}", flush=True)
+                    healthy = False
+                    del batches[mutant]
+                elif (catch := task.result()) is None:
+                    recorded[mutant.name].rule = ""
+                elif catch.unmutated_failure:
+                    failing[catch.seed] = catch.unmutated_failure
+                else:
+                    print(f"{mutant.name:36} seed {catch.seed}: {catch.failure[:120]}", flush=True)
+                    recorded[mutant.name] = seeds.Recorded(catch.seed, catch.rule)
+                    del batches[mutant]
+                seeds.save(recorded)
+    for mutant, count in batches.items():
+        verdict = f"SURVIVED {recorded[mutant.name].searched} seeds" if count else "NOT TRIED"
+        print(f"{mutant.name:36} {verdict}")
+    if batches:
+        names = " ".join(mutant.name for mutant in batches)
+        print(f"{len(batches)} of {len(wanted)} not caught. To continue: python -m tests.mutants {names}")
+    for seed, failure in list(failing.items())[:5]:
+        print(f"seed {seed} FAILS WITHOUT A MUTANT ({len(failing)} seeds do): {failure[:300]}")
+    return healthy and not batches and not failing
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", help="run only these mutants")
+    parser.add_argument("names", nargs="*", help="refresh only these mutants")
     parser.add_argument("--check", action="store_true", help="only check that the mutants match the source")
-    parser.add_argument("--first", type=int, default=0, help="first seed")
-    parser.add_argument("--seeds", type=int, default=3_000, help="seed limit for each mutant")
-    parser.add_argument("--minutes", type=float, default=30.0, help="time limit for each mutant")
-    parser.add_argument("--jobs", type=int, default=2, help="number of parallel searches")
-    parser.add_argument("--failure", action="store_true", help="print each violation")
+    parser.add_argument("--minutes", type=float, default=30.0, help="time limit for the whole command")
+    parser.add_argument("--jobs", type=int, default=2, help="processes")
     arguments = parser.parse_args()
     if unknown := set(arguments.names) - {mutant.name for mutant in MUTANTS}:
         parser.error(f"unknown mutant: {', '.join(sorted(unknown))}")
@@ -26,31 +83,9 @@ def main() -> int:
     outdated = [mutant for mutant in wanted if not mutant.matches(ROOT)]
     for mutant in outdated:
         print(f"{mutant.name} no longer matches {mutant.file}: update it in tests/mutants/catalog")
-    if outdated or arguments.check:
-        return 1 if outdated else 0
-    last, timeout_s = arguments.first + arguments.seeds - 1, arguments.minutes * 60
-
-    @functools.cache
-    def passes_unmutated(seed: int) -> bool:
-        result = first_failure(ROOT, seed, seed, timeout_s)
-        return result.seed is None and not result.timed_out
-
-    def is_caught(mutant) -> bool:
-        result = search(mutant, arguments.first, last, timeout_s)
-        caught = result.seed is not None and passes_unmutated(result.seed)
-        if result.seed is None:
-            verdict = "TIMED OUT" if result.timed_out else "SURVIVED"
-        else:
-            verdict = f"seed {result.seed}: {result.rule if caught else 'ALSO FAILS WITHOUT THE MUTANT'}"
-        detail = f"\n    {result.failure[:600]}" if arguments.failure else ""
-        print(f"{mutant.name:36} {verdict} ({result.cpu_s:.1f} s of CPU time){detail}", flush=True)
-        return caught
-
-    began = time.monotonic()
-    with ThreadPoolExecutor(arguments.jobs) as pool:
-        count = sum(pool.map(is_caught, wanted))
-    print(f"{count} of {len(wanted)} caught in {time.monotonic() - began:.0f} s")
-    return 0 if count == len(wanted) else 1
+    current = [mutant for mutant in wanted if mutant not in outdated]
+    caught = arguments.check or refresh(current, arguments.minutes, arguments.jobs)
+    return 0 if caught and not outdated else 1
 
 
 if __name__ == "__main__":

@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import NamedTuple
 
+ROOT = Path(__file__).parents[2]
+
 
 class Mutant(NamedTuple):
     name: str
@@ -20,7 +22,10 @@ class Mutant(NamedTuple):
         path = root / self.file
         return path.exists() and path.read_text().count(self.old) == 1
 
-    def apply(self, root: Path) -> None:
+    def mutated(self, root: Path) -> str:
+        """Return the file's text with the mistake in it."""
         assert self.matches(root), f"{self.file} has changed: update the source text of {self.name}"
-        path = root / self.file
-        path.write_text(path.read_text().replace(self.old, self.new))
+        return (root / self.file).read_text().replace(self.old, self.new)
+
+    def apply(self, root: Path) -> None:
+        (root / self.file).write_text(self.mutated(root))

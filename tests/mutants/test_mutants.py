@@ -1,24 +1,35 @@
-"""The simulator catches a sample of the mutants. `make mutants` runs all of them."""
+"""Each mutant's recorded seed still catches it. `make mutants` refreshes the seeds."""
 
 import pytest
 
+from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
-from tests.mutants.search import search
+from tests.mutants.mutant import ROOT
+from tests.mutants.search import first_catch, workers
+from tests.sim.test_sim import CAMPAIGN, QUICK
 
-BY_NAME = {mutant.name: mutant for mutant in MUTANTS}
-CAUGHT_EARLY = (
-    "minority-commits",
-    "acknowledged-before-appended",
-    "gate-ignored",
-    "second-in-queue",
-    "token-twice",
-)
+RECORDED = seeds.load()
+RUN_BY_TEST_SIM = range(QUICK.start, CAMPAIGN.stop)
+
+
+@pytest.fixture(scope="module")
+def worker():
+    with workers(1) as pool:
+        yield pool
 
 
 def test_names_are_unique():
-    assert len(BY_NAME) == len(MUTANTS)
+    assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
 
 
-@pytest.mark.parametrize("name", CAUGHT_EARLY)
-def test_the_simulator_catches_the_mutant(name):
-    assert search(BY_NAME[name], 0, 99, timeout_s=240).seed is not None, f"python -m tests.mutants {name}"
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_the_recorded_seed_catches_the_mutant(worker, mutant):
+    advice = f"run `python -m tests.mutants {mutant.name}` and commit tests/mutants/seeds.json"
+    assert mutant.matches(ROOT), f"{mutant.file} has changed: update the mutant in tests/mutants/catalog"
+    assert mutant.name in RECORDED, f"the mutant has no recorded seed: {advice}"
+    recorded = RECORDED[mutant.name]
+    if not recorded.rule:
+        pytest.xfail(f"the mutant has survived {recorded.searched} seeds: {advice}")
+    catch = worker.submit(first_catch, mutant, [recorded.seed], passing=RUN_BY_TEST_SIM).result()
+    assert catch is not None, f"seed {recorded.seed} no longer catches the mutant: {advice}"
+    assert not catch.unmutated_failure, f"replay with: python -m tests.sim --seed {catch.seed}"

@@ -1,7 +1,7 @@
 """Run the simulator: `--seed N` replays one run, and `--seeds A..B` runs many.
 
-Exits with 1 after a violation. After a signal it finishes the running seeds, saves them, and exits with 128 plus the
-signal number.
+Exits with 1 after a violation. After a signal it finishes the running seeds, prints the totals, and exits with 128
+plus the signal number.
 """
 
 from __future__ import annotations
@@ -9,11 +9,9 @@ from __future__ import annotations
 import argparse
 import signal
 import sys
-from pathlib import Path
 from types import FrameType
 
 from tests.sim.campaign import Campaign
-from tests.sim.record import Entry, Record
 from tests.sim.run import run_seed
 
 
@@ -22,19 +20,15 @@ def run_one(seed: int, *, log: bool, digest: bool, messages: bool) -> int:
     if digest:
         print(f"digest {result.digest}")
     print(result.failure or "no violation")
-    entry = Entry("this run")
-    entry.add(result)
-    entry.real_s = result.cpu_s
-    print(entry)
+    totals = Campaign(say=lambda _line: None)
+    totals.add(result)
+    print(totals)
     return 1 if result.failure else 0
 
 
-def run_many(
-    first: int, last: int, *, jobs: int, minutes: float, resume: Path | None, only_first: bool
-) -> int:
+def run_many(first: int, last: int, *, jobs: int, minutes: float, only_first: bool) -> int:
     """Run a range of seeds within the time limit, and return the exit status."""
-    record = Record() if resume is None else Record.load(resume)
-    campaign = Campaign(record, resume, only_first=only_first)
+    campaign = Campaign(only_first=only_first)
     received: list[int] = []
 
     def stop(number: int, _frame: FrameType | None) -> None:
@@ -47,11 +41,9 @@ def run_many(
     finally:
         for number, handler in former.items():
             signal.signal(number, handler)
-    print(campaign.own)
-    if resume is not None:
-        total = record.total()
-        print(f"{resume}: {total}")
-        print("seeds", " ".join(f"{low}..{high}" for low, high in total.seeds))
+    print(campaign)
+    if first + campaign.count <= last:
+        print(f"To continue: --seeds {first + campaign.count}..{last}")
     if campaign.violated:
         return 1
     return 128 + received[0] if received else 0
@@ -67,12 +59,6 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--minutes", type=float, default=0.0, help="time limit")
     parser.add_argument("--first", action="store_true", help="stop at the first violation")
-    parser.add_argument(
-        "--resume",
-        type=Path,
-        metavar="FILE",
-        help="skip the seeds recorded in FILE, and record new ones there",
-    )
     arguments = parser.parse_args()
     if arguments.seed is not None:
         return run_one(
@@ -84,7 +70,6 @@ def main() -> int:
         int(last or first),
         jobs=arguments.jobs,
         minutes=arguments.minutes,
-        resume=arguments.resume,
         only_first=arguments.first,
     )
 

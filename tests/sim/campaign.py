@@ -1,4 +1,4 @@
-"""Run many seeds in parallel, and save progress so that a campaign can resume."""
+"""Run many seeds in parallel."""
 
 from __future__ import annotations
 
@@ -6,74 +6,44 @@ import gc
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from itertools import islice
 from multiprocessing import parent_process
-from pathlib import Path
 from threading import Thread
-from types import FrameType
 
-from tests.sim.record import Entry, Record, missing, present_commit, present_sources
 from tests.sim.run import Result, run_seed
+from tests.sim.world import S
 
 CHUNK = 4
 """Seeds per worker task."""
-SAVE_EVERY_S = float(os.environ.get("TICKETING_SIM_SAVE_EVERY_S", "10"))
 SHOWN = 600
 """Characters of a violation that are printed."""
 YOUNG_OBJECTS = 100_000
 """The garbage collection threshold. Runs create few cycles, and the default costs a tenth of the time."""
+SUMMED = ("events", "virtual_ns", "cpu_s", "grants", "elections", "conflicts", "changes", "snapshots")
 
 
 class Campaign:
-    """Runs the seeds that `record` lacks for the current sources."""
+    """Runs seeds, reports each violation to `say`, and keeps totals."""
 
-    def __init__(
-        self,
-        record: Record,
-        path: Path | None,
-        *,
-        sources: str = "",
-        say: Callable[[str], None] = print,
-        only_first: bool = False,
-    ) -> None:
-        self.record = record
+    def __init__(self, *, say: Callable[[str], None] = print, only_first: bool = False) -> None:
+        self.count = self.violated = 0
         self.stopped = False
-        self.own = Entry("this run")
-        """The totals of this invocation alone."""
-        self._path = path
-        self._entry = record.entry(sources or present_sources(), present_commit())
+        self._totals: Counter[str] = Counter()
         self._say = say
         self._only_first = only_first
-        self._began_s = self._saved_s = time.monotonic()
 
-    @property
-    def violated(self) -> bool:
-        """Whether any seed has failed with these sources, now or in an earlier invocation."""
-        return bool(self._entry.violated)
-
-    def stop(self, *_signal: int | FrameType | None) -> None:
-        """Finish the running seeds and start no more."""
+    def stop(self) -> None:
+        """Finish the seeds that the workers have, and start no more."""
         self.stopped = True
 
     def run(self, first: int, last: int, *, jobs: int, minutes: float = 0.0) -> None:
-        """Run seeds `first` to `last`. `minutes` is a time limit unless it is 0."""
-        until_s = self._began_s + minutes * 60 if minutes else float("inf")
-        seeds = missing(list(self._entry.seeds), first, last)
-        try:
-            if jobs <= 1:
-                for seed in seeds:
-                    if self.stopped or time.monotonic() > until_s:
-                        break
-                    self._note(run_seed(seed))
-            else:
-                self._run_parallel(seeds, jobs, until_s)
-        finally:
-            self._save()
-
-    def _run_parallel(self, seeds: Iterator[int], jobs: int, until_s: float) -> None:
-        with ProcessPoolExecutor(jobs, initializer=_init_worker) as pool:
+        """Run seeds `first` to `last`, without gaps. `minutes` is a time limit unless it is 0."""
+        until_s = time.monotonic() + minutes * 60 if minutes else float("inf")
+        seeds = iter(range(first, last + 1))
+        with ProcessPoolExecutor(jobs, initializer=init_worker) as pool:
             waiting: set[Future[list[Result]]] = set()
             while True:
                 # Queue one extra chunk, so that no worker is idle.
@@ -84,32 +54,30 @@ class Campaign:
                     waiting.add(pool.submit(_run_chunk, chunk))
                 if not waiting:
                     return
-                done, waiting = wait(waiting, timeout=1.0, return_when=FIRST_COMPLETED)
+                done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
                 for future in done:
                     for result in future.result():
-                        self._note(result)
-                if self.stopped:
-                    waiting = {future for future in waiting if not future.cancel()}
+                        self.add(result)
 
-    def _note(self, result: Result) -> None:
-        self._entry.add(result)
-        self.own.add(result)
+    def add(self, result: Result) -> None:
+        self.count += 1
+        self._totals.update({name: getattr(result, name) for name in SUMMED})
         if result.failure:
+            self.violated += 1
             self._say(f"seed {result.seed}: {result.failure[:SHOWN]}")
             self.stopped |= self._only_first
-        if time.monotonic() > self._saved_s + SAVE_EVERY_S:
-            self._save()
 
-    def _save(self) -> None:
-        now_s = time.monotonic()
-        self._entry.real_s += now_s - self._saved_s
-        self.own.real_s += now_s - self._saved_s
-        self._saved_s = now_s
-        if self._path is not None:
-            self.record.save(self._path)
+    def __str__(self) -> str:
+        total = self._totals
+        return (
+            f"{self.count} seeds, {self.violated} violated; {total['events']} events;"
+            f" {total['virtual_ns'] / S:.0f} virtual s in {total['cpu_s']:.0f} s of CPU time;"
+            f" {total['grants']} grants, {total['elections']} elections, {total['conflicts']} log conflicts,"
+            f" {total['changes']} membership changes, {total['snapshots']} snapshots"
+        )
 
 
-def _init_worker() -> None:
+def init_worker() -> None:
     """Ignore the process group's signals, so that running seeds finish, and exit if the parent dies."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)

@@ -10,6 +10,9 @@ from typing import NamedTuple
 
 from tests.sim.scenario import Scenario
 
+VARIANT = 1_000_000
+"""Seeds that differ by a multiple of this share their nodes, clients and fault rates, but not their events."""
+
 
 class Result(NamedTuple):
     """The outcome and statistics of one run."""
@@ -60,7 +63,9 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
             print(line)
         summed.update(line.encode())
 
-    scenario = Scenario(seed, log=say if log or digest else None, messages=messages)
+    scenario = Scenario(seed % VARIANT, log=say if log or digest else None, messages=messages)
+    if seed >= VARIANT:
+        scenario.world.rng.seed(seed)
     failure = ""
     with _Unraisable() as unraisable:
         try:

@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.record import Record
 from tests.sim.run import run_seed
 
 QUICK = range(200)
@@ -19,10 +18,10 @@ CAMPAIGN = range(200, 1_200)
 @pytest.mark.parametrize("seeds", [QUICK, pytest.param(CAMPAIGN, marks=pytest.mark.slow)], ids=str)
 def test_no_seed_violates_an_invariant(seeds: range) -> None:
     violations: list[str] = []
-    campaign = Campaign(Record(), None, say=violations.append)
+    campaign = Campaign(say=violations.append)
     campaign.run(seeds[0], seeds[-1], jobs=2)
     assert not violations, "replay with: python -m tests.sim --seed N"
-    assert campaign.own.count == len(seeds)
+    assert campaign.count == len(seeds)
 
 
 def test_seeds_exercise_elections_conflicts_changes_and_snapshots() -> None:
