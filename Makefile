@@ -74,7 +74,7 @@ bench-peers: compiled
 
 # Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
 COMPILED := .compiled
-COPIED := ticketing saro_ticketing tests benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
+COPIED := ticketing saro_ticketing pytest_ticketing tests benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)

@@ -15,7 +15,15 @@ from pathlib import Path
 from tests.own_network import shared_network
 
 PROJECT = Path(__file__).parents[2]
-SOURCES = ("ticketing", "saro_ticketing", "pyproject.toml", "setup.py", "README.md", "LICENSE")
+SOURCES = (
+    "ticketing",
+    "saro_ticketing",
+    "pytest_ticketing",
+    "pyproject.toml",
+    "setup.py",
+    "README.md",
+    "LICENSE",
+)
 ALTERNATE_SCREEN = b"\x1b[?1049h"
 TIMEOUT_S = 300
 
