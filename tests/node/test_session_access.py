@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, formed
-from ticketing.node.clients import CLOSE_SLICE, SCAN_SLICE, SCAN_TICKS
+from ticketing.node.clients.background import CLOSE_SLICE, SCAN_SLICE, SCAN_TICKS
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.protocol.rights import Rights
@@ -102,10 +102,9 @@ def test_deferred_and_leftover_requests_are_checked(cluster):
     release, clients = frames.encode_release(full.token(), b"c/1"), machine.up.clients
 
     def deferred():
-        manager = clients.lock_manager
-        clients.hold()
+        clients.requests.defer()
         machine.up.session_data(client.session, acquire(b"c/2") + release)
-        clients.serve(manager)
+        clients.requests.serve()
 
     machine.call(deferred)
     cluster.world.run(50 * MS)
@@ -128,17 +127,62 @@ def test_a_removed_token_keeps_its_scope_until_it_is_disconnected_in_slices(clus
     assert reply_to(cluster, team[-1], b"a/1") + reply_to(cluster, team[-1], b"c/1") == "GD"
     assert node.clients.access.sessions_by_name() == {"team": len(team), "": 2}
 
-    assert node.clients.disconnect_removed(lambda token: token != "old") == len(team)
-    assert node.clients.disconnect_removed(lambda token: token != "old") == 0
+    assert node.clients.close_removed(lambda token, _: token != "old") == len(team)
+    assert node.clients.close_removed(lambda token, _: token != "old") == 0
     node.session_data(team[-1].session, acquire(b"a/2"))
     cluster.leader.end_iteration()
     assert sum(client.session.ended for client in team) == CLOSE_SLICE
-    assert node.clients.term_manager.keys.states == {}, "the last session is open but no longer served"
+    assert node.clients.sessions.term_manager.keys.states == {}, (
+        "the last session is open but no longer served"
+    )
     cluster.world.run(20 * MS)
     assert {client.replies[-1][4] for client in team} == {b"auth_failed"}
     assert not any(client.closed for client in others)
     assert node.clients.access.removed_sessions == 1
     assert list(node.state.table.held) == [b"a/1"]
+
+
+def test_rights_and_disconnection_follow_the_name_through_rotations(cluster):
+    first = connect(cluster, "team")
+    reload(cluster, second=TEAM)
+    second = connect(cluster, "second")
+    reload(cluster, third=TEAM._replace(max_held=1))
+    assert reply_to(cluster, first, b"a/1") + reply_to(cluster, second, b"a/2") == "GB"
+    reload(cluster)
+    assert cluster.leader.up.clients.close_removed(lambda _, name: name == "team") == 2
+
+
+@pytest.mark.parametrize(
+    ("steps", "closed"),
+    [
+        ([{"second": TEAM}, {"second": Rights("team", (b"a/",))}], True),
+        ([{}, {"stranger": Rights("team")}], True),
+        ([{}, {"team": TEAM}], False),
+    ],
+    ids=["narrowed after a rotation", "name reused", "token restored"],
+)
+def test_session_on_a_removed_secret(cluster, steps, closed):
+    client = connect(cluster, "team")
+    for named in steps:
+        reload(cluster, **named)
+    cluster.world.run(100 * MS)
+    assert client.closed == closed
+
+
+def test_banner_reports_an_outage_but_not_an_election(cluster):
+    def outage(machine):
+        client = machine.connect()
+        cluster.world.until(lambda: client.handshake.banner)
+        return client.handshake.banner.leaderless
+
+    survivor = cluster.followers[0]
+    cluster.leader.kill()
+    for _ in range(30):
+        assert not outage(survivor)
+        cluster.world.run(100 * MS)
+    next(each for each in cluster.machines if each.node and each is not survivor).kill()
+    cluster.world.run(4 * SECOND)
+    assert outage(survivor)
 
 
 def test_keep_alives_are_sent_in_slices(cluster):

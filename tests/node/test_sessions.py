@@ -6,6 +6,7 @@ import pytest
 
 from tests.node.fake_shell import LATENCY_NS, OWNER, Client, Cluster, formed
 from ticketing.native import is_compiled
+from ticketing.node.clients.requests import State
 from ticketing.node.settings import Limits
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
@@ -197,16 +198,16 @@ def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, lim
 
     def queue_grant(token):
         permit = frames.encode_permit(token, OWNER + 1, 0, 0, b"a")
-        node.clients._append(
+        node.clients.output.append(
             client.session, permit if limit else frames.encode_granted_waited(token, OWNER + 1, 0, b"a")
         )
 
     queue_grant(token)
     queue_grant(token - 1)
-    node.clients.verify_grants_against = node.state.table.held
-    node.clients._replace_stale_grants(client.session)
+    node.clients.output.verify_grants_against = node.state.table.held
+    node.clients.output.replace_stale_grants(client.session)
     assert [frame[0] for frame in client.session.out] == [opcode, frames.TIMEOUT]
-    assert node.clients.take_grants() == [client.session]
+    assert node.clients.output.take_grants() == [client.session]
     assert [frame[0] for frame in client.session.out] == [frames.TIMEOUT]
 
 
@@ -310,7 +311,7 @@ def test_deferred_release_outlives_its_session(ending: str) -> None:
     )
     client.send(frames.encode_q(9, 200, OWNER + 2, b"other") + said)
     cluster.world.run(20 * MS)
-    assert target.up.clients.holding
+    assert target.up.clients.requests.state is State.DEFERRING
     disconnect(cluster, client)
     target.drops = lambda _place, _kind, _payload: False
     cluster.world.run(200 * MS)
@@ -368,7 +369,7 @@ def test_new_leader_defers_leftover_input() -> None:
     cluster.world.until(lambda: target.up.lead is not None)
     target.drops = lambda _place, kind, _payload: kind == 1
     cluster.world.run(20 * MS)
-    assert target.up.clients.holding
+    assert target.up.clients.requests.state is State.DEFERRING
     deliver_after_close(
         cluster, client, *(frames.encode_release(token, b"k%d" % n) for n, token in enumerate(tokens))
     )
@@ -450,14 +451,14 @@ def test_mass_timeout_causes_a_linear_number_of_probes() -> None:
     clients = [leader.connect() for _ in range(300)]
     cluster.world.run(4 * SECOND)
     probes = 0
-    probe = leader.up.clients.probe
+    probe = leader.up.clients.sliced.probe
 
     def counted(session: object) -> None:
         nonlocal probes
         probes += 1
         probe(session)  # type: ignore[arg-type]
 
-    leader.up.clients.probe = counted  # type: ignore[method-assign]
+    leader.up.clients.sliced.probe = counted  # type: ignore[method-assign]
     for client in clients[:200]:
         client.close(by_timeout=True)
         cluster.world.run(MS)

@@ -140,6 +140,9 @@ class ScriptedNode:
     def reload(self, settings: NodeSettings) -> None:
         self.saw("reload", settings)
 
+    def admin_secret_removed(self, secret: str) -> bool:
+        return False
+
     def status(self) -> dict[str, object]:
         return {"place": self.settings.place, "live": True, "ready": False, "term": "7"}
 

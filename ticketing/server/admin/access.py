@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+from collections.abc import Callable
 from typing import NamedTuple
 
 from aiohttp import web
@@ -46,15 +47,20 @@ def caller_of(request: web.Request, settings: ServerSettings) -> Caller | None:
     return find_caller(settings, given.strip()) if scheme.lower() == "bearer" else None
 
 
-async def authorize(request: web.Request, settings: ServerSettings, log: Log) -> Caller:
-    """Return the caller, or raise `ApiError` if its token is wrong or does not allow the request."""
+async def authorize(
+    request: web.Request, settings: ServerSettings, log: Log, removed: Callable[[str], bool] = lambda _: False
+) -> Caller:
+    """Return the caller, or raise `ApiError` if its token is wrong or does not allow the request.
+
+    `removed` says whether a peer's newer files lack a token that `settings` still has.
+    """
     if not settings.admin_tokens and not settings.read_only_tokens:
         raise ApiError(
             403, "no_admin_token", "this node has no admin token", "set secrets.admin_token in node.toml"
         )
     caller = caller_of(request, settings)
     remote, path = request.remote or "", request.path[:LOGGED_PATH_MAX]
-    if caller is None:
+    if caller is None or removed(caller.secret):
         log("warning", "admin token refused", remote=remote, path=path)
         await asyncio.sleep(REFUSAL_DELAY_S)
         hint = "use the token in this cluster's admin.toml"

@@ -241,6 +241,13 @@ class AdminConnections:
             connection.abort()
         return len(selected)
 
+    def close_callers(self, selects: Callable[[Caller], bool]) -> int:
+        """Close the connections whose caller `selects` accepts, and return their number."""
+        selected = [each for each in self._connections if each.caller and selects(each.caller)]
+        for connection in selected:
+            connection.abort()
+        return len(selected)
+
     def _accepted(self, sock: socket.socket, source: str, remote: str) -> None:
         network = network_of(source)
         if len(self._connections) >= CONNECTIONS_MAX:

@@ -1,0 +1,131 @@
+"""The rights that client tokens give to sessions; see docs/internals/specification.md#token-rights."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from ticketing.node.session import ClientSession
+from ticketing.protocol import frames
+from ticketing.protocol.decoder import Request
+from ticketing.protocol.rights import Rights
+
+
+class SessionAccess:
+    """Gives each session the rights of its client token. A secret is identified by its trimmed text.
+
+    Invariant: a session that is still served has the latest rights of its token's name, whichever secret it used.
+    """
+
+    def __init__(self) -> None:
+        self.spellings: tuple[str, ...] = ()
+        """What a handshake recognizes. If there is nothing, it recognizes the empty token."""
+        self.denied: dict[str, int] = {}
+        """The number of denied requests by token name."""
+        self._secret_of_spelling: tuple[str, ...] = ()
+        self._accepted: Mapping[str, Rights] = {}
+        self._named: Mapping[str, Rights] = {}
+        self._sessions: dict[tuple[str, str], dict[ClientSession, None]] = {}
+        """The open sessions by secret and token name."""
+
+    def load(
+        self, spellings: Mapping[str, str], accepted: Mapping[str, Rights], named: Mapping[str, Rights]
+    ) -> list[ClientSession]:
+        """Change the tokens and update the open sessions. Return the sessions that must close instead.
+
+        Their waiters may be outside the new scope, or counted under the old name.
+
+        Args:
+            spellings: The secret for each text that a handshake recognizes.
+            accepted: The rights of each secret that may open a session.
+            named: The rights of each token name.
+
+        """
+        self.spellings, self._secret_of_spelling = tuple(spellings), tuple(spellings.values()) or ("",)
+        outdated: list[ClientSession] = []
+        for (secret, name), sessions in self._sessions.items():
+            if secret not in accepted and name in named and name not in self._named:
+                outdated += (
+                    sessions  # A new token has the name of their removed one, and must not share its rights.
+                )
+            elif (rights := accepted.get(secret) or named.get(name)) is not None:
+                outdated += _update(list(sessions), rights)
+        self._accepted, self._named = accepted, named
+        return outdated
+
+    def accepts(self, spelling: int) -> bool:
+        """Return whether the secret at this index of `spellings` may open a session."""
+        return self._secret_of_spelling[spelling] in self._accepted
+
+    def admit(self, session: ClientSession, spelling: int) -> None:
+        """Register a session that authenticated with the secret at this index of `spellings`."""
+        session.client_token = secret = self._secret_of_spelling[spelling]
+        session.rights = self._accepted[secret]
+        self._sessions.setdefault((secret, session.rights.name), {})[session] = None
+
+    def forget(self, session: ClientSession) -> None:
+        """Remove a closed session that `admit` registered."""
+        key = (session.client_token, session.rights.name)
+        del self._sessions[key][session]
+        if not self._sessions[key]:
+            del self._sessions[key]
+
+    def denial(self, session: ClientSession, request: Request) -> bytes:
+        """Return the reply to a request with a key outside the session's scope, or nothing if it may proceed.
+
+        The reply depends only on the session and the request, so it reveals nothing about the key.
+        """
+        op, _wait, _lease, ident, key = request
+        rights = session.rights
+        if op == frames.W:
+            session.reads_denied = True
+            keys = frames.split_w(key)[0]
+            if not ident or all(map(rights.allows, keys)):  # Owner 0 is a clock sample.
+                return b""
+            key = keys[0]
+        elif op == frames.HELLO or rights.allows(key):
+            return b""
+        self.denied[rights.name] = self.denied.get(rights.name, 0) + 1
+        if session.reads_denied:
+            return frames.encode_denied(ident, key)
+        # An older client would drop the session on `D`, and with it all other open requests.
+        if op == frames.ACQUIRE:
+            return frames.encode_timeout(ident, key)  # The 0.3.0 client would retry `B`, possibly forever.
+        if op == frames.Q:
+            return frames.encode_busy(ident, key)
+        return frames.encode_not_held(ident, key)
+
+    def select(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
+        """Return the sessions for whose secret and token name `selects` is true."""
+        return [session for key, sessions in self._sessions.items() if selects(*key) for session in sessions]
+
+    def of_removed(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
+        """Like `select`, for the secrets that are no longer accepted."""
+        return self.select(lambda secret, name: secret not in self._accepted and selects(secret, name))
+
+    @property
+    def removed_sessions(self) -> int:
+        """The number of open sessions whose secret is no longer accepted."""
+        return sum(len(each) for (secret, _), each in self._sessions.items() if secret not in self._accepted)
+
+    def sessions_by_name(self) -> dict[str, int]:
+        """Return the number of open sessions by token name. Unnamed tokens count under the empty name."""
+        counts: dict[str, int] = {}
+        for (_, name), sessions in self._sessions.items():
+            counts[name] = counts.get(name, 0) + len(sessions)
+        return counts
+
+
+def _update(sessions: list[ClientSession], rights: Rights) -> list[ClientSession]:
+    """Give `rights` to the sessions that keep their name and their whole scope, and return the others."""
+    outdated = []
+    compared: Rights | None = None
+    compatible = False
+    for session in sessions:
+        if session.rights is not compared:  # Thousands of sessions share one object.
+            compared = session.rights
+            compatible = rights.name == compared.name and rights.covers(compared)
+        if compatible:
+            session.rights = rights
+        else:
+            outdated.append(session)
+    return outdated

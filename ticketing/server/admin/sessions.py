@@ -1,0 +1,95 @@
+"""The routes that find and close the sessions of a token."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Annotated, Protocol
+
+import msgspec
+from aiohttp import web
+
+from ticketing.node.session import ClientSession
+from ticketing.server.admin.access import Caller, caller_of, find_caller
+from ticketing.server.admin.commands import CommandBody, CommandRunner, Result
+from ticketing.server.admin.connections import AdminConnections
+from ticketing.server.admin.messages import ApiError, bad_request, json_response, read_body, read_query
+from ticketing.server.fingerprints import FINGERPRINT_CHARS, fingerprint
+from ticketing.server.settings import ServerSettings
+
+LISTED_MAX = 200
+
+Fingerprint = Annotated[str, msgspec.Meta(pattern=f"^[0-9a-f]{{{FINGERPRINT_CHARS}}}$")]
+Selector = Callable[[str, str], bool]
+"""Selects sessions by their secret and the name of its token."""
+
+
+class SessionSource(Protocol):
+    """The part of a node that these routes use."""
+
+    def sessions_of(self, selects: Selector) -> list[ClientSession]:
+        """Return the selected sessions."""
+
+    def disconnect_removed(self, selects: Selector) -> int:
+        """Close the selected sessions whose secret is no longer accepted, and return their number."""
+
+
+class DisconnectBody(CommandBody):
+    """The body of `POST /v1/disconnect`. Without fingerprints and names, it selects every removed secret."""
+
+    fingerprints: frozenset[Fingerprint] = frozenset()
+    names: frozenset[Annotated[str, msgspec.Meta(min_length=1)]] = frozenset()
+
+
+class SessionRoutes:
+    """Serves `GET /v1/sessions` and `POST /v1/disconnect`."""
+
+    def __init__(
+        self,
+        node: SessionSource,
+        commands: CommandRunner,
+        connections: AdminConnections,
+        settings: Callable[[], ServerSettings],
+    ) -> None:
+        self._node = node
+        self._commands = commands
+        self._connections = connections
+        self._settings = settings
+
+    def add_to(self, router: web.UrlDispatcher) -> None:
+        """Register the routes."""
+        router.add_get("/v1/sessions", self._list)
+        router.add_post("/v1/disconnect", self._disconnect)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        caller = caller_of(request, self._settings())
+        if caller is None or caller.read_only:  # It could test guesses of other tokens here.
+            hint = "use an admin.toml with the full admin token"
+            raise ApiError(403, "denied", "a read-only token cannot search for other tokens", hint)
+        if len(wanted := read_query(request, "fingerprint")["fingerprint"]) != FINGERPRINT_CHARS:
+            raise bad_request(f"fingerprint must have the {FINGERPRINT_CHARS} digits that `token list` shows")
+        sessions = self._node.sessions_of(lambda secret, _name: fingerprint(secret) == wanted)
+        counts = Counter((session.name, session.source) for session in sessions)
+        clients = [
+            {"name": name, "host": host, "sessions": count}
+            for (name, host), count in sorted(counts.items())[:LISTED_MAX]
+        ]
+        return json_response({"clients": clients, "total": len(counts)})
+
+    async def _disconnect(self, request: web.Request) -> web.Response:
+        body = await read_body(request, DisconnectBody)
+
+        def selected(secret: str, name: str) -> bool:
+            everything = not body.fingerprints and not body.names
+            return everything or name in body.names or fingerprint(secret) in body.fingerprints
+
+        def removed_admin(caller: Caller) -> bool:
+            return selected(caller.secret, caller.name) and not find_caller(self._settings(), caller.secret)
+
+        async def action() -> Result:
+            return {
+                "sessions": self._node.disconnect_removed(selected),
+                "admin_connections": self._connections.close_callers(removed_admin),
+            }
+
+        return await self._commands.run(request, body, action)
