@@ -7,12 +7,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{MILLISECOND, Nanos, SECOND};
+use crate::clock::{MILLISECOND, Nanos, SECOND, less_drift};
 use crate::core::UNSENT_MAX;
-use crate::core::requests::{Claim, Grant, Outcome, RequestId};
-use crate::core::session::{CloseKind, CloseReason};
+use crate::core::lease::LeaseState;
+use crate::core::requests::{Claim, Grant, Outcome};
+use crate::core::types::{CloseKind, CloseReason, RequestId};
 use crate::error::{AUTH_REJECTED, TicketError};
-use crate::lease::LeaseState;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 use crate::ticket::{Ticket, ensure_open};
@@ -31,12 +31,12 @@ pub(crate) struct AcquireArgs {
 
 /// The earliest time at which the lease can expire, on this machine's elapsed clock.
 ///
-/// The leader read the request after `sent` and started the lease at least `waited_ms` later. The factor 0.998
-/// allows for two clocks that each drift by 0.1 %. `read` caps the effect of a wrong `waited_ms`.
+/// The leader read the request after `sent` and started the lease at least `waited_ms` later. `read` caps the
+/// effect of a wrong `waited_ms`.
 pub(crate) fn conservative_expiry(grant: &Grant, lease: u16) -> Nanos {
     let lease = u64::from(lease) * SECOND;
-    let by_request = grant.sent + (lease + u64::from(grant.waited_ms) * MILLISECOND) / 1000 * 998;
-    let by_answer = grant.read + lease / 1000 * 998;
+    let by_request = grant.sent + less_drift(lease + u64::from(grant.waited_ms) * MILLISECOND);
+    let by_answer = grant.read + less_drift(lease);
     by_request.min(by_answer)
 }
 

@@ -9,16 +9,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::acquire::{AcquireArgs, acquire, refused};
-use crate::arguments;
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos};
-use crate::core::Settings;
-use crate::core::requests::{Claim, Key};
+use crate::core::requests::Claim;
+use crate::core::types::Key;
+use crate::core::{Settings, Task};
 use crate::error::TicketError;
 use crate::lock::Lock;
 use crate::protocol::fields::hello_text;
-use crate::shared::{Handle, Shared};
+use crate::shared::{Handle, Shared, TaskGuard};
 use crate::ticket::Ticket;
 use crate::tls::{Connector, TlsMode};
+use crate::{arguments, connection, timer};
 
 /// The first and the longest reconnect delay.
 const BACKOFF: (Nanos, Nanos) = (100 * MILLISECOND, 3_200 * MILLISECOND);
@@ -380,7 +381,7 @@ impl TicketBrokerBuilder {
             allow_future_domain: self.allow_future_domain,
             backoff: self.backoff.unwrap_or(BACKOFF),
         };
-        let shared = Shared::new(settings, tls, self.clock.unwrap_or_else(Clock::machine));
+        let shared = Shared::new(settings, tls, self.clock.unwrap_or_else(Clock::machine), spawn);
         TicketBroker { handle: Handle::new(shared, unusable) }
     }
 }
@@ -395,6 +396,13 @@ impl fmt::Debug for TicketBrokerBuilder {
             .field("name", &self.name)
             .finish_non_exhaustive()
     }
+}
+
+fn spawn(runtime: &tokio::runtime::Handle, guard: TaskGuard, task: Task) {
+    match task {
+        Task::Connection(address, wake) => runtime.spawn(connection::run(guard, address, wake)),
+        Task::Timer => runtime.spawn(timer::run(guard)),
+    };
 }
 
 /// Program, host and process id.

@@ -17,6 +17,11 @@ pub(crate) const MILLISECOND: Nanos = 1_000_000;
 /// Later than any reading.
 pub(crate) const NEVER: Nanos = 1 << 62;
 
+/// The least time that passes here while another machine counts `duration`, if each clock drifts by up to 0.1 %.
+pub(crate) fn less_drift(duration: Nanos) -> Nanos {
+    duration / 1000 * 998
+}
+
 /// A source of elapsed time that tests can advance.
 #[derive(Clone)]
 pub(crate) struct Clock(Source);

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::client::TlsStream;
 
 use crate::core::Next;
-use crate::core::requests::{ConnectionId, SessionId};
-use crate::core::session::{CloseKind, CloseReason, HANDSHAKE_TIMEOUT};
+use crate::core::session::HANDSHAKE_TIMEOUT;
+use crate::core::types::{CloseKind, CloseReason, ConnectionId, SessionId};
 use crate::exit_flush::Socket;
 use crate::protocol::fields::split_address;
 use crate::resolve::Resolver;
@@ -30,8 +30,8 @@ const FLUSH: Duration = Duration::from_secs(if cfg!(test) { 20 } else { 1 });
 const READ_BUFFER: usize = 32 * 1024;
 
 /// Runs until the pool removes the connection.
-pub(crate) async fn run(guard: TaskGuard, id: ConnectionId, address: String, wake: Arc<Notify>) {
-    let shared = &guard.shared;
+pub(crate) async fn run(guard: TaskGuard, address: String, wake: Arc<Notify>) {
+    let (shared, id) = (&guard.shared, guard.id);
     let Ok((host, port)) = split_address(&address) else { return };
     let mut dialler = Dialler { resolver: Resolver::new(host, port), host, rotation: id as usize };
     while shared.with(|core| core.pool.is_wanted(id)) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustls::ClientConnection;
 
-use crate::core::requests::SessionId;
+use crate::core::types::SessionId;
 
 /// Limit on bytes drained from a socket before it closes.
 const UNREAD_MAX: usize = 64 * READ_BUFFER;

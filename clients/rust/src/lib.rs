@@ -9,7 +9,6 @@ mod connection;
 mod core;
 mod error;
 mod exit_flush;
-mod lease;
 mod lock;
 mod protocol;
 mod random;

@@ -9,14 +9,15 @@ use tokio::runtime;
 
 use crate::arguments;
 use crate::clock::{Clock, Nanos};
-use crate::connection;
-use crate::core::requests::SessionId;
-use crate::core::{Core, Deferred, Settings};
+use crate::core::types::SessionId;
+use crate::core::{Core, Deferred, Settings, Task};
 use crate::error::TicketError;
 use crate::exit_flush::{ExitFlush, Socket};
 use crate::random::Random;
-use crate::timer;
 use crate::tls::Connector;
+
+/// Starts a task on a runtime. The broker supplies it, because the tasks themselves depend on [`Shared`].
+pub(crate) type Spawn = fn(&runtime::Handle, TaskGuard, Task);
 
 /// State shared by a broker's tasks. The tasks stop when the [`Handle`] is dropped.
 pub(crate) struct Shared {
@@ -26,12 +27,13 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     /// `None` without TLS.
     pub(crate) tls: Option<Connector>,
+    spawn: Spawn,
 }
 
 impl Shared {
-    pub(crate) fn new(settings: Settings, tls: Option<Connector>, clock: Clock) -> Arc<Self> {
+    pub(crate) fn new(settings: Settings, tls: Option<Connector>, clock: Clock, spawn: Spawn) -> Arc<Self> {
         let core = Mutex::new(Core::new(settings, Random::new()));
-        Arc::new(Self { core, exit_flush: Mutex::default(), clock, tls })
+        Arc::new(Self { core, exit_flush: Mutex::default(), clock, tls, spawn })
     }
 
     /// Runs `work` under the lock, then runs its effects outside the lock.
@@ -70,13 +72,8 @@ impl Shared {
                 // Its caller may be gone.
                 reply.send(answer).ok();
             }
-            Deferred::Dial(runtime, id, address, wake) => {
-                let guard = TaskGuard { shared: self.clone(), id };
-                runtime.spawn(connection::run(guard, id, address, wake));
-            }
-            Deferred::StartTimer(runtime, id) => {
-                let guard = TaskGuard { shared: self.clone(), id };
-                runtime.spawn(timer::run(guard));
+            Deferred::Spawn(runtime, id, task) => {
+                (self.spawn)(&runtime, TaskGuard { shared: self.clone(), id }, task)
             }
             Deferred::ExitFrames(session, payload) => self.exit_flush().send(session, &payload),
             Deferred::Rebound => self.exit_flush().close(),
@@ -93,7 +90,7 @@ impl Drop for Shared {
 /// Notifies the core when a task finishes or its runtime drops it.
 pub(crate) struct TaskGuard {
     pub(crate) shared: Arc<Shared>,
-    id: u64,
+    pub(crate) id: u64,
 }
 
 impl Drop for TaskGuard {

@@ -10,10 +10,11 @@ use tokio::task::AbortHandle;
 
 use crate::arguments;
 use crate::clock::{Nanos, SECOND};
-use crate::core::requests::{Key, Operation, Response, Retry};
+use crate::core::lease::LeaseState;
+use crate::core::requests::{Operation, Retry};
+use crate::core::types::{Key, Response};
 use crate::core::{Core, RETRY_TIMEOUT, expires_by};
 use crate::error::{AUTH_REJECTED, TicketError};
-use crate::lease::LeaseState;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 

@@ -5,8 +5,9 @@ use std::task::{Context, Poll};
 
 use super::effects::{Deferred, Effects};
 use super::env::Env;
-use super::requests::{Acquire, Outcome, RequestId, SessionId, State};
-use super::session::{CloseKind, Item};
+use super::requests::{Acquire, Outcome, State};
+use super::session::Item;
+use super::types::{CloseKind, RequestId, SessionId};
 use crate::clock::SECOND;
 use crate::protocol::fields::{OWNER_TOP_BIT, WAIT_MAX};
 use crate::random;

@@ -3,11 +3,10 @@
 use super::acquires::Acquires;
 use super::effects::Deferred;
 use super::env::Env;
-use super::requests::{
-    DomainName, Key, Operation, Outcome, RequestId, Response, Retry, SessionId, State, expires_by,
-};
+use super::requests::{Operation, Outcome, Retry, State, expires_by};
 use super::retries::{RETRY_TIMEOUT, Retries};
-use super::session::{CloseKind, Item, Lost, ReplyEvent, Session};
+use super::session::{Item, Lost, ReplyEvent, Session};
+use super::types::{CloseKind, DomainName, Key, RequestId, Response, SessionId};
 use crate::protocol::frames;
 
 /// Limit on frames per write, so that a connection task also gets to read and check deadlines.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::requests::DomainName;
+use super::types::DomainName;
 use crate::protocol::handshake::Banner;
 
 /// How far in the future a first token's timestamp may be. Each new bootstrap adds at most 12 days.

@@ -6,12 +6,19 @@ use std::task::Waker;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
-use super::requests::{ConnectionId, Response, SessionId};
+use super::lease::LeaseState;
+use super::types::{Response, SessionId};
 use crate::clock::{NEVER, Nanos};
-use crate::lease::LeaseState;
 
 /// Minimum timer interval per scanned request, so that deadline scans use a small share of the CPU.
 const SCAN: Nanos = 2_000;
+
+/// A background task of the broker.
+pub(crate) enum Task {
+    /// Dials this address, and wakes at this signal. The task's id is its connection's.
+    Connection(String, Arc<Notify>),
+    Timer,
+}
 
 pub(crate) enum Deferred {
     Wake(Waker),
@@ -22,9 +29,8 @@ pub(crate) enum Deferred {
     /// Wake the callers that wait on a ticket.
     Ticket(Arc<LeaseState>),
     Reply(oneshot::Sender<Response>, Response),
-    /// Spawn a connection task.
-    Dial(Handle, ConnectionId, String, Arc<Notify>),
-    StartTimer(Handle, u64),
+    /// Start the task with this id.
+    Spawn(Handle, u64, Task),
     /// Write frames to the socket that outlives the runtime.
     ExitFrames(SessionId, Vec<u8>),
     /// Close that socket, because the broker has a new runtime.

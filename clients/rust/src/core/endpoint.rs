@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::requests::{ConnectionId, SessionId};
-use super::session::{CloseKind, CloseReason};
+use super::types::{CloseKind, CloseReason, ConnectionId, SessionId};
 use crate::clock::{Nanos, SECOND};
 use crate::random::Random;
 

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::domain::Domains;
-use super::requests::SessionId;
 use super::session::{Role, Session};
+use super::types::SessionId;
 use crate::clock::Nanos;
 
 pub(super) type Sessions = BTreeMap<SessionId, Session>;

@@ -10,12 +10,14 @@ mod effects;
 mod endpoint;
 mod env;
 mod leader;
+pub(crate) mod lease;
 mod pending;
 mod pool;
 mod redial;
 pub(crate) mod requests;
 mod retries;
 pub(crate) mod session;
+pub(crate) mod types;
 
 #[cfg(test)]
 mod tests;
@@ -27,17 +29,16 @@ use tokio::runtime::Handle;
 
 pub(crate) use self::acquires::UNSENT_MAX;
 use self::dispatcher::Dispatcher;
-pub(crate) use self::effects::Deferred;
 use self::effects::Effects;
+pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
 pub(crate) use self::pool::Settings;
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::requests::expires_by;
-use self::requests::{
-    Acquire, Claim, ConnectionId, DomainName, Key, Outcome, RequestId, Retry, RetryId, SessionId, State,
-};
+use self::requests::{Acquire, Claim, Outcome, Retry, State};
 pub(crate) use self::retries::RETRY_TIMEOUT;
-use self::session::{CloseKind, CloseReason, Event, Session};
+use self::session::{Event, Session};
+use self::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
 use crate::random::Random;
 
@@ -96,7 +97,7 @@ impl Core {
                 PoolEvent::Dial(id, address, wake) => {
                     if let Some(runtime) = self.runtime.clone() {
                         self.tasks.insert(id);
-                        env.effects.push(Deferred::Dial(runtime, id, address, wake));
+                        env.effects.push(Deferred::Spawn(runtime, id, Task::Connection(address, wake)));
                     }
                 }
                 PoolEvent::Wake(task) => env.effects.push(Deferred::Notify(task)),
@@ -279,7 +280,7 @@ impl Core {
         self.step(now, |_, env| env.pool.start(now));
         self.timer_task = self.pool.new_id();
         self.tasks.insert(self.timer_task);
-        self.effects.push(Deferred::StartTimer(runtime, self.timer_task));
+        self.effects.push(Deferred::Spawn(runtime, self.timer_task, Task::Timer));
     }
 
     /// Starts closing. The timer task finishes it once pending requests are answered, or after `DRAIN`.

@@ -5,7 +5,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use super::requests::{Key, Operation, Retry, RetryId};
+use super::requests::{Operation, Retry};
+use super::types::{Key, RetryId};
 use crate::clock::{NEVER, Nanos};
 use crate::protocol::frames::{EXTENDED, RELEASED};
 

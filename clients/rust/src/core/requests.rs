@@ -5,18 +5,9 @@ use std::task::Waker;
 
 use tokio::sync::oneshot;
 
+use super::lease::LeaseState;
+use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
-use crate::lease::LeaseState;
-
-/// A validated key.
-pub(crate) type Key = Arc<str>;
-/// A domain in its text form.
-pub(crate) type DomainName = Arc<str>;
-/// Ids increase and are never reused, so sorting by id gives call order.
-pub(crate) type RequestId = u64;
-pub(crate) type RetryId = u64;
-pub(crate) type SessionId = u64;
-pub(crate) type ConnectionId = u64;
 
 /// How long an election can keep a key locked after its lease expires.
 const ELECTION: Nanos = 5 * SECOND;
@@ -97,7 +88,7 @@ pub(crate) enum Outcome {
     /// A try-acquire found no session to the leader.
     NoSession,
     /// Every address rejects this client, or the session that carried the request did.
-    Refused(super::session::CloseReason),
+    Refused(CloseReason),
     /// The broker was closed before anything was sent.
     Closed,
 }
@@ -134,28 +125,6 @@ impl Acquire {
     /// When to stop waiting for a session. The pool's start-up deadline limits a try-acquire instead.
     pub(crate) fn deadline(&self) -> Nanos {
         if self.wait_end == 0 { NEVER } else { self.wait_end }
-    }
-}
-
-/// The result of a retryable request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Response {
-    /// `R`
-    Released,
-    /// `N`
-    NotHeld,
-    /// `X`
-    Extended,
-    /// `D`
-    Denied,
-    /// No reply arrived before the deadline, or before every address rejected the client token.
-    Missing,
-}
-
-impl Response {
-    /// Whether the response says nothing about the grant, which may still be held.
-    pub(crate) fn is_unconfirmed(self) -> bool {
-        matches!(self, Self::Denied | Self::Missing)
     }
 }
 

@@ -11,8 +11,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::effects::Deferred;
 use super::env::Env;
-use super::requests::{Operation, Response, Retry, RetryId, SessionId};
+use super::requests::{Operation, Retry};
 use super::session::Item;
+use super::types::{Response, RetryId, SessionId};
 use crate::clock::{Nanos, SECOND};
 
 /// The total time for all attempts of one request.

@@ -8,10 +8,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::pending::{Matched, Pending};
-use super::requests::{
-    Acquire, ConnectionId, DomainName, Grant, Key, Operation, Outcome, RequestId, Response, Retry, RetryId,
-    expires_by,
-};
+use super::requests::{Acquire, Grant, Operation, Outcome, Retry, expires_by};
+use super::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, Response, RetryId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
 use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, escaped};
@@ -30,36 +28,6 @@ pub(crate) const DEPOSED_TIMEOUT: Nanos = 2 * SECOND;
 pub(crate) const ATTEMPT_TIMEOUT: Nanos = 3 * SECOND / 2;
 /// An unanswered cancel closes its session after this.
 pub(crate) const CANCEL_TIMEOUT: Nanos = 3 * SECOND;
-
-/// Why a session closed or a connection attempt failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CloseReason {
-    pub(crate) kind: CloseKind,
-    /// On one line.
-    pub(crate) detail: String,
-}
-
-impl CloseReason {
-    pub(crate) fn new(kind: CloseKind, detail: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into() }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CloseKind {
-    /// The server rejected the client token.
-    Auth,
-    /// The server violated the protocol or announced an invalid domain.
-    Protocol,
-    /// Certificate verification failed.
-    Tls,
-    /// The connection broke, a deadline passed, or the server closed the session.
-    Io,
-    /// The broker was closed.
-    Closed,
-    /// The pool closed the session to look for the leader behind a load balancer.
-    Redial,
-}
 
 /// A node's role according to leader hints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use super::super::UNSENT_MAX;
 use super::super::requests::Outcome;
-use super::super::session::{CloseKind, CloseReason};
+use super::super::types::{CloseKind, CloseReason};
 use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::protocol::fields::OWNER_TOP_BIT;

@@ -5,11 +5,11 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::runtime;
 
-use super::super::requests::{Outcome, RequestId, Retry, SessionId};
-use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings};
+use super::super::requests::{Outcome, Retry};
+use super::super::types::{Key, RequestId, SessionId};
+use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, Task};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
-use crate::core::requests::Key;
-use crate::lease::LeaseState;
+use crate::core::lease::LeaseState;
 use crate::protocol::frames;
 use crate::random::Random;
 
@@ -133,7 +133,7 @@ impl Harness {
     pub(super) fn run_effects(&mut self) {
         for deferred in self.core.take_deferred() {
             match deferred {
-                Deferred::Dial(_, _, address, _) => self.dialled.push(address),
+                Deferred::Spawn(_, _, Task::Connection(address, _)) => self.dialled.push(address),
                 Deferred::ExitFrames(_, payload) => self.exit_frames.extend(parse(&payload)),
                 Deferred::Reply(reply, answer) => {
                     // The receiver may have been dropped.

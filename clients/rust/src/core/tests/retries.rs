@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::super::requests::{Operation, Response, Retry};
+use super::super::requests::{Operation, Retry};
 use super::super::retries::{RETRIES_MAX, RETRY_TIMEOUT};
+use super::super::types::Response;
 use super::harness::{FIRST_TOKEN, Harness, banner, domain};
 use crate::clock::{MILLISECOND, SECOND};
 

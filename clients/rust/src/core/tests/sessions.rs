@@ -4,7 +4,7 @@ use super::super::Next;
 use super::super::requests::Outcome;
 use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
 use crate::clock::{MILLISECOND, SECOND};
-use crate::core::session::{CloseKind, CloseReason};
+use crate::core::types::{CloseKind, CloseReason};
 
 #[test]
 fn banner_and_first_line_have_three_seconds_each() {

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
-use super::super::requests::{Claim, Grant, Outcome, RequestId, Retry, SessionId, State};
+use super::super::requests::{Claim, Grant, Outcome, Retry, State};
+use super::super::types::{RequestId, SessionId};
 use super::super::{Core, Deferred, Next, RETRY_TIMEOUT, Settings, expires_by};
 use super::harness::{FIRST_TOKEN, Request, banner, domain, parse};
 use crate::clock::{MILLISECOND, Nanos, SECOND};

@@ -4,8 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::clock::{Nanos, SECOND};
-use crate::core::requests::{DomainName, Key, Response, RetryId};
+use super::types::{DomainName, Key, Response, RetryId};
+use crate::clock::{Nanos, SECOND, less_drift};
 use crate::protocol::fields::LEASE_MAX;
 
 /// Lease state shared by a `Ticket` and its pending releases and extensions, which can outlive it.
@@ -108,7 +108,7 @@ impl LeaseState {
         } else if response == Response::Extended {
             // The server never shortens a lease: it keeps the longer one.
             inner.lease = inner.lease.max(lease);
-            inner.expiry = inner.expiry.max(moment + u64::from(inner.lease) * SECOND / 1000 * 998);
+            inner.expiry = inner.expiry.max(moment + less_drift(u64::from(inner.lease) * SECOND));
         } else if response == Response::NotHeld {
             inner.lost = true;
         }
