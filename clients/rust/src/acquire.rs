@@ -12,7 +12,7 @@ use crate::core::UNSENT_MAX;
 use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
 use crate::core::types::{CloseKind, CloseReason, RequestId};
-use crate::error::{AUTH_REJECTED, TicketError};
+use crate::error::TicketError;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 use crate::ticket::{Ticket, ensure_open};
@@ -193,14 +193,15 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
 
 /// The error for a client that cannot open a session at any address.
 pub(crate) fn refused(end: &CloseReason) -> TicketError {
-    let detail = format!(
-        "cannot open a session at any address: {}; check the addresses, client token and TLS settings",
-        end.detail
-    );
+    let detail = format!("cannot open a session at any address: {}", end.detail);
+    let hinted = format!("{detail}; check the addresses and TLS settings");
     match end.kind {
-        CloseKind::Auth => TicketError::Auth { detail: AUTH_REJECTED.to_owned() },
-        CloseKind::Protocol => TicketError::Protocol { detail },
-        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => TicketError::Io { detail },
+        CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
+        CloseKind::Domain => TicketError::Protocol { detail },
+        CloseKind::Protocol => TicketError::Protocol { detail: hinted },
+        CloseKind::Tls | CloseKind::Io | CloseKind::Closed | CloseKind::Redial => {
+            TicketError::Io { detail: hinted }
+        }
     }
 }
 

@@ -143,7 +143,7 @@ impl TicketBroker {
     ///
     /// # Errors
     ///
-    /// `Auth` if every address rejects the client token, `Closed` if the broker is closed, and `InvalidInput` if
+    /// `Auth` if the cluster rejects the client token, `Closed` if the broker is closed, and `InvalidInput` if
     /// an address is invalid.
     pub async fn try_wait_ready(&self, timeout: Duration) -> Result<bool, TicketError> {
         let by = self.handle.now().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(NEVER)).min(NEVER);

@@ -79,7 +79,7 @@ impl Dialler<'_> {
             .map_err(|error| CloseReason::new(CloseKind::Io, format!("cannot connect: {error}")))?;
         let Some(tls) = &shared.tls else { return Ok(Stream::Plain(tcp)) };
         let name = tls::server_name(self.host).map_err(|detail| CloseReason::new(CloseKind::Tls, detail))?;
-        match timeout(CONNECT_TIMEOUT, tls.connector.connect(name, tcp)).await {
+        match timeout(CONNECT_TIMEOUT, tls.current().connect(name, tcp)).await {
             Err(_) => Err(CloseReason::new(
                 CloseKind::Io,
                 format!("the TLS handshake did not finish within {} s", CONNECT_TIMEOUT.as_secs()),

@@ -1,8 +1,5 @@
 //! Errors returned by the library.
 
-pub(crate) const AUTH_REJECTED: &str =
-    "the cluster rejected the client token (auth_failed), which is wrong or was removed";
-
 /// The category of a [`TicketError`]. Its text form is the same in every Ticketing library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -17,7 +14,7 @@ pub enum TicketErrorKind {
     InsufficientLease,
     /// An argument is invalid. Nothing was sent.
     InvalidInput,
-    /// The server rejected the client token.
+    /// The cluster rejected the client token, or needs one and the broker has none.
     Auth,
     /// The server speaks another protocol or announces an invalid domain.
     Protocol,
@@ -104,13 +101,13 @@ pub enum TicketError {
         /// The allowed values.
         range: String,
     },
-    /// Every address rejected the client token, or the session that carried the request did.
+    /// The cluster rejected the client token, or needs one and the broker has none.
     #[error("{detail}")]
     Auth {
         /// A one-line description.
         detail: String,
     },
-    /// Every address speaks another protocol or announces an invalid domain.
+    /// The addresses speak another protocol or announce an invalid domain.
     #[error("{detail}")]
     Protocol {
         /// A one-line description.

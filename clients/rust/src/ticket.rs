@@ -14,7 +14,7 @@ use crate::core::lease::LeaseState;
 use crate::core::requests::{Operation, Retry};
 use crate::core::types::{Key, Response};
 use crate::core::{Core, RETRY_TIMEOUT, expires_by};
-use crate::error::{AUTH_REJECTED, TicketError};
+use crate::error::TicketError;
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 
@@ -198,9 +198,9 @@ impl Ticket {
             return TicketError::denied(operation, &key);
         }
         self.handle.with(|core| {
-            if core.pool.refused_token().is_some() {
+            if let Some(reason) = core.pool.refused_token() {
                 return TicketError::Auth {
-                    detail: format!("cannot {operation} '{key}': {AUTH_REJECTED}; {result}"),
+                    detail: format!("cannot {operation} '{key}': {}; {result}", reason.detail),
                 };
             }
             let cause = format!("no reply within {} s{}", RETRY_TIMEOUT / SECOND, core.pool.last_problems());

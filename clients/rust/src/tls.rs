@@ -1,7 +1,7 @@
 //! The four TLS modes. A connection never falls back to a weaker mode.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
@@ -21,16 +21,25 @@ pub enum TlsMode {
     /// TLS 1.2 or 1.3. The certificate must match the dialled host and chain to a system root. `SSL_CERT_FILE` and
     /// `SSL_CERT_DIR` override the roots.
     SystemRoots,
-    /// Like `SystemRoots`, but trusts only the CA certificates in this PEM file.
+    /// Like `SystemRoots`, but trusts only the CA certificates in this PEM file. The broker reads the file again
+    /// for each connection, so a CA rotation needs no restart.
     Ca(PathBuf),
     /// TLS without verification, for tests. Anyone on the network path can read traffic and take locks.
     InsecureSkipVerify,
 }
 
 pub(crate) struct Connector {
-    pub(crate) connector: TlsConnector,
     /// Whether server certificates are verified.
     pub(crate) verified: bool,
+    /// Absolute, so that a change of the working directory does not matter.
+    ca_file: Option<PathBuf>,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    connector: TlsConnector,
+    /// The CA file at the latest read, or why it was unreadable.
+    pem: Result<Vec<u8>, String>,
 }
 
 fn unusable(detail: String) -> TicketError {
@@ -40,29 +49,59 @@ fn unusable(detail: String) -> TicketError {
 impl Connector {
     /// Returns `None` if TLS is off, and `Io` if the roots cannot be loaded.
     pub(crate) fn new(mode: &TlsMode) -> Result<Option<Self>, TicketError> {
+        let (mut ca_file, mut pem) = (None, Ok(Vec::new()));
         let roots = match mode {
             TlsMode::Off => return Ok(None),
             TlsMode::SystemRoots => Some(system_roots()?),
-            TlsMode::Ca(path) => Some(load_roots(path)?),
+            TlsMode::Ca(path) => {
+                ca_file = std::path::absolute(path).ok();
+                pem = read(path);
+                Some(parse_roots(path, &pem)?)
+            }
             TlsMode::InsecureSkipVerify => {
                 log::warn!("TLS verification is off: anyone on the network path can read traffic and take locks");
                 None
             }
         };
         let verified = roots.is_some();
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unusable(error.to_string()))?;
-        let config = match roots {
-            Some(roots) => builder.with_root_certificates(roots).with_no_client_auth(),
-            None => builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
-                .with_no_client_auth(),
-        };
-        Ok(Some(Self { connector: TlsConnector::from(Arc::new(config)), verified }))
+        Ok(Some(Self { verified, ca_file, current: Mutex::new(Current { connector: build(roots)?, pem }) }))
     }
+
+    /// The connector for one connection attempt. It trusts what the CA file contains now.
+    ///
+    /// An unusable file keeps the previous roots, because a copy may be in progress.
+    pub(crate) fn current(&self) -> TlsConnector {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        // Reading a pipe again could block for ever.
+        if let Some(path) = self.ca_file.as_ref().filter(|path| path.is_file() || !path.exists()) {
+            let pem = read(path);
+            if pem != current.pem {
+                // A new configuration also forgets the TLS sessions that the old roots verified.
+                match parse_roots(path, &pem).and_then(|roots| build(Some(roots))) {
+                    Ok(connector) => {
+                        log::info!("loaded the changed CA file '{}'", path.display());
+                        current.connector = connector;
+                    }
+                    Err(error) => log::warn!("{error}; the previous CA certificates stay in use"),
+                }
+                current.pem = pem;
+            }
+        }
+        current.connector.clone()
+    }
+}
+
+/// Without roots, the connector verifies nothing.
+fn build(roots: Option<RootCertStore>) -> Result<TlsConnector, TicketError> {
+    let provider = Arc::new(ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| unusable(error.to_string()))?;
+    let builder = match roots {
+        Some(roots) => builder.with_root_certificates(roots),
+        None => builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
+    };
+    Ok(TlsConnector::from(Arc::new(builder.with_no_client_auth())))
 }
 
 /// The name that the server's certificate must match.
@@ -84,10 +123,15 @@ fn system_roots() -> Result<RootCertStore, TicketError> {
     Ok(roots)
 }
 
-fn load_roots(path: &PathBuf) -> Result<RootCertStore, TicketError> {
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| error.to_string())
+}
+
+fn parse_roots(path: &Path, pem: &Result<Vec<u8>, String>) -> Result<RootCertStore, TicketError> {
     let hint = || format!("cannot load the CA file '{}'", path.display());
-    let certificates = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let pem = pem.as_ref().map_err(|error| unusable(format!("{}: {error}", hint())))?;
+    let certificates = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable(format!("{}: {error}", hint())))?;
     let mut roots = RootCertStore::empty();
     for certificate in certificates {

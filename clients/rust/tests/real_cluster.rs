@@ -3,9 +3,9 @@
 mod support;
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use support::{Cluster, TIMEOUT};
+use support::{Cluster, Proxy, TIMEOUT};
 use ticketing::{TicketBroker, TicketError, TicketErrorKind, TlsMode};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -50,6 +50,9 @@ async fn locks_survive_a_leader_crash() {
     let held = broker.acquire("kept", Duration::ZERO, SECOND, Duration::ZERO).await.expect_err("it is held");
     assert_eq!(held.kind(), TicketErrorKind::Timeout, "{held}");
     assert_eq!(other.release().await, Ok(true));
+    let tokenless = TicketBroker::connect(cluster.addresses());
+    let refused = tokenless.lock("k").wait(TIMEOUT).await.expect_err("it has no token");
+    assert!(matches!(&refused, TicketError::Auth { detail } if detail.contains("needs a client")), "{refused}");
     assert_eq!(kept.extend(None).await, Ok(true));
     assert!(!kept.lost() && kept.conservative_remaining() > 190 * SECOND);
     assert_eq!(kept.release().await, Ok(true));
@@ -74,7 +77,7 @@ async fn waiters_move_to_the_new_leader_after_a_graceful_stop() {
         })
         .collect();
     let stopping = cluster.leader().address.clone();
-    cluster.leader().terminate();
+    cluster.leader().signal("TERM");
     while cluster.leader().address == stopping {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -84,6 +87,52 @@ async fn waiters_move_to_the_new_leader_after_a_graceful_stop() {
         assert_eq!(waiter.await.expect("no panic"), Ok(true));
     }
     broker.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an idle machine: the election must finish within the lease"]
+async fn two_second_leases_survive_a_stopped_leader() {
+    let Some(mut cluster) = Cluster::start(3, &[]) else { return };
+    let broker = broker(&cluster);
+    assert!(broker.wait_ready(TIMEOUT).await, "{}", cluster.logs());
+    // Spread the grants over one extension period, so that the stop hits every phase.
+    let mut tickets = Vec::new();
+    for number in 0..40 {
+        tickets.push(broker.lock(number.to_string()).lease(2 * SECOND).await.expect("it is free"));
+        tokio::time::sleep(Duration::from_millis(17)).await;
+    }
+    cluster.leader().signal("STOP");
+    tokio::time::sleep(3 * SECOND).await;
+    assert_eq!(tickets.iter().filter(|ticket| ticket.lost()).count(), 0, "{}", cluster.logs());
+    for ticket in tickets {
+        assert_eq!(ticket.release().await, Ok(true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_broker_follows_its_ca_file() {
+    let Some(cluster) = Cluster::start(1, &["--tls"]) else { return };
+    let Some(other) = Cluster::start(1, &["--tls"]) else { return };
+    let file = cluster.ca().with_file_name("application.pem");
+    let (right, wrong) = (std::fs::read(cluster.ca()).unwrap(), std::fs::read(other.ca()).unwrap());
+    std::fs::write(&file, &wrong).unwrap();
+    let proxy = Proxy::start(cluster.nodes[0].address.clone());
+    let builder = TicketBroker::builder().addrs([&proxy.address]).token(&*cluster.token);
+    let broker = builder.tls(TlsMode::Ca(file.clone())).connect().expect("a broker");
+    // An empty file keeps the previous roots, and a removed CA is not trusted through TLS session resumption.
+    for (content, trusted) in [(&*wrong, false), (&*right, true), (&[][..], true), (&*wrong, false)] {
+        std::fs::write(&file, content).unwrap();
+        proxy.cut_all();
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match broker.lock("k").wait(SECOND).lease(SECOND).await {
+                Ok(ticket) if trusted && ticket.release().await.is_ok() => break,
+                Err(TicketError::Io { detail }) if !trusted && detail.contains("certificate") => break,
+                other => assert!(Instant::now() < deadline, "{other:?}"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -69,6 +69,7 @@ impl Dispatcher {
             self.acquires.route_waiting(env);
         }
         if env.pool.is_ready() {
+            self.retries.follow_leader(env);
             self.retries.route_waiting(env);
             self.leave_deposed_leaders(env);
         }
@@ -100,7 +101,7 @@ impl Dispatcher {
     }
 
     /// Cancels and fails a closed session's sent acquires, and reroutes everything else.
-    pub(super) fn on_session_closed(&mut self, env: &mut Env, mut session: Session) {
+    pub(super) fn on_session_closed(&mut self, env: &mut Env, id: SessionId, mut session: Session) {
         let (lost, unanswered) = session.drain(env.now);
         let deadline = env.now + RETRY_TIMEOUT;
         for lost in lost {
@@ -121,7 +122,7 @@ impl Dispatcher {
         for item in session.queue.into_iter().chain(unanswered.into_iter().map(Item::Retry)) {
             match item {
                 Item::Acquire(request) => self.acquires.route(env, request),
-                Item::Retry(retry) => self.retries.route(env, retry),
+                Item::Retry(retry) => self.retries.attempt_failed(env, retry, id),
                 Item::Cancel(owner, key) => {
                     // This cancel was marked uncertain when it overflowed the table.
                     self.retries.submit(env, Retry::cancel(owner, key, session.domain.clone(), deadline, 0));

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::types::DomainName;
 use crate::protocol::handshake::Banner;
 
-/// How far in the future a first token's timestamp may be. Each new bootstrap adds at most 12 days.
+/// How far in the future a first token's timestamp may be. Following such a domain would shut out all later ones.
 const AHEAD_MAX_S: u64 = 60 * 86_400;
 
 /// How a serving node's domain compares with the current one.
@@ -59,13 +59,16 @@ impl Domains {
         // The upper bits of a first token are Unix seconds.
         if !allow_ahead && (banner.first_token >> 20) > unix_seconds().saturating_add(AHEAD_MAX_S) {
             return Verdict::Refused(format!(
-                "the domain {domain} is dated more than 60 days ahead of this machine's clock"
+                "the domain {domain} is dated more than 60 days ahead of this machine's clock; check this clock and run \
+                 `ticketing doctor`, and if the clock is right, set `allow_future_domain(true)`"
             ));
         }
         let verdict = match &self.current {
             None => Verdict::Followed,
             Some(current) if banner.first_token == self.first_token => {
-                return Verdict::Refused(format!("the domain {domain} has the same first token as {current}"));
+                return Verdict::Refused(format!(
+                    "the domain {domain} has the same first token as {current}; list the nodes of one cluster only"
+                ));
             }
             Some(_) if (!banner.standalone, banner.first_token) < (!self.standalone, self.first_token) => {
                 return Verdict::Older;

@@ -53,10 +53,9 @@ impl Endpoint {
             self.backoff = first;
         }
         self.failures = if lasted.is_some() { 0 } else { self.failures + 1 };
-        self.refusal = self
-            .last_error
-            .clone()
-            .filter(|error| matches!(error.kind, CloseKind::Auth | CloseKind::Protocol | CloseKind::Tls));
+        self.refusal = self.last_error.clone().filter(|error| {
+            matches!(error.kind, CloseKind::Auth | CloseKind::Protocol | CloseKind::Domain | CloseKind::Tls)
+        });
         // Apply jitter after the cap, so that clients stay spread out during a long outage.
         let delay = random.jitter(self.backoff);
         self.backoff = (self.backoff * 2).min(longest);

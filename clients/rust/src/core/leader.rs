@@ -29,6 +29,11 @@ impl LeaderTracker {
         self.address.as_deref()
     }
 
+    /// The session to the node that a hint names.
+    pub(super) fn session(&self) -> Option<SessionId> {
+        self.session
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.session.is_some() || !self.legacy.is_empty()
     }

@@ -115,7 +115,7 @@ impl Core {
                     self.dispatcher.on_domain_superseded(env);
                     env.effects.notify_all(env.effects.domain_changed.clone());
                 }
-                PoolEvent::SessionClosed(session) => self.dispatcher.on_session_closed(env, *session),
+                PoolEvent::SessionClosed(id, session) => self.dispatcher.on_session_closed(env, id, *session),
             }
         }
         result
@@ -194,7 +194,7 @@ impl Core {
     pub(crate) fn on_timer(&mut self, id: SessionId, now: Nanos) {
         let Some(overdue) = self.pool.sessions.get_mut(&id).map(|session| session.on_timer(now)) else { return };
         self.step(now, |dispatcher, env| {
-            overdue.into_iter().for_each(|retry| dispatcher.retries.route(env, retry));
+            overdue.into_iter().for_each(|retry| dispatcher.retries.attempt_failed(env, retry, id));
             env.pool.remove_if_closed(id);
         });
     }

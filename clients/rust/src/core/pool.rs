@@ -49,7 +49,7 @@ pub(super) enum PoolEvent {
     Unavailable,
     DomainSuperseded,
     /// The session still holds its queued and unanswered requests.
-    SessionClosed(Box<Session>),
+    SessionClosed(SessionId, Box<Session>),
 }
 
 pub(crate) struct Pool {
@@ -60,7 +60,7 @@ pub(crate) struct Pool {
     pub(super) connections: Vec<Endpoint>,
     pub(super) sessions: Sessions,
     pub(super) leader: LeaderTracker,
-    /// Set while every configured address rejects this client.
+    /// Set while the cluster rejects this client; see `update_refusal`.
     refusal: Option<CloseReason>,
     /// Set until the first search for the leader succeeds or fails.
     startup_deadline: Option<Nanos>,
@@ -235,13 +235,25 @@ impl Pool {
             self.connections.retain(|connection| connection.id != id);
             return None;
         }
-        let all_refuse = self.connections.iter().all(|one| !one.configured || one.refusal.is_some())
+        self.update_refusal();
+        Some(delay)
+    }
+
+    /// The cluster refuses this client if no session is open and most configured addresses reject it, or half of them
+    /// reject its token and the others are down.
+    ///
+    /// A node that is down therefore does not hide a wrong token, and one outdated node does not fail waiting calls.
+    fn update_refusal(&mut self) {
+        let configured = || self.connections.iter().filter(|one| one.configured);
+        let reasons = || configured().filter_map(|one| one.refusal.as_ref());
+        let (total, rejections) = (configured().count(), reasons().filter(|one| one.kind == CloseKind::Auth));
+        let all_failed = configured().all(|one| one.refusal.is_some() || (one.attempted && one.failures > 0));
+        let refused = (2 * reasons().count() > total || (2 * rejections.count() == total && all_failed))
             && !self.sessions.values().any(|session| session.open);
-        self.refusal = self.connections[0].refusal.clone().filter(|_| all_refuse);
-        if all_refuse {
+        self.refusal = reasons().min_by_key(|reason| reason.kind != CloseKind::Auth).filter(|_| refused).cloned();
+        if self.refusal.is_some() {
             self.events.push_back(PoolEvent::Unavailable);
         }
-        Some(delay)
     }
 
     // --- sessions
@@ -274,7 +286,7 @@ impl Pool {
             self.events.push_back(PoolEvent::Wake(connection.wake.clone()));
         }
         self.update_routes();
-        self.events.push_back(PoolEvent::SessionClosed(Box::new(session)));
+        self.events.push_back(PoolEvent::SessionClosed(id, Box::new(session)));
     }
 
     // --- leader and domain
@@ -394,7 +406,7 @@ impl Pool {
             Verdict::Followed => true,
             Verdict::Older => false,
             Verdict::Refused(reason) => {
-                self.close_session(id, CloseKind::Protocol, &reason);
+                self.close_session(id, CloseKind::Domain, &reason);
                 false
             }
             Verdict::Newer => {

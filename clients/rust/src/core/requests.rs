@@ -87,7 +87,7 @@ pub(crate) enum Outcome {
     WaitExpired,
     /// A try-acquire found no session to the leader.
     NoSession,
-    /// Every address rejects this client, or the session that carried the request did.
+    /// The cluster rejects this client, or the session that carried the request did.
     Refused(CloseReason),
     /// The broker was closed before anything was sent.
     Closed,

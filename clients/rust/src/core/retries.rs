@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::effects::Deferred;
 use super::env::Env;
 use super::requests::{Operation, Retry};
-use super::session::Item;
+use super::session::{Item, Session};
 use super::types::{Response, RetryId, SessionId};
 use crate::clock::{Nanos, SECOND};
 
@@ -83,6 +83,25 @@ impl Retries {
             None => {
                 self.waiting.insert(id);
             }
+        }
+    }
+
+    /// Starts a new attempt after the one on `session` failed, unless the request has moved on.
+    pub(super) fn attempt_failed(&mut self, env: &mut Env, id: RetryId, session: SessionId) {
+        if self.open.get(&id).is_some_and(|retry| retry.session == Some(session)) {
+            self.route(env, id);
+        }
+    }
+
+    /// Repeats, at the leader, the requests that wait at another node. A short lease cannot afford their timeout.
+    ///
+    /// The earlier attempt stays valid, so the first reply from either node completes the request.
+    pub(super) fn follow_leader(&mut self, env: &mut Env) {
+        let node = |id: Option<SessionId>| id.and_then(|id| env.pool.sessions.get(&id)).map(Session::node);
+        let Some(leader) = node(env.pool.leader.session()) else { return };
+        let elsewhere = self.open.iter().filter(|(_, retry)| node(retry.session).is_some_and(|at| at != leader));
+        for id in elsewhere.map(|(id, _)| *id).collect::<BTreeSet<_>>() {
+            self.route(env, id);
         }
     }
 

@@ -29,6 +29,10 @@ pub(crate) const ATTEMPT_TIMEOUT: Nanos = 3 * SECOND / 2;
 /// An unanswered cancel closes its session after this.
 pub(crate) const CANCEL_TIMEOUT: Nanos = 3 * SECOND;
 
+const TOKEN_REJECTED: &str = "the cluster rejected the client token (auth_failed), which is wrong or was removed";
+const TOKEN_MISSING: &str = "the cluster needs a client token and none was given (auth_failed); pass the token from \
+                             client.toml to `TicketBroker::builder().token(..)`";
+
 /// A node's role according to leader hints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -262,8 +266,11 @@ impl Session {
     }
 
     fn refused(&mut self, reason: &str) {
-        let kind = if reason == frames::AUTH_FAILED { CloseKind::Auth } else { CloseKind::Io };
-        self.fail(kind, format!("the server closed the session: {reason}"));
+        match reason {
+            frames::AUTH_FAILED if self.handshake.has_token() => self.fail(CloseKind::Auth, TOKEN_REJECTED),
+            frames::AUTH_FAILED => self.fail(CloseKind::Auth, TOKEN_MISSING),
+            _ => self.fail(CloseKind::Io, format!("the server closed the session: {reason}")),
+        }
     }
 
     /// Returns the next event, or `None` if more bytes are needed or the session is closed.

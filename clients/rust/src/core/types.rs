@@ -23,7 +23,7 @@ pub(crate) enum Response {
     Extended,
     /// `D`
     Denied,
-    /// No reply arrived before the deadline, or before every address rejected the client token.
+    /// No reply arrived before the deadline, or before the cluster rejected the client token.
     Missing,
 }
 
@@ -52,8 +52,10 @@ impl CloseReason {
 pub(crate) enum CloseKind {
     /// The server rejected the client token.
     Auth,
-    /// The server violated the protocol or announced an invalid domain.
+    /// The server violated the protocol.
     Protocol,
+    /// The server announced a domain that this client must not follow. The detail says what to do.
+    Domain,
     /// Certificate verification failed.
     Tls,
     /// The connection broke, a deadline passed, or the server closed the session.

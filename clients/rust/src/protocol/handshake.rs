@@ -169,6 +169,10 @@ impl ClientHandshake {
         Self { token, buffer: Vec::new(), state: State::Banner, banner: None }
     }
 
+    pub(crate) fn has_token(&self) -> bool {
+        !self.token.is_empty()
+    }
+
     pub(crate) fn banner(&self) -> Option<&Banner> {
         self.banner.as_ref()
     }

@@ -43,10 +43,10 @@ impl Node {
         }
     }
 
-    /// SIGTERM.
-    pub(crate) fn terminate(&self) {
+    /// Sends a signal such as `TERM` or `STOP`.
+    pub(crate) fn signal(&self, name: &str) {
         let id = self.process.as_ref().expect("it was started").id().to_string();
-        assert!(Command::new("kill").arg(id).status().expect("kill").success());
+        assert!(Command::new("kill").args(["-s", name, &id]).status().expect("kill").success());
     }
 
     fn log(&self) -> String {
@@ -233,6 +233,10 @@ impl Proxy {
             }
         });
         Self { address, pairs, runtime: Some(runtime) }
+    }
+
+    pub(crate) fn cut_all(&self) {
+        self.pairs.lock().expect("no panic in here").drain(..).for_each(|pair| pair.abort());
     }
 
     /// Breaks one connection and discards its bytes in flight.

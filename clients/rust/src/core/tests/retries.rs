@@ -63,6 +63,39 @@ fn a_release_moves_to_another_session_when_its_session_closes() {
 }
 
 #[test]
+fn requests_at_a_silent_leader_are_repeated_as_soon_as_another_is_known() {
+    for old_leader_answers_first in [false, true] {
+        let mut harness = Harness::new(&["a:1", "a:2"]);
+        let name = domain(FIRST_TOKEN, 1);
+        let old = harness.open(0, &banner(&name, "a:1"), "La:1\n");
+        let new = harness.open(1, &banner(&name, "a:2"), "La:1\n");
+        let dropped = harness.acquire("waiting", 60);
+        harness.written(old);
+        let (extend, release) = (extension(&harness, 2), harness.retry("other", TOKEN + 1));
+        let (mut extended, mut released) = (run(&mut harness, extend), run(&mut harness, release));
+        harness.cancel(dropped);
+        let sent = harness.written(old);
+        assert_eq!(sent.iter().map(|one| one.opcode).collect::<Vec<_>>(), *b"XRC");
+
+        harness.advance(SECOND);
+        harness.send(new, b"La:2\n");
+        assert_eq!(harness.written(new), sent);
+        // Neither a repeated hint nor the timeout of the first attempts sends them again.
+        harness.send(new, b"La:2\n");
+        harness.advance(if old_leader_answers_first { 0 } else { 600 * MILLISECOND });
+        assert_eq!(harness.written(new), []);
+
+        let order = if old_leader_answers_first { [old, new] } else { [new, old] };
+        for (session, replies) in order.into_iter().zip([b"XRR", b"XNN"]) {
+            sent.iter().zip(replies).for_each(|(one, reply)| harness.send(session, &one.answered(*reply)));
+            assert!(!harness.is_closed(session));
+        }
+        assert_eq!((extended.try_recv(), released.try_recv()), (Ok(Response::Extended), Ok(Response::Released)));
+        harness.assert_clean();
+    }
+}
+
+#[test]
 fn identical_releases_share_one_frame_and_one_reply() {
     let (mut harness, session) = Harness::leading();
     let mut answers: Vec<_> = (0..3)

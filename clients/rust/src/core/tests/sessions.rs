@@ -163,6 +163,8 @@ fn an_invalid_domain_closes_its_session() {
     let mut harness = Harness::new(&["a:1", "a:2"]);
     let session = harness.open(0, &banner(&ahead, "a:1"), "La:1\n");
     assert!(harness.is_closed(session));
+    let problem = harness.core.pool.last_problems();
+    assert!(problem.contains("allow_future_domain") && !problem.contains("form"), "{problem}");
     let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
     assert!(!harness.is_closed(session));
     let twin = harness.open(1, &banner(&domain(FIRST_TOKEN, 2), "a:2"), "La:2\n");
@@ -202,6 +204,64 @@ fn acquires_fail_immediately_when_every_address_rejects_the_token() {
     let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
     harness.acquire("k", 60);
     assert_eq!(harness.written(session).len(), 1);
+}
+
+/// Fails one attempt of a connection: its node rejects the token, or else it is down.
+fn fail_attempt(harness: &mut Harness, number: usize, rejects: bool) {
+    if rejects {
+        harness.open(number, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "Eauth_failed\n");
+    }
+    let id = harness.core.pool.connections[number].id;
+    harness.core.disconnected(id, (!rejects).then(|| CloseReason::new(CloseKind::Io, "refused")), harness.now);
+}
+
+#[test]
+fn a_node_that_is_down_does_not_hide_a_rejected_token() {
+    let cases: [(&[bool], bool); 4] = [
+        (&[false, true, true], true),
+        (&[true, false, true], true),
+        (&[false, true], true),
+        (&[true, false, false], false),
+    ];
+    for (rejections, refused) in cases {
+        let mut harness = Harness::new(&["a:1", "a:2", "a:3"][..rejections.len()]);
+        let waiting = harness.acquire("k", 60);
+        for (number, rejects) in rejections.iter().enumerate() {
+            assert_eq!(harness.outcome(waiting), None);
+            fail_attempt(&mut harness, number, *rejects);
+        }
+        let auth = matches!(harness.outcome(waiting), Some(Outcome::Refused(why)) if why.kind == CloseKind::Auth);
+        assert_eq!(auth, refused, "{rejections:?}");
+    }
+}
+
+#[test]
+fn a_silent_node_does_not_delay_a_rejection() {
+    let mut harness = Harness::new(&["a:1", "a:2", "a:3"]);
+    let attempt = harness.acquire("k", 0);
+    (1..3).for_each(|number| fail_attempt(&mut harness, number, true));
+    assert!(matches!(harness.outcome(attempt), Some(Outcome::Refused(why)) if why.kind == CloseKind::Auth));
+}
+
+#[test]
+fn an_outdated_node_fails_no_call_while_a_good_one_reconnects() {
+    let mut harness = Harness::new(&["a:1", "a:2"]);
+    let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1"), "La:1\n");
+    fail_attempt(&mut harness, 1, true);
+    harness.core.transport_lost(session, "reset", harness.now);
+    harness.core.disconnected(harness.core.pool.connections[0].id, None, harness.now);
+    let waiting = harness.acquire("k", 60);
+    assert_eq!(harness.outcome(waiting), None);
+}
+
+#[test]
+fn a_missing_token_is_not_called_wrong() {
+    for (token, expected) in [("", "needs a client token"), ("s3cret", "wrong or was removed")] {
+        let mut harness = Harness::with(&["a:1", "a:2"], |settings| settings.tokens = vec![token.to_owned()]);
+        (0..2).for_each(|number| fail_attempt(&mut harness, number, true));
+        let detail = &harness.core.pool.refused_token().expect("a refusal").detail;
+        assert!(detail.contains(expected) && detail.contains("wrong") != token.is_empty(), "{detail}");
+    }
 }
 
 #[test]
