@@ -105,6 +105,7 @@ impl TicketBroker {
 
     /// Requests `key`. Unlike [`acquire`](Self::acquire), this waits through leader crashes without losing its queue
     /// position, accepts any wait, and extends the lease automatically. See [`Lock`] for options and errors.
+    #[track_caller]
     pub fn lock(&self, key: impl AsRef<str>) -> Lock {
         Lock::new(self.handle.clone(), arguments::key(key.as_ref()).map(Claim::from))
     }
@@ -112,11 +113,13 @@ impl TicketBroker {
     /// Like [`lock`](Self::lock), for 1 to 16 keys that are granted together under one fencing token and lease.
     ///
     /// The request holds nothing while it waits, so overlapping sets cannot deadlock. Duplicate keys are merged.
+    #[track_caller]
     pub fn lock_all(&self, keys: impl IntoIterator<Item = impl AsRef<str>>) -> Lock {
         Lock::new(self.handle.clone(), arguments::key_set(keys))
     }
 
     /// Like [`lock`](Self::lock), for one of `limit` permits (1 to 10,000). [`Ticket::slot`] identifies the permit.
+    #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
         Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
     }
@@ -238,6 +241,10 @@ impl TicketBroker {
     /// Wakes the timer task.
     pub(crate) fn check_deadlines(&self) {
         self.handle.with(|core| core.effects.timer.notify_one());
+    }
+
+    pub(crate) fn has_holdings(&self) -> bool {
+        !self.handle.holdings().is_empty()
     }
 
     pub(crate) fn sessions(&self) -> usize {

@@ -9,6 +9,7 @@ mod connection;
 mod core;
 mod error;
 mod exit_flush;
+mod holdings;
 mod lock;
 mod protocol;
 mod random;

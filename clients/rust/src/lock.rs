@@ -4,6 +4,7 @@
 //! refused the previous one or confirmed its cancel.
 
 use std::fmt;
+use std::panic::Location;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,13 @@ use crate::core::RETRY_TIMEOUT;
 use crate::core::requests::{Claim, Outcome, Retry};
 use crate::core::types::{DomainName, Response};
 use crate::error::TicketError;
+use crate::holdings::Site;
 use crate::protocol::fields::WAIT_MAX;
 use crate::shared::Handle;
 use crate::ticket::Ticket;
 
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
+const NESTED_HINT: &str = "release that ticket first, or pass a reference to it";
 
 /// A request built by [`lock`](crate::TicketBroker::lock), [`lock_all`](crate::TicketBroker::lock_all) or
 /// [`semaphore`](crate::TicketBroker::semaphore). Await it to get a [`Ticket`].
@@ -29,6 +32,9 @@ const DEFAULT_TIME: Duration = Duration::from_secs(30);
 /// It keeps its queue position when the leader changes. Dropping the future cancels the request. The errors are
 /// those of [`acquire`](crate::TicketBroker::acquire), plus `Conflict` and `Unsupported`. `Indeterminate` occurs
 /// only if a lost request could not be cancelled within the wait.
+///
+/// Locks are not reentrant. A task that waits for a key that it holds queues behind itself: the crate logs a warning,
+/// and the timeout says where the task took the key. Pass `&Ticket` to the inner function instead.
 #[derive(Clone)]
 #[must_use = "a lock request does nothing until it is awaited"]
 pub struct Lock {
@@ -38,9 +44,11 @@ pub struct Lock {
     lease: Duration,
     min_work_budget: Duration,
     auto_extend: bool,
+    site: Site,
 }
 
 impl Lock {
+    #[track_caller]
     pub(crate) fn new(handle: Arc<Handle>, claim: Result<Claim, TicketError>) -> Self {
         Self {
             handle,
@@ -49,6 +57,7 @@ impl Lock {
             lease: DEFAULT_TIME,
             min_work_budget: Duration::ZERO,
             auto_extend: true,
+            site: Location::caller(),
         }
     }
 
@@ -85,6 +94,12 @@ impl Lock {
         };
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| arguments::no_runtime())?;
         let deadline = args.claim.since + args.wait;
+        let nested = handle.holdings().nested(&args.claim, args.claim.since);
+        if let Some(nested) =
+            nested.as_ref().filter(|_| args.wait > 0 && handle.holdings().first_warning(self.site))
+        {
+            log::warn!("the lock at {} waits for its own task: {nested}; {NESTED_HINT}", self.site);
+        }
         let mut repeat = false;
         let outcome = loop {
             let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
@@ -99,7 +114,15 @@ impl Lock {
             }
             repeat = true;
         };
-        let ticket = finish(handle, &args, outcome)?;
+        let mut ticket = finish(handle, &args, outcome).map_err(|mut error| {
+            if let TicketError::Timeout { detail } = &mut error {
+                // The earlier ticket may have ended during the wait.
+                let nested = nested.and_then(|_| handle.holdings().nested(&args.claim, handle.now()));
+                detail.extend(nested.map(|nested| format!("; {nested}; {NESTED_HINT}")));
+            }
+            error
+        })?;
+        ticket.add_to_holdings(args.claim, self.site);
         Ok(if self.auto_extend { ticket.extend_automatically(&runtime) } else { ticket })
     }
 }

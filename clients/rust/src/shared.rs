@@ -13,6 +13,7 @@ use crate::core::types::SessionId;
 use crate::core::{Core, Deferred, Settings, Task};
 use crate::error::TicketError;
 use crate::exit_flush::{ExitFlush, Socket};
+use crate::holdings::Holdings;
 use crate::random::Random;
 use crate::tls::Connector;
 
@@ -105,11 +106,17 @@ pub(crate) struct Handle {
     shared: Arc<Shared>,
     /// A configuration error that every call returns.
     unusable: Option<TicketError>,
+    /// Never locked together with the core.
+    holdings: Mutex<Holdings>,
 }
 
 impl Handle {
     pub(crate) fn new(shared: Arc<Shared>, unusable: Option<TicketError>) -> Arc<Self> {
-        Arc::new(Self { shared, unusable })
+        Arc::new(Self { shared, unusable, holdings: Mutex::default() })
+    }
+
+    pub(crate) fn holdings(&self) -> MutexGuard<'_, Holdings> {
+        self.holdings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn now(&self) -> Nanos {

@@ -11,10 +11,11 @@ use tokio::task::AbortHandle;
 use crate::arguments;
 use crate::clock::{Nanos, SECOND};
 use crate::core::lease::LeaseState;
-use crate::core::requests::{Operation, Retry};
+use crate::core::requests::{Claim, Operation, Retry};
 use crate::core::types::{Key, Response};
 use crate::core::{Core, RETRY_TIMEOUT, expires_by};
 use crate::error::TicketError;
+use crate::holdings::{HoldingId, Site};
 use crate::protocol::fields::escaped;
 use crate::shared::Handle;
 
@@ -28,7 +29,25 @@ const EXTEND_PAUSE: Nanos = SECOND / 20;
 /// Dropping a ticket queues a best-effort release, which the broker retries for five seconds. Use
 /// [`release`](Self::release) if the result matters, and await [`TicketBroker::close`](crate::TicketBroker::close)
 /// before `main` returns.
-#[must_use = "dropping a ticket releases its lock"]
+///
+/// Bind the ticket to a name. The compiler reports an unused one:
+///
+/// ```compile_fail
+/// # #![deny(unused_must_use)]
+/// # async fn example(broker: ticketing::TicketBroker) -> Result<(), ticketing::TicketError> {
+/// broker.lock("report").await?; // released at once
+/// # Ok(()) }
+/// ```
+///
+/// It reports `let _ =` only with the lint `let_underscore_drop`:
+///
+/// ```compile_fail
+/// #![deny(let_underscore_drop)]
+/// # async fn example(broker: ticketing::TicketBroker) -> Result<(), ticketing::TicketError> {
+/// let _ = broker.lock("report").await?; // released at once
+/// # Ok(()) }
+/// ```
+#[must_use = "dropping a ticket releases its lock at once; keep it with `let ticket = ...`, not `let _ = ...`"]
 pub struct Ticket {
     state: Arc<LeaseState>,
     handle: Arc<Handle>,
@@ -36,11 +55,12 @@ pub struct Ticket {
     keys: Key,
     slot: Option<u32>,
     extender: Option<AbortHandle>,
+    holding: Option<HoldingId>,
 }
 
 impl Ticket {
     pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>) -> Self {
-        Self { state: Arc::new(state), handle, keys, slot, extender: None }
+        Self { state: Arc::new(state), handle, keys, slot, extender: None, holding: None }
     }
 
     pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
@@ -164,7 +184,7 @@ impl Ticket {
     /// its lease expires. `Closed` if the broker is closed.
     /// `Denied` if the client token may not use the key, and `Auth` if the token was removed.
     pub async fn release(&self) -> Result<bool, TicketError> {
-        self.stop_extending();
+        self.stop_holding();
         self.handle.bind()?;
         let mut changed = pin!(self.state.changed.notified());
         changed.as_mut().enable();
@@ -269,8 +289,36 @@ impl Ticket {
         self
     }
 
-    fn stop_extending(&self) {
-        self.extender.iter().for_each(AbortHandle::abort);
+    /// Records that the current task holds this ticket.
+    pub(crate) fn add_to_holdings(&mut self, claim: Claim, site: Site) {
+        self.holding = Some(self.handle.holdings().add(claim, self.state.clone(), site));
+    }
+
+    /// Stops the automatic extension and leaves the task's holdings.
+    fn stop_holding(&self) {
+        if let Some(id) = self.holding {
+            self.handle.holdings().remove(id);
+        }
+        if let Some(extender) = &self.extender {
+            extender.abort();
+            // A blocked runtime never let the task notice the loss.
+            warn_if_lost(&self.handle, &self.state);
+        }
+    }
+}
+
+/// Warns once if a lease that was extended automatically has ended before its release began.
+fn warn_if_lost(handle: &Handle, state: &LeaseState) {
+    let superseded = handle.with(|core| core.pool.domains.is_superseded(state.domain.as_ref()));
+    let mut inner = state.inner();
+    let lost = !inner.release_started && (superseded || inner.is_lost(handle.now()));
+    if lost && !std::mem::replace(&mut inner.loss_logged, true) {
+        drop(inner);
+        log::warn!(
+            "the lease of '{}' was lost while its ticket was in use, so another client may hold the key; stop the \
+             work at `Ticket::wait_lost`, and do not block the runtime that extends the lease",
+            escaped(state.key.as_bytes())
+        );
     }
 }
 
@@ -287,6 +335,9 @@ async fn keep_extending(broker: Weak<Handle>, state: Arc<LeaseState>) {
         let remaining = due.saturating_sub(handle.now());
         let started =
             (remaining == 0).then(|| handle.bind().and_then(|()| begin_extension(&handle, &state, None)));
+        if matches!(started, Some(Ok(None))) {
+            warn_if_lost(&handle, &state);
+        }
         drop(handle);
         match started {
             // The core applies the response to the lease state.
@@ -379,7 +430,7 @@ fn too_many(key: &Key) -> TicketError {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.stop_extending();
+        self.stop_holding();
         let now = self.handle.now();
         let state = &self.state;
         self.handle.with(|core| {

@@ -28,6 +28,7 @@ pub(crate) struct Inner {
     /// The longest lease requested. An unanswered extension may have been applied.
     pub(crate) longest: u16,
     pub(crate) lost: bool,
+    pub(crate) loss_logged: bool,
     /// The result of the first answered release.
     pub(crate) result: Option<bool>,
     /// The release in progress.
@@ -47,6 +48,7 @@ impl LeaseState {
             lease,
             longest: lease,
             lost: false,
+            loss_logged: false,
             result: None,
             releasing: None,
             failures: 0,

@@ -33,6 +33,11 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    /// How many holders this request accepts on each of its keys, including itself.
+    pub(crate) fn holders_max(&self) -> u16 {
+        self.limit.max(1)
+    }
+
     /// Whether this is a key set or a permit, which only `W` can request.
     pub(crate) fn needs_scheduling(&self) -> bool {
         self.limit > 0 || self.keys.len() > self.key.len()

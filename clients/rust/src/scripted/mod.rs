@@ -1,5 +1,6 @@
 //! Tests of the public API over real sockets, against an in-process lock server that can misbehave.
 
+mod misuse;
 mod server;
 mod shutdown;
 
