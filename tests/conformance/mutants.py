@@ -121,6 +121,13 @@ MUTANTS = (
         "request.settle",
     ),
     Mutant(
+        "requests-stay-with-a-silent-leader",
+        "open_requests_are_repeated_as_soon_as_another_leader_is_known",
+        "client/net/dispatcher.py",
+        "self.retries.repeat_at(self._leader_session.node)",
+        "pass",
+    ),
+    Mutant(
         "any-hint-followed-without-tls",
         "an_unconfigured_remote_leader_is_not_dialled_without_tls",
         "client/net/pool.py",

@@ -137,6 +137,14 @@ async def a_token_that_every_address_refuses_is_auth(ctx: Context) -> None:
 
 
 @scenario("client-library")
+async def a_token_that_most_addresses_refuse_is_auth(ctx: Context) -> None:
+    servers = [await ctx.server(tokens=("right",)) for _ in range(2)]
+    broker = await ctx.broker(await ctx.server(refuses_connections=True), *servers, token="wrong")
+    assert (await broker.begin("wait_ready", timeout_ms=15_000).failure()).kind == "auth"
+    assert await broker.acquire().kind() == "auth"
+
+
+@scenario("client-library")
 async def one_address_that_accepts_the_token_is_enough(ctx: Context) -> None:
     refusing = await ctx.server(tokens=("other",))
     accepting = await ctx.server(tokens=("this",))

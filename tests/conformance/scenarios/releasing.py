@@ -6,6 +6,7 @@ import asyncio
 
 from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
+from tests.conformance.server import PROBE
 
 
 @scenario("client-library")
@@ -200,3 +201,43 @@ async def releases_are_pipelined(ctx: Context) -> None:
         request.answer("R" if request.frame.number % 2 else "N")
     for ticket, release in zip(tickets, releases, strict=True):
         assert await release.answer() == {"released": bool(ticket.token % 2)}
+
+
+@scenario("client-library")
+async def open_requests_are_repeated_as_soon_as_another_leader_is_known(ctx: Context) -> None:
+    """The repeats must precede an acquire that starts after the hint, which no attempt timeout guarantees."""
+    silent, successor = await ctx.two_nodes()
+    broker = await ctx.ready_broker(silent, successor)
+    kept = await ctx.held(silent, broker, token=7, key="kept")
+    done = await ctx.held(silent, broker, token=8, key="done")
+    waiting = broker.acquire("waiting")
+    await silent.next("Q")
+    silent.keeps_alive = False
+    extension, release = kept.begin("extend", lease_ms=None), done.begin("release")
+    await waiting.drop()
+    await silent.until(lambda: {each.frame.opcode for each in silent.log} >= set("XRC"), "three requests")
+    successor.answers = lambda request: request.answer("X" if request.frame.opcode == "X" else "R")
+    successor.name_leader(successor.address)
+    while not successor.probes:
+        broker.acquire(PROBE)
+        await asyncio.sleep(0.02)
+    assert {each.frame.opcode for each in successor.log} == set("XRC")
+    assert await extension.answer() == {"extended": True}
+    assert await release.answer() == {"released": True}
+
+
+@scenario("client-library")
+async def the_old_leaders_reply_to_a_repeated_release_still_counts(ctx: Context) -> None:
+    old, successor = await ctx.two_nodes()
+    broker = await ctx.ready_broker(old, successor)
+    ticket = await ctx.held(old, broker)
+    release = ticket.begin("release")
+    first = await old.next("R")
+    successor.name_leader(successor.address)
+    repeat = await successor.next("R")
+    first.answer("R")
+    assert await release.answer() == {"released": True}
+    repeat.answer("N")
+    await ctx.held(successor, broker, token=8)
+    assert not await ticket.lost()
+    assert len(old.sessions) == len(successor.sessions) == 1

@@ -147,6 +147,7 @@ class Dispatcher:
         self.retries.resume()
         previous, self._leader_session = self._leader_session, self.pool.leader_session
         if self._leader_session is not None and self._leader_session is not previous:
+            self.retries.repeat_at(self._leader_session.node)
             self._move_claims(self._leader_session.node)
 
     def _move_claims(self, leader: str) -> None:

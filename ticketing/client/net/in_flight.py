@@ -41,7 +41,8 @@ class InFlight:
         """Duplicates of a request in `_open`. They are not sent, and share its response."""
         self._extensions: dict[Ident, list[tuple[Extension, int, int]]] = {}
         """Attempts per grant in sending order, each with its send time and lease."""
-        self._ignored: dict[Ident, None] = {}
+        self._ignored: dict[Ident, Retryable | None] = {}
+        """Abandoned attempts. A release or cancel that is being repeated elsewhere can still succeed here."""
 
     @property
     def expects_response(self) -> bool:
@@ -82,6 +83,8 @@ class InFlight:
             return True
         request = self._open.pop(ident, None) if opcode != EXTENDED else None
         if request is None:
+            if opcode == RELEASED and (repeated := self._ignored.get(ident)):
+                self._listener.finish(repeated, opcode)
             return self.take_ignored(ident)
         self._listener.finish(request, opcode)
         if self._duplicates:
@@ -103,9 +106,9 @@ class InFlight:
             extension.lease = lease
             self._listener.finish(extension, opcode)
 
-    def ignore_response(self, ident: Ident) -> None:
-        """Accept and ignore one late response to this request."""
-        self._ignored[ident] = None
+    def ignore_response(self, ident: Ident, repeated: Retryable | None = None) -> None:
+        """Accept one late response. It is ignored, unless it reports the success of a `repeated` request."""
+        self._ignored[ident] = repeated
         if len(self._ignored) > IGNORED_MAX:
             del self._ignored[next(iter(self._ignored))]
 
@@ -133,7 +136,7 @@ class InFlight:
                 self._open[ident] = successor
             else:
                 del self._open[ident]
-                self.ignore_response(ident)
+                self.ignore_response(ident, None if request.finished else request)
         if not duplicates:
             self._duplicates.pop(ident, None)
 

@@ -38,6 +38,7 @@ UNCONFIRMED = (UNANSWERED, DENIED)
 class Carrier(Protocol):
     """The session that a request is queued on or was sent on."""
 
+    node: str
     domain: str | None
     extended: bool
     paused: bool

@@ -138,6 +138,14 @@ class RetryQueue:
         for request in held:
             self.send(request)
 
+    def repeat_at(self, leader: str) -> None:
+        """Repeat the requests that other nodes have not answered. A lease can end before an attempt times out."""
+        for request in list(self.open):
+            if (session := request.session) is not None and session.extended and session.node != leader:
+                session.forget(request)
+                request.fatal = False
+                self.send(request)
+
     def finish(self, request: Retryable, outcome: int) -> None:
         """Stop repeating a request and report its outcome."""
         if request.finished:

@@ -359,7 +359,7 @@ class Session(asyncio.BufferedProtocol):
                 item.first_ns = item.first_ns or now
             else:
                 assert isinstance(item, Retryable)
-                if item.finished or not self._in_flight.register(item, now):
+                if item.session is not self or not self._in_flight.register(item, now):
                     continue
                 due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
                 item.attempts += 1
@@ -562,6 +562,7 @@ class Session(asyncio.BufferedProtocol):
         self._drop_transport(flush, bool(self._acquires) or self._in_flight.expects_response)
         acquires = self.acquires()
         retryable = [item for item in self._queue if isinstance(item, Retryable)] + self._in_flight.drain()
+        retryable = [request for request in retryable if request.session is self]
         self._queue, self._acquires = [], {}
         self._listener.session_closed(self)
         self._dispatcher.reclaim(acquires, reason, self._token)
