@@ -210,8 +210,7 @@ class Faults:
     def change_proposed(self, leader: Process) -> None:
         """Sometimes disturb a leader that has appended a configuration change but not replicated it."""
         rng = self.world.rng
-        if self.swarm.stops and not self._scenario.healing and self.world.chance(0.5):
-            self._stop_outgoing(leader)
+        self._stop_outgoing(leader)
         if self.swarm.cut_changes and not self._scenario.healing and rng.random() < self.swarm.cut_changes:
             if rng.random() < 0.3:
                 self._kill_soon(leader, rng.choice((0, 1, 5, 20, 60)) * MS)
@@ -222,13 +221,22 @@ class Faults:
             self._partition(leader.machine, others, both_ways=True, for_ns=rng.choice((300, 900, 1500)) * MS)
 
     def _stop_outgoing(self, leader: Process) -> None:
-        """Stop the outgoing voter just as its removal is proposed."""
-        raft = leader.node.raft
+        """Stop a live outgoing voter just as its removal is proposed, and delay the commit.
+
+        Few changes remove a live voter, so most of them get this fault, also while the cluster heals.
+        """
+        raft, latency = leader.node.raft, self.network.latency
         assert raft is not None
-        for process in self._scenario.running():
-            member = process.node.member
-            if member in raft.committed_configuration.outgoing and not raft.configuration.is_voter(member):
-                self._ask_to_stop(process)
+        removed = set(raft.committed_configuration.outgoing) - set(raft.configuration.members())
+        running = self._scenario.running()
+        outgoing = [process for process in running if process.node.member in removed]
+        if not outgoing or self.world.chance(0.3):
+            return
+        paths = [(process.machine, leader.machine) for process in running if process not in outgoing]
+        latency.update(dict.fromkeys(paths, (150 * MS, 250 * MS)))
+        self.world.after(250 * MS, lambda: [latency.pop(path, None) for path in paths] and None)
+        for process in outgoing:
+            self._ask_to_stop(process)
 
     def _kill_soon(self, leader: Process, within_ns: int) -> None:
         """Kill the leader at a random step of the change."""
