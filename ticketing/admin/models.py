@@ -178,6 +178,7 @@ class LockStats(Model, frozen=True):
     key_sets: Count | None = None
     semaphores: Count | None = None
     permits: Count | None = None
+    readers: Count | None = None
 
 
 class ProcessStatus(Model, frozen=True):
@@ -254,11 +255,15 @@ class Lock(Model, frozen=True):
     slot: Count | None = None
     """For a semaphore, this permit's slot."""
     limit: Count | None = None
-    """For a semaphore, its number of slots."""
+    """For a semaphore, the smallest limit among its holders."""
     in_use: Count | None = None
     """For a semaphore, the number of permits held."""
     token_name: str | None = None
     """The name of the holder's client token, if it has one."""
+    shared: bool = False
+    """A reader. `slot` tells it from the others, and `in_use` counts them."""
+    own_limit: Count | None = None
+    """The limit that this holder asked for, if it is above `limit`."""
 
     @property
     def identity(self) -> tuple[str, int | None]:
@@ -267,9 +272,12 @@ class Lock(Model, frozen=True):
 
     @property
     def label(self) -> str:
-        """A short description of a key set or a permit. It is empty for a plain lock."""
+        """A short description of a key set, a permit or a reader. It is empty for a plain lock."""
+        if self.shared:
+            return f"shared by {self.in_use}"
         if self.limit:
-            return f"slot {self.slot}, {self.in_use}/{self.limit} used"
+            own = f", own limit {self.own_limit}" if self.own_limit else ""
+            return f"slot {self.slot}, {self.in_use}/{self.limit} used{own}"
         return f"set of {len(self.keys)}" if self.keys else ""
 
 
@@ -285,6 +293,9 @@ class Waiter(Model, frozen=True):
     keys: tuple[str, ...] = ()
     """For a key set, all of its keys."""
     token_name: str | None = None
+    shared: bool = False
+    limit: Count | None = None
+    """For a permit, the limit that it asks for."""
 
 
 class LockPage(Model, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Sequence
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -28,7 +28,7 @@ class NodeSpec(NamedTuple):
     client: str
     peer: str
     admin: str
-    generation: Any = 0
+    generation: int = 0
     """Identifies the installation. A replacement has a higher one than its predecessor."""
 
 
@@ -58,7 +58,7 @@ class NodeList(msgspec.Struct, frozen=True):
         """
         spec = self.find(name)
         if spec is not None:
-            return generation < int(spec.generation)
+            return generation < spec.generation
         return generation <= self.generation and list_generation < self.generation
 
 

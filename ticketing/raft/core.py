@@ -163,6 +163,11 @@ class Raft:
         return leader_state is not None and leader_state.confirmed
 
     @property
+    def leader_heard_ns(self) -> int:
+        """When this member last heard from another leader, or 0 if it never has."""
+        return self._election.heard_ns
+
+    @property
     def transferring(self) -> Member | None:
         """The target of the leadership transfer in progress."""
         leader_state = self._election.leader_state

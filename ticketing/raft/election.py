@@ -41,12 +41,12 @@ class Election:
     """
 
     __slots__ = (
-        "_heard_ns",
         "_log_needed",
         "_replica",
         "_votes",
         "barriers_lost",
         "deadline_ns",
+        "heard_ns",
         "leader",
         "leader_state",
         "role",
@@ -58,7 +58,7 @@ class Election:
         self.leader: Member | None = None
         self.leader_state: LeaderState | None = None
         self.barriers_lost: list[int] = []
-        self._heard_ns = 0
+        self.heard_ns = 0
         self._votes: dict[Member, bool] = {}
         self._log_needed = False
         """We refused a vote because our log is newer, and have heard no leader since."""
@@ -78,7 +78,7 @@ class Election:
         assert self.leader is None or self.leader == leader, (term, self.leader, leader)
         self.role = _FOLLOWER
         self.leader = leader
-        self._heard_ns = now_ns
+        self.heard_ns = now_ns
         self._log_needed = False
         self._restart_timer(now_ns)
 
@@ -132,7 +132,7 @@ class Election:
         self.deadline_ns = max(
             self.deadline_ns, min(self.deadline_ns + shift_ns, now_ns + settings.election_timeout_max_ns)
         )
-        self._heard_ns = min(self._heard_ns + shift_ns, now_ns)
+        self.heard_ns = min(self.heard_ns + shift_ns, now_ns)
 
     # --- campaigning
 
@@ -248,7 +248,7 @@ class Election:
     def _leader_is_alive(self, now_ns: int) -> bool:
         if self.leader_state is not None:
             return True  # until CheckQuorum says otherwise
-        return self.leader is not None and now_ns - self._heard_ns < self._replica.settings.leader_lease_ns
+        return self.leader is not None and now_ns - self.heard_ns < self._replica.settings.leader_lease_ns
 
     def _is_behind(self, last_index: int, last_term: int) -> bool:
         if not self._replica.is_behind(last_index, last_term):

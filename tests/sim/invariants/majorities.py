@@ -137,7 +137,7 @@ def check_pre_vote(process: Process, raft: Raft) -> None:
     if raft.leader is None or raft.role is Role.LEADER:
         return
     now_ns = process.clock.elapsed_ns()
-    heard_ns = raft._election._heard_ns
+    heard_ns = raft._election.heard_ns
     began_ns = process.iteration_began_ns
     lease_ns = raft._replica.settings.leader_lease_ns
     if heard_ns < began_ns and now_ns - began_ns < ITERATION_MAX_NS and now_ns - heard_ns < lease_ns:

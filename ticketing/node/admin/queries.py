@@ -26,6 +26,7 @@ from ticketing.node.membership.replacement import ReplacementView, attribution
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess
+from ticketing.protocol.fields import SHARED
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
@@ -129,6 +130,8 @@ class Reports:
                 wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
                 lease_s=waiter.lease,
                 keys=_set_keys(waiter.keys),
+                shared=waiter.limit == SHARED,
+                limit=waiter.limit if 0 < waiter.limit < SHARED else None,
             )
             for waiter in page.queue
         )
@@ -147,10 +150,11 @@ class Reports:
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
         permit = held if isinstance(held, GroupRecord) and held.limit else None
-        in_use = None
+        in_use = limit = None
         if permit is not None:
             key = permit.keys[0]
-            in_use = len(require_member(self._local).state.table.held.semaphores[key].permits)
+            semaphore = require_member(self._local).state.table.held.semaphores[key]
+            in_use, limit = len(semaphore.permits), semaphore.limit
         waiting = None if leader is None else leader.lock_manager.waiting_for(key)
         head = leader.lock_manager.queue_page(key, None, 1).queue if leader is not None and waiting else ()
         longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS if head else None
@@ -171,7 +175,9 @@ class Reports:
             remote=remotes.get(held.name),
             keys=_set_keys(_keys_of(held)),
             slot=None if permit is None else permit.slot,
-            limit=None if permit is None else permit.limit,
+            limit=None if limit == SHARED else limit,
+            shared=limit == SHARED,
+            own_limit=permit.limit if permit is not None and permit.limit != limit else None,
             in_use=in_use,
         )
 

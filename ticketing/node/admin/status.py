@@ -99,9 +99,10 @@ class StatusReporter:
     def _locks(self, table: LockTable) -> object:
         held = table.held
         groups = {
-            "key_sets": held.groups - held.permits,
-            "semaphores": len(held.semaphores),
+            "key_sets": held.groups - held.permits - held.readers,
+            "semaphores": len(held.semaphores) - held.shared_keys,
             "permits": held.permits,
+            "readers": held.readers,
         }
         if self._leadership.leader is None:
             return {"held": len(held), "next_token": str(table.next_token)} | groups

@@ -13,6 +13,7 @@ from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
+from ticketing.node.state import features
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
@@ -120,10 +121,12 @@ class Leadership:
                 self._peers,
                 self._snapshots,
                 self._stops,
-                lambda: groups.in_flight,
+                groups.level_in_flight,
                 now_ns,
             )
-        groups.enabled = self.coordinator is None or self.coordinator.groups_allowed(now_ns)
+        groups.level = (
+            features.CURRENT if self.coordinator is None else self.coordinator.level_allowed(now_ns)
+        )
         self._shell.log("info", "leading", message="Elected leader.", term=member.raft.term)
 
     def step_down_if_deposed(self, member: MemberState, now_ns: int) -> None:
@@ -172,7 +175,7 @@ class Leadership:
             return
         transfer = self.coordinator.step(now_ns)
         # The step may have added an older member, so decide this before any further request is handled.
-        self.leader.lock_manager.groups.enabled = self.coordinator.groups_allowed(now_ns)
+        self.leader.lock_manager.groups.level = self.coordinator.level_allowed(now_ns)
         if transfer is not None:
             self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
 

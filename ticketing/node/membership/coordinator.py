@@ -55,7 +55,7 @@ class Coordinator:
         peers: Peers,
         snapshots: SnapshotManager,
         stops: PendingStops,
-        groups_in_flight: Callable[[], object],
+        level_in_flight: Callable[[], int],
         now_ns: int,
     ) -> None:
         self._raft, self._state = member.raft, member.state  # A leader never installs a snapshot.
@@ -63,7 +63,7 @@ class Coordinator:
         self._peers = peers
         self._snapshots = snapshots
         self._stops = stops
-        self._groups_in_flight = groups_in_flight
+        self._level_in_flight = level_in_flight
         self._since_ns = now_ns
         self.given_up: set[Member] = set()
         """Members for which Raft no longer retains the log."""
@@ -93,7 +93,7 @@ class Coordinator:
             commit_index=raft.commit_index,
             members=self._state.members,
             peers=peers,
-            groups_in_use=self._groups_in_use(),
+            level_in_use=self._level_in_use(),
             leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
         )
@@ -104,19 +104,20 @@ class Coordinator:
             return view._replace(leaving=(*view.leaving, raft.me))
         return view
 
-    def _groups_in_use(self) -> bool:
-        unapplied_terms = self._state.applied_term != self._raft.term
-        return bool(unapplied_terms or self._state.table.held.groups or self._groups_in_flight())
+    def _level_in_use(self) -> int:
+        if self._state.applied_term != self._raft.term:
+            return features.CURRENT  # An unapplied entry may need any level.
+        return max(self._state.table.held.level, self._level_in_flight())
 
-    def groups_allowed(self, now_ns: int) -> bool:
-        """Return whether key sets and permits may be granted.
+    def level_allowed(self, now_ns: int) -> int:
+        """Return the feature level that grants may use.
 
-        Every member must support them. So must a process that is about to join, or it could wait for ever.
+        Every member must support it. So must a process that is about to join, or it could wait for ever.
         """
         members = (*self._raft.configuration.members(), *self._raft.committed_configuration.members())
         joining = self.replacement.admissible(self.view(), now_ns) if self.replacement.has_requests else []
         incarnations = (*(member.incarnation for member in members), *joining)
-        return all(features.supports(incarnation, features.GROUPS) for incarnation in incarnations)
+        return min(map(features.level_of, incarnations))
 
     def _member_view(self, member: Member) -> MemberView:
         progress = self._raft.progress(member)

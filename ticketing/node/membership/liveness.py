@@ -65,8 +65,8 @@ class ClusterView(NamedTuple):
     """Voters whose stop was approved, and the leader if it counts as lost."""
     stopping: tuple[Member, ...] = ()
     """Other voters that want to stop. They are alive, but would pass leadership on at once."""
-    groups_in_use: bool = False
-    """A key set or permit may be held or in flight, so an older version could not follow the log."""
+    level_in_use: int = 0
+    """The feature level of the grants that may be held or in flight. An older version could not follow the log."""
 
     @property
     def stable(self) -> bool:

@@ -405,8 +405,10 @@ class Replacement:
         ]
 
     def _start_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
-        if view.groups_in_use and not features.supports(request.incarnation, features.GROUPS):
-            return "this version has no key sets or semaphores; release or revoke those held, or upgrade the node"
+        if not features.supports(request.incarnation, view.level_in_use):
+            groups = features.supports(request.incarnation, features.GROUPS)
+            lacks = "shared locks or mixed semaphore limits" if groups else "key sets or semaphores"
+            return f"this version has no {lacks}; release or revoke those held, or upgrade the node"
         return self._voter_obstacle(request, view, now_ns)
 
     def _voter_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
