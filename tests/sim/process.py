@@ -133,7 +133,7 @@ class Process:
         self.unconfirmed_term = 0
         node = self.node
         lead = node.lead
-        held = bool(node.clients._held)
+        held = bool(node.clients.requests.deferred)
         self._note_stall()
         carried_over = lead is not None and (lead.lock_manager.proposals.has_pending or bool(lead._entries))
         if not carried_over:

@@ -106,6 +106,7 @@ def cluster_health(replies: Sequence[Reply]) -> ClusterHealth:
         *(finding for reply in replies if (finding := _role_finding(reply, leader))),
         *_service_findings(leader, diagnosis, len(replies)),
         *_size_findings(leader, statuses, len(replies)),
+        *_outdated_token_findings(statuses),
         *_credential_findings(statuses),
         *_named_token_findings(statuses),
         *(finding for status in statuses for finding in _process_findings(status)),
@@ -242,6 +243,16 @@ def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: i
             "size_mismatch",
             f"the number of voters is {voters}, but {wrong}; editing the node list does not resize a running cluster"
             " (see docs/operations/resize.md)",
+        )
+
+
+def _outdated_token_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    names = {status.place for status in statuses if status.tokens.outdated}
+    for name in sorted(names.union(*(status.tokens.outdated_peers for status in statuses))):
+        yield Finding(
+            "tokens_outdated",
+            f"{name} has missed a change of tokens, so it cannot accept the new ones and avoids leading;"
+            " run `ticketing config push`, or copy its current files to its host",
         )
 
 

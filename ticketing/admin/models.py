@@ -158,6 +158,16 @@ class Sessions(Model, frozen=True):
     legacy: Count | None = None
 
 
+class TokenStatus(Model, frozen=True):
+    """How a node's client and admin tokens compare with those of its peers."""
+
+    revision: Count = 0
+    outdated: bool = False
+    """This node has missed a change."""
+    outdated_peers: tuple[str, ...] = ()
+    """The linked peers that lack a change. This node can tell even if they reject the current admin token."""
+
+
 class WaitHistogram(Model, frozen=True):
     """Grants by waiting time. The last count is for waits above the last bound."""
 
@@ -217,6 +227,7 @@ class NodeStatus(Model, frozen=True):
     membership: MembershipStatus = MembershipStatus()
     addresses: Addresses = Addresses()
     sessions: Sessions = Sessions()
+    tokens: TokenStatus = TokenStatus()
     links: Links = Links()
     counters: dict[str, Count] = msgspec.field(default_factory=dict)
     clock: ClockStatus = ClockStatus()

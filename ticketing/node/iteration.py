@@ -117,14 +117,16 @@ class Iteration:
         clients = self._clients
         if self._leadership.closing:
             self._leadership.continue_closing(now_ns)
-        if clients.may_drain and clients.drain():
+        if clients.requests.deferred and clients.requests.drain():
             self.work_left = True
         if self._local.member is not None:
             self._run_raft(self._local.member, now_ns)
-        if clients.background:
-            self.work_left |= clients.run_background(now_ns)
-        if not clients.mute and (clients.dirty or clients.verify_grants_against is not None):
-            clients.write_out(now_ns)
+        if clients.sliced.pending:
+            self.work_left |= clients.sliced.run(now_ns)
+        if not clients.output.mute and (
+            clients.output.dirty or clients.output.verify_grants_against is not None
+        ):
+            clients.output.write_out(now_ns)
 
     def _run_raft(self, member: MemberState, now_ns: int) -> None:
         raft, leader = member.raft, self._leadership.leader
@@ -143,7 +145,7 @@ class Iteration:
                 applying_passes += 1
             if applying_passes > 1:
                 # A later pass may have ended a grant whose response is still buffered.
-                self._clients.verify_grants_against = member.state.table.held
+                self._clients.output.verify_grants_against = member.state.table.held
             if output.committed_left:
                 # Apply a large backlog one slice per iteration.
                 self.committed_left = True
@@ -180,7 +182,7 @@ class Iteration:
             for barrier in output.barriers:
                 manager.barrier_passed(barrier, now_ns)
             for session in manager.probes:
-                self._clients.probe(session)  # type: ignore[arg-type]
+                self._clients.sliced.probe(session)  # type: ignore[arg-type]
             manager.probes.clear()
         if output.snapshots_wanted or output.given_up or output.rolled_back:
             self._handle_lagging(member, output, now_ns)

@@ -28,6 +28,7 @@ from ticketing.node.membership.rejoin import start_refusal
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import PendingStops
+from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.router import PeerRouter
 from ticketing.node.session import ClientSession
@@ -111,6 +112,7 @@ class Node:
             self.quarantine,
             self.rejoin,
             self.shutdown,
+            clients.tokens,
             self._accepted,
         )
         peers.attach(self.router)
@@ -191,6 +193,7 @@ class Node:
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
+            self.leadership.transfer_if_tokens_are_outdated(now_ns)
         self.event_source.poll(self.clients, self.iteration.stalls, now_ns)
         if self.leadership.leader is not None:
             self.leadership.leader.due_ns = 0
@@ -258,7 +261,7 @@ class Node:
             self.leadership.step_down(member, self.iteration.seen_ns)
             self.journal.left(member)
             self._discard_state(member)
-            self.local.member = self.clients.redirect_address = None
+            self.local.member = self.clients.requests.redirect_address = None
             self.clients.announce(None)
             self.clients.set_domain(None)
             self.snapshots.stop_receiving()
@@ -379,9 +382,21 @@ class Node:
         self.iteration.begin()
         self.local.settings = settings
         self.clients.reload(settings)
+        for peer in self.peers.reachable():
+            self.peers.send(
+                peer.facts.incarnation, PeerKind.TOKENS, self.clients.tokens.report(new_link=False)
+            )
         self.peers.secrets = settings.peer_secrets
 
-    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:
+    def admin_secret_removed(self, secret: str) -> bool:
+        """Return whether a peer's newer files lack an admin token of this node."""
+        return self.clients.tokens.admin_secret_removed(secret)
+
+    def sessions_of(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
+        """Return the sessions for whose secret and token name `selects` is true."""
+        return self.clients.access.select(selects)
+
+    def disconnect_removed(self, selects: Callable[[str, str], bool]) -> int:
         """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
         self.iteration.begin()
-        return self.clients.disconnect_removed(selects)
+        return self.clients.close_removed(selects)

@@ -12,6 +12,7 @@ from ticketing.locks.table.restore import BadSnapshot
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import Quarantine
+from ticketing.node.clients.token_sync import TokenSync
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.iteration import Iteration
@@ -72,6 +73,7 @@ class PeerRouter:
     _quarantine: Quarantine
     _rejoin: RejoinDriver
     _shutdown: Shutdown
+    _tokens: TokenSync
     _on_accepted: Callable[[JoinAccepted, int], None]
 
     def __post_init__(self) -> None:
@@ -142,6 +144,8 @@ class PeerRouter:
 
     def peer_up(self, peer: LinkPeer) -> None:
         """Handle a new outbound link."""
+        # This precedes every vote, so that no peer can lead before it knows our tokens.
+        self._peers.send(peer.facts.incarnation, PeerKind.TOKENS, self._tokens.report(new_link=True))
         now_ns, member = self._shell.elapsed_ns(), self._local.member
         self._clock.watch(peer.facts.incarnation, now_ns)
         self.probe_clocks(now_ns)
@@ -272,6 +276,8 @@ class PeerRouter:
                 self._quarantine.receive(self._local.member, peer, payload, now_ns)
             case PeerKind.MEMBERSHIP:
                 self._membership_message(peer, link, decode_membership(payload), now_ns)
+            case PeerKind.TOKENS:
+                self._tokens.receive(peer.place, payload)
             case PeerKind.LEAVE:
                 self._stop_message(peer, decode_stop(payload), now_ns)
 

@@ -70,7 +70,13 @@ class NodeApi(Protocol):
     def reload(self, settings: NodeSettings) -> None:
         """Use new client tokens and peer secrets."""
 
-    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:
+    def admin_secret_removed(self, secret: str) -> bool:
+        """Return whether a peer's newer files lack an admin token of this node."""
+
+    def sessions_of(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
+        """Return the sessions for whose secret and token name `selects` is true."""
+
+    def disconnect_removed(self, selects: Callable[[str, str], bool]) -> int:
         """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
 
     events: EventLog

@@ -229,6 +229,8 @@ class Service:
                 self.settings.node,
                 client_tokens=fresh.node.client_tokens,
                 named_tokens=fresh.node.named_tokens,
+                admin_secrets=fresh.node.admin_secrets,
+                token_revision=fresh.node.token_revision,
                 peer_secrets=fresh.node.peer_secrets,
                 refuse_legacy_clients=fresh.node.refuse_legacy_clients,
             )

@@ -117,7 +117,7 @@ class Reports:
         records = () if semaphore is None else islice(semaphore.permits.values(), limit)
         permits = tuple(self._lock(key, record, {}) for record in records)
         if held is not None:
-            remotes = self._clients.remotes_of(held.name, REMOTES_MAX) if held.name else []
+            remotes = self._clients.sessions.remotes_of(held.name, REMOTES_MAX) if held.name else []
             lock = msgspec.structs.replace(self._lock(key, held, {}), remotes=tuple(remotes))
         page = manager.queue_page(key, after, limit)
         waiters = tuple(
@@ -143,7 +143,7 @@ class Reports:
     ) -> dict[str, Any]:
         # The table stores client names, not connections. One pass over 20,000 sessions takes about 1 ms.
         names = {held.name for _, held in rows if held is not None and held.name}
-        remotes = {} if self._leadership.serving is None else self._clients.remotes_by_name(names)
+        remotes = {} if self._leadership.serving is None else self._clients.sessions.remotes_by_name(names)
         locks = tuple(self._lock(key, held, remotes) for key, held in rows)
         return as_json(models.LockPage(locks, None if last_key is None else last_key.decode()))
 

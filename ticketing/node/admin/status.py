@@ -85,6 +85,11 @@ class StatusReporter:
             "sessions": models.Sessions(
                 clients.ready_count, clients.unauthenticated_count, clients.legacy_count
             ),
+            "tokens": models.TokenStatus(
+                settings.token_revision,
+                clients.tokens.overdue,
+                tuple(clients.tokens.outdated_among(peer.place for peer in peers.reachable())),
+            ),
             "links": {"missing": peers.missing(), "formats": peers.formats(), **peers.counters},
             "counters": clients.counters | lock_counters,
             "clock": self.clock(),

@@ -23,6 +23,7 @@ from ticketing.units import SECOND
 _LEADER = Role.LEADER
 
 CLOCK_TRANSFER_RETRY_NS = 2 * SECOND
+TOKEN_TRANSFER_RETRY_NS = 2 * SECOND
 STEP_DOWN_SLICE = 2_000
 """Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
 
@@ -54,6 +55,7 @@ class Leadership:
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
         self._clock_transfer_ns = shell.elapsed_ns()
+        self._token_transfer_ns = shell.elapsed_ns()
         self.synced_term = -1
         """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
 
@@ -84,21 +86,21 @@ class Leadership:
             ready = ready and raft.confirmed
             if ready and not leader.serving:
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
-                clients.serve(leader.lock_manager)
-                deferred = clients.drain()
+                clients.requests.serve()
+                deferred = clients.requests.drain()
                 self._shell.log("info", "serving", term=raft.term, keys=len(state.table.held))
             elif leader.serving and not ready:
                 leader.pause()
-                clients.hold()
+                clients.requests.defer()
             elif quarantined:
-                clients.stand_down()
+                clients.requests.redirect()
         mute = leader is not None and not raft.confirmed
-        if mute or clients.mute:
+        if mute or clients.output.mute:
             # Another node may have led in the meantime, so recheck buffered grants before sending them.
-            clients.verify_grants_against = state.table.held
-        clients.mute = mute
+            clients.output.verify_grants_against = state.table.held
+        clients.output.mute = mute
         address = _leader_address(member)
-        clients.redirect_address = address if raft.leader != raft.me else None
+        clients.requests.redirect_address = address if raft.leader != raft.me else None
         if self._local.settings.standalone:
             ready = not quarantined  # Clients have no other node to try, and this one defers their requests.
         clients.announce(address if ready else None)
@@ -108,9 +110,9 @@ class Leadership:
 
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
         settings, clients = self._local.settings, self._clients
-        self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.dirty)
-        clients.term_manager = self.leader.lock_manager
-        clients.hold()
+        self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.output.dirty)
+        clients.sessions.term_manager = self.leader.lock_manager
+        clients.requests.defer()
         groups = self.leader.lock_manager.groups
         if not settings.standalone:
             clients.announce(None)
@@ -141,13 +143,13 @@ class Leadership:
         manager, clients = self.leader.lock_manager, self._clients
         self.leader = self.coordinator = None
         self.synced_term = -1
-        unconfirmed = clients.take_grants() if clients.mute else []
-        clients.mute = False
-        clients.redirect_address = _leader_address(member)
+        unconfirmed = clients.output.take_grants() if clients.output.mute else []
+        clients.output.mute = False
+        clients.requests.redirect_address = _leader_address(member)
         clients.announce(None)
         manager.step_down(now_ns, STEP_DOWN_SLICE)
-        clients.term_manager = None
-        clients.stand_down()
+        clients.sessions.term_manager = None
+        clients.requests.redirect()
         self.closing.append((manager, [*unconfirmed]))
         self._close_finished()
         self._snapshots.stop_sending()
@@ -167,7 +169,7 @@ class Leadership:
         while self.closing and not self.closing[0][0].more:
             manager, unconfirmed = self.closing.pop(0)
             for session in (*manager.stranded, *unconfirmed):
-                self._clients.move(session)  # type: ignore[arg-type]
+                self._clients.requests.move(session)  # type: ignore[arg-type]
 
     def coordinate(self, now_ns: int) -> None:
         """Advance membership changes if this node leads."""
@@ -196,6 +198,25 @@ class Leadership:
                 self._shell.log(
                     "audit", "own clock outside: giving the lead away", message=message, refused=refused
                 )
+                return
+
+    def transfer_if_tokens_are_outdated(self, now_ns: int) -> None:
+        """Transfer leadership to a node with the current tokens, if this one has missed a change."""
+        tokens = self._clients.tokens
+        if not tokens.overdue or self.coordinator is None or now_ns < self._token_transfer_ns:
+            return
+        view = self.coordinator.view()
+        clocks = self._clock.verdicts(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
+        for target in view.successors(now_ns):
+            # A node whose clock gate is closed would hand leadership back.
+            clock = clocks.get(target.incarnation)
+            if tokens.is_current(view.name_of(target)) and clock is not None and clock.reports_inside:
+                if self.transfer_to(target, now_ns) is None:
+                    self._token_transfer_ns = now_ns + TOKEN_TRANSFER_RETRY_NS
+                    message = "This node has missed a change of tokens. Transferring leadership."
+                    self._shell.log(
+                        "audit", "transferring leadership", message=message, to=view.name_of(target)
+                    )
                 return
 
     def transfer(self, now_ns: int, name: str | None = None) -> str | None:

@@ -160,7 +160,7 @@ class Shutdown:
         if not status and self._restart:
             status, reason = START_AGAIN, f"{reason}; restart requested"
         self._shell.log("error" if status in (FAILED, REMOVED) else "info", "stopping", reason=reason)
-        self._clients.close_all("shutting_down")
+        self._clients.sessions.close_all("shutting_down")
         self._journal.close(self._local.member)
         self._shell.stop(status, reason)
 

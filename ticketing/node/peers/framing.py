@@ -36,6 +36,7 @@ class PeerKind(IntEnum):
     SNAPSHOT = 5
     LEAVE = 6
     RECOVERY = 7
+    TOKENS = 8
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

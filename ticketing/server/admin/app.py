@@ -5,14 +5,12 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Annotated
 
-import msgspec
 from aiohttp import web
 
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
-from ticketing.server.admin.access import authorize, caller_of, find_caller
+from ticketing.server.admin.access import authorize, caller_of
 from ticketing.server.admin.commands import (
     CommandBody,
     CommandRunner,
@@ -31,9 +29,9 @@ from ticketing.server.admin.messages import (
     read_query,
 )
 from ticketing.server.admin.metrics import MetricsPage
+from ticketing.server.admin.sessions import SessionRoutes
 from ticketing.server.admin.stream import EventStream
 from ticketing.server.exception_handler import ExceptionHandler
-from ticketing.server.fingerprints import FINGERPRINT_CHARS, fingerprint
 from ticketing.server.log import Log
 from ticketing.server.net.http import http_log
 from ticketing.server.node_api import NodeApi
@@ -55,15 +53,6 @@ class FormBody(CommandBody):
 
     first: bool = False
     first_token: str | int = 0
-
-
-Fingerprint = Annotated[str, msgspec.Meta(pattern=f"^[0-9a-f]{{{FINGERPRINT_CHARS}}}$")]
-
-
-class DisconnectBody(CommandBody):
-    """The body of `POST /v1/disconnect`. Without fingerprints, it selects every removed token."""
-
-    fingerprints: frozenset[Fingerprint] = frozenset()
 
 
 class AdminServer:
@@ -99,7 +88,7 @@ class AdminServer:
         app.router.add_get("/v1/checksum", self._checksum)
         app.router.add_post("/v1/form", self._form)
         app.router.add_post("/v1/reload", self._reload_all)
-        app.router.add_post("/v1/disconnect", self._disconnect)
+        SessionRoutes(node, self._commands, self._connections, settings).add_to(app.router)
         LockRoutes(node, self._commands).add_to(app.router)
         MemberRoutes(node, self._commands).add_to(app.router)
         MetricsPage(node, process_status, settings).add_to(app.router)
@@ -136,7 +125,9 @@ class AdminServer:
             if connection is not None:
                 connection.request_started(None)
             if request.path not in self._open:
-                caller = await authorize(request, self._settings(), self._log)
+                caller = await authorize(
+                    request, self._settings(), self._log, self._node.admin_secret_removed
+                )
                 if connection is not None:
                     connection.request_started(caller)
             if request.path == "/metrics":
@@ -203,23 +194,6 @@ class AdminServer:
         async def action() -> Result:
             _refuse_if(await self._reload(), "no_reload")
             return {"reloaded": True, "loaded": self._loaded()}
-
-        return await self._commands.run(request, body, action)
-
-    async def _disconnect(self, request: web.Request) -> web.Response:
-        body = await read_body(request, DisconnectBody)
-
-        def selected(secret: str) -> bool:
-            return not body.fingerprints or fingerprint(secret) in body.fingerprints
-
-        def removed_admin(secret: str) -> bool:
-            return selected(secret) and find_caller(self._settings(), secret) is None
-
-        async def action() -> Result:
-            return {
-                "sessions": self._node.disconnect_removed(selected),
-                "admin_connections": self._connections.disconnect(removed_admin),
-            }
 
         return await self._commands.run(request, body, action)
 
