@@ -73,7 +73,7 @@ MUTANTS = (
         "and _names_holder(request, held):",
         "and request.kind != CANCEL and _names_holder(request, held):",
         "a cancel does not release its owner's grant",
-        "cancel releases the grant",
+        "cancelled owner holds nothing",
     ),
     Mutant(
         "late-copy-granted",

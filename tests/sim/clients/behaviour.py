@@ -45,7 +45,7 @@ class Behaviour:
         self.waits: Sequence[int] = choice(((0,), (0, 1, 3), (1, 2, 5), (30,)))
         self.legacy = choice((0.0, 0.3))
         """`A` instead of `Q`."""
-        self.cancel = choice((0.0, 0.1))
+        self.cancel = choice((0.0, 0.1, 0.3))
         self.cancel_lost = choice((0.0, 0.5, 1.0))
         self.elsewhere = choice((0.0, 0.3))
         """Releases and extensions that go over another client's session, perhaps to another node."""
@@ -56,7 +56,7 @@ class Behaviour:
         self.late = choice((0.0, 0.1, 0.5))
         """Releases and extensions after the lease."""
         self.late_copies = choice((0.0, 0.3))
-        """Requests that come again after their owner's cancel was answered."""
+        """Requests that arrive, or come again, after their owner's cancel was answered."""
         self.mistakes = choice((0.0, 0.05))
         """Releases, extensions and cancels with a wrong fencing token or owner."""
         self.stray = choice((0.0, 0.1))
@@ -112,6 +112,7 @@ class Behaviour:
         behaviour = cls(world)
         behaviour.prefix = b"calm"
         behaviour.keys, behaviour.leases, behaviour.waits, behaviour.outstanding = 5, (2,), (0, 1), 2
+        behaviour.late_copies = 0.0
         behaviour.hold_ns = behaviour.think_ns = (1 * MS, 200 * MS)
         behaviour.elsewhere = behaviour.legacy = behaviour.cancel = behaviour.abandon = behaviour.late = (
             behaviour.garbage

@@ -19,6 +19,7 @@ HANDSHAKE_NS = 3 * S
 LEADERLESS_MAX = 3
 """Seconds spent on a node that knows no leader. The real library connects to all nodes, so it never gets stuck."""
 RETRIES_MAX = 64
+LATE_MAX = 4
 STAYS_NS = 1500 * MS
 CONNECT_WITHIN_NS = 300 * MS
 BACK_OFF_MAX_NS = 800 * MS
@@ -57,6 +58,8 @@ class Client:
         self._to_cancel: list[tuple[int, bytes]] = []
         self._to_release: list[Hold] = []
         self._to_resend: list[Request] = []
+        self._late: list[Request] = []
+        """Answered cancels whose acquire will still arrive, on the next session."""
         self._former: str | None = None
         self._stays_until_ns = 0
         self._act_scheduled = False
@@ -219,6 +222,8 @@ class Client:
         for request in self._to_resend:
             self._resend(session, request)
         self._to_resend.clear()
+        while self._late and self._late[0].session != session.number:
+            self._send_late_copy(session, self._late.pop(0))
 
     def acquire(self, session: Session) -> None:
         """Send a new acquire."""
@@ -227,12 +232,17 @@ class Client:
         wait = world.rng.choice(behaviour.waits)
         lease = world.rng.choice(behaviour.leases)
         owner = world.rng.getrandbits(63) | TOP_BIT
+        if world.chance(behaviour.late_copies / 3):
+            self._cancel(session, owner, key)  # The cancel has overtaken its acquire.
+            return
         op = "A" if world.chance(behaviour.legacy) else "Q"
         request = Request(op, key, owner, session.number, world.now, wait=wait, lease=lease)
         encode = frames.encode_acquire if op == "A" else frames.encode_q
         self._send(session, request, "acquire", encode(wait, lease, owner, key))
-        if wait and world.chance(behaviour.cancel):
-            world.after(world.between(0, wait * S), lambda: self._cancel_if_open(session, request))
+        if world.chance(behaviour.cancel):
+            # An immediate cancel races with the grant.
+            delay_ns = world.rng.choice((0, world.between(0, wait * S)))
+            world.after(delay_ns, lambda: self._cancel_if_open(session, request))
 
     def _resend(self, session: Session, lost: Request) -> None:
         """Repeat a request, as legacy clients do. Its lease counts from the first attempt."""
@@ -399,8 +409,12 @@ class Client:
             self._granted(request)
         elif kind == "cancel":
             self.history.on_cancel_answered(ident, key)
-            if self.world.chance(self.behaviour.late_copies) and (ident, key, kind) not in session.open:
-                self._send_late_copy(session, request)
+            if self.behaviour.late_copies and (ident, key, kind) not in session.open:
+                if self.world.chance(self.behaviour.late_copies):
+                    self._send_late_copy(session, request)
+                else:
+                    # A later leader knows of the cancel only through the log.
+                    self._late = [*self._late[-LATE_MAX:], request]
         elif opcode == "V":
             session.leader = None
         elif opcode == "X":
@@ -408,21 +422,16 @@ class Client:
 
     def _send_late_copy(self, session: Session, cancel: Request) -> None:
         """Simulate a request from a closed session that arrives after its cancel."""
-        for former in reversed(self.history.requests):
-            if former.op in "AQ" and former.ident == cancel.ident:
-                if former.session != session.number:
-                    copy = Request(
-                        "Q",
-                        former.key,
-                        former.ident,
-                        session.number,
-                        self.world.now,
-                        wait=former.wait,
-                        lease=former.lease,
-                    )
-                    frame = frames.encode_q(copy.wait, copy.lease, copy.ident, copy.key)
-                    self._send(session, copy, "acquire", frame)
-                return
+        sent = (
+            one for one in reversed(self.history.requests) if one.op in "AQ" and one.ident == cancel.ident
+        )
+        former = next(sent, None)
+        if former is None or former.session not in (cancel.session, session.number):
+            wait, lease = (former.wait, former.lease) if former else (1, 1)
+            copy = Request(
+                "Q", cancel.key, cancel.ident, session.number, self.world.now, wait=wait, lease=lease
+            )
+            self._send(session, copy, "acquire", frames.encode_q(wait, lease, copy.ident, copy.key))
 
     def _granted(self, request: Request) -> None:
         world, behaviour = self.world, self.behaviour

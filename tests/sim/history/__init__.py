@@ -146,7 +146,7 @@ def cancelled_get_nothing(history: Observations) -> None:
         elif (
             request.op == "C"
             and request.answer in ("R", "N")
-            and carried.get(request.ident, request.session) != request.session
+            and carried.get(request.ident) != request.session
         ):
             answered.setdefault(request.ident, request.answered_ns)
     for request in history.requests:
