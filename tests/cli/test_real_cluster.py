@@ -85,7 +85,7 @@ def test_ctrl_c_leaves_the_queue(ticketing: Ticketing, cluster: DevCluster) -> N
     until(lambda: any((s.get("locks") or {}).get("waiting") for s in cluster.statuses().values()))
     waiting.send_signal(signal.SIGINT)
     out, err = waiting.communicate(timeout=TIMEOUT_S)
-    assert (waiting.returncode, out) == (130, "")
+    assert (waiting.returncode, out) == (-signal.SIGINT, "")
     assert "Traceback" not in err
     assert ticketing.run("release", key, token)[0] == 0
     assert ticketing.run("acquire", key, "--wait", "0")[0] == 0

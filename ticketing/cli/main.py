@@ -25,7 +25,7 @@ _DEPENDENCIES = (
     "typer",
     "uvloop",
 )
-"""The packages that a client-only install (`--no-deps`) lacks."""
+"""The packages that the `ticketing-client` distribution lacks."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -42,19 +42,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _block_sighup()
     try:
         from ticketing.cli.arguments import Invocation
+        from ticketing.cli.errors import ExitCode
         from ticketing.cli.exit import run_command
         from ticketing.cli.quick import run_without_typer
 
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
+        quick = code is not None
         if code is None:
             from ticketing.cli.app import run_with_typer
 
-            return run_command(run_with_typer, invocation) or 0
-        if arguments is None:
+            code = run_command(run_with_typer, invocation) or 0
+        # A job's own exit code 130 is a plain integer, and is not an interruption.
+        if code is ExitCode.INTERRUPTED or (code == INTERRUPTED and invocation.command is None):
+            raise KeyboardInterrupt  # noqa: TRY301
+        if quick and arguments is None:
             # All output is flushed and all connections are closed. Interpreter shutdown would double the run time.
             os._exit(code)
     except KeyboardInterrupt:
+        if arguments is None:
+            from ticketing.cli.process_control import exit_by_signal
+
+            exit_by_signal(INTERRUPTED - 128)
         return INTERRUPTED
     except ModuleNotFoundError as error:
         missing = (error.name or "").partition(".")[0]
@@ -62,7 +71,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise
         sys.stderr.write(
             f"ticketing: this command needs {missing}, which is not installed. "
-            "Install again without --no-deps: run `pip install .` in the checkout.\n"
+            "The client install has only acquire, release and run. "
+            "For all commands, run `pip install .` in the checkout.\n"
         )
         return NOT_INSTALLED
     return code

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from pathlib import Path
+from typing import NoReturn
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -22,8 +22,17 @@ def own_command(*arguments: str) -> list[str]:
     """
     in_checkout = False
     with contextlib.suppress(OSError):
-        in_checkout = Path(__file__).parents[2].samefile(".")
+        in_checkout = os.path.samefile(__file__, "ticketing/cli/process_control.py")  # noqa: PTH121
     return [sys.executable, *([] if in_checkout else ["-P"]), "-m", "ticketing", *arguments]
+
+
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
 
 
 def in_terminal_foreground() -> bool:
@@ -50,9 +59,9 @@ def die_with_parent() -> Callable[[], None]:
     return prepare
 
 
-def adopt_orphans() -> None:
+def adopt_orphans(enabled: bool = True) -> None:
     """On Linux, become the parent of orphaned descendants, so that they stay in this process's tree."""
-    _prctl()(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    _prctl()(_PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)
 
 
 def _prctl() -> Callable[..., object]:
@@ -78,3 +87,15 @@ def caught_signals() -> Iterator[deque[int]]:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP}),
         )
         yield received
+
+
+def exit_by_signal(number: int) -> NoReturn:
+    """Exit at once, with 128 + `number` as a shell reports it.
+
+    For SIGINT the process dies by the signal. A shell stops its loop or script after Ctrl-C only if the command did.
+    """
+    if number == signal.SIGINT:
+        signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+        signal.raise_signal(number)
+    os._exit(128 + number)

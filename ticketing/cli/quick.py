@@ -35,4 +35,5 @@ def run_without_typer(invocation: Invocation) -> int | None:
     if vars(options).pop(JSON.name):
         options.output = "json"
     options.arguments = arguments
-    return int(importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation))
+    code: int = importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation)
+    return code

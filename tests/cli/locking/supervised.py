@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from ticketing.cli.errors import report_error
-from ticketing.cli.locking import child
+from ticketing.cli.locking import process_tree
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
@@ -65,11 +65,13 @@ async def main(options, command):
         options.pop("extends", False),
     )
     if options.pop("without_proc", False):
-        child._processes = list
+        process_tree.has_proc = bool
+    if options.pop("unkillable", False):
+        process_tree._send = lambda *_: None  # as if the job belonged to another user
     job = Job(command, **options)
     ticket = FakeTicket(log, job.lease_s, lost_after_s=lost_after_s, extends=extends)
     supervisor = Supervisor(job)
-    with SignalRelay(supervisor.signals, print) as relay:
+    with supervisor, SignalRelay(supervisor.signals, print) as relay:
         try:
             return await supervisor.run(ticket, relay)
         except Exception as error:

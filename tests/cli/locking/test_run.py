@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import TIMEOUT_S, Ticketing
+from tests.cli.processes import TIMEOUT_S, Ticketing, on_terminal, until
 
 pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[3]
@@ -112,6 +113,7 @@ def test_revoked_lock_stops_the_named_job(ticketing):
         assert "nightly" in ticketing.run("acquire", "revoked", "--wait", "0")[2]
         ticketing.ok("locks", "revoke", "revoked", token, "--reason", "test", "--yes")
         assert job.wait(TIMEOUT_S) == 11
+        assert "the lock is lost: sent SIGTERM" in job.stderr.read()
 
 
 def test_lock_commands_work_in_a_client_only_install(ticketing):
@@ -149,3 +151,29 @@ def test_semaphore_admits_its_limit_and_refuses_another_limit(ticketing):
         assert "`ticketing run --limit N`" in ticketing.run("acquire", "pool")[2]
         second.communicate(timeout=TIMEOUT_S)
         assert ticketing.ok(*words) == slots[1]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "run loop -- sh -c 'echo >> rounds; exec sleep 60'",
+        "acquire loop -- sh -c 'trap \"exit 130\" INT; echo >> rounds; sleep 60'",
+        "run loop --hold-at-least 1h -- sh -c 'echo $PPID >> rounds'",
+    ],
+    ids=["job dies", "job exits 130", "during the hold"],
+)
+def test_ctrl_c_stops_a_shell_loop(ticketing, tmp_path, line):
+    rounds = tmp_path / "rounds"
+    rounds.touch()
+    words = ["bash", "-c", f"for n in 1 2; do {BIN}/ticketing {line}; done"]
+    with on_terminal(words, cwd=tmp_path, env=ticketing.environment) as (shell, keyboard):
+        guard = until(rounds.read_text).strip()
+        until(lambda: not guard or not Path("/proc", guard).exists())
+        os.write(keyboard, b"\x03")
+        assert shell.wait(TIMEOUT_S) == -signal.SIGINT
+    assert rounds.read_text().count("\n") == 1
+    ticketing.ok("run", "loop", "--wait", "0", "--", "true")
+
+
+def test_own_exit_code_130_is_not_an_interruption(ticketing):
+    assert ticketing.run("run", "own", "--", "sh", "-c", "exit 130")[0] == 130

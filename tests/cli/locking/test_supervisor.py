@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.cli.processes import TIMEOUT_S, alive, on_terminal, until
-from ticketing.cli.locking.child import descendants
+from ticketing.cli.locking.process_tree import descendants
 
 SCRIPT = Path(__file__).with_name("supervised.py")
 pytestmark = pytest.mark.slow
@@ -60,7 +60,7 @@ def run(tmp_path: Path) -> Iterator[Callable[..., Running]]:
 
     yield start
     for running in started:
-        children = descendants(running.process.pid)
+        children = list(descendants(running.process.pid))
         running.process.kill()
         running.process.wait()
         for pid in children:
@@ -75,7 +75,7 @@ Start = Callable[..., Running]
 
 
 def test_exit_codes_pass_through(run: Start) -> None:
-    codes = [0, 1, 2, 3, 78, 126, 127, 255]
+    codes = [0, 1, 2, 3, 78, 126, 127, 130, 255]
     running = [run("sh", "-c", f"exit {code}") for code in codes]
     assert [one.finish() for one in running] == [(code, "", "") for code in codes]
     assert running[0].lock_events() == ["released"] * len(codes)
@@ -109,6 +109,21 @@ def test_missing_and_non_executable_commands_exit_like_a_shell(run: Start, tmp_p
     code, _, err = run(str(plain)).finish()
     assert (code, "permission denied" in err) == (126, True)
     assert running.lock_events() == ["released", "released"]
+
+
+def test_script_without_an_interpreter_line_runs_in_sh(run, tmp_path, monkeypatch):
+    for name, content in {"old": b'echo "$1"; exit 9\n', "foreign": b"\x7fELF\0\0\n"}.items():
+        (tmp_path / name).write_bytes(content)
+        (tmp_path / name).chmod(0o700)
+    monkeypatch.setenv("PATH", f"/missing:{tmp_path}:{os.defpath}")
+    assert run("old", "a b").finish() == run(str(tmp_path / "old"), "a b").finish() == (9, "a b\n", "")
+    code, _, err = run("foreign").finish()
+    assert (code, "exec format error" in err) == (126, True)
+
+
+def test_command_inherits_nothing_from_the_guard(run):
+    show = ["sh", "-c", "grep -E 'Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd; echo $PYTHONPATH"]
+    assert run(*show).finish()[1] == subprocess.check_output(show, stdin=subprocess.PIPE, text=True)
 
 
 def test_insufficient_lease_releases_without_starting(run: Start) -> None:
@@ -217,6 +232,64 @@ def test_command_dies_with_the_supervisor(run: Start) -> None:
     running.process.kill()
     running.process.wait()
     until(lambda: not alive(int(running.marks()[0])))
+
+
+def test_warn_only_command_outlives_the_supervisor(run):
+    running = run("sh", "-c", "echo $PPID > $MARK; read line; echo $line", warn_only=True)
+    guard = int(until(running.marks)[0])
+    running.process.kill()
+    until(lambda: not alive(guard))
+    assert running.finish("alive\n")[1] == "alive\n"
+
+
+def test_process_that_keeps_changing_its_id_is_caught(run):
+    hop = """
+import os, signal, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+print("started", flush=True)
+if os.fork():
+    time.sleep(60)
+end = time.monotonic() + 20
+while time.monotonic() < end and not os.fork():
+    os.setsid()
+if time.monotonic() >= end:
+    print("escaped")
+os._exit(0)
+"""
+    running = run(sys.executable, "-uc", hop, max_time_s=1, grace_s=0.1)
+    code, out, _ = running.finish()
+    assert (code, "escaped" in out, running.lock_events()) == (124, False, ["released"])
+
+
+def test_lock_is_kept_while_a_process_cannot_be_killed(run):
+    options = {"lease_s": 3, "grace_s": 0.1, "max_time_s": 0.1, "extend": True, "extends": True}
+    running = run("sh", "-c", "echo $$ > $MARK; read line", unkillable=True, **options)
+    until(lambda: running.lock_events().count("extended") >= 3)
+    assert "released" not in running.lock_events()
+    code, _, err = running.finish("\n")
+    assert (code, running.lock_events()[-1], f"({running.marks()[0]})" in err) == (124, "released", True)
+
+
+@pytest.mark.parametrize(
+    "script", ["exec sleep 60", "kill -9 $PPID; exec sleep 60"], ids=["guard", "no guard"]
+)
+def test_processes_from_before_the_job_are_spared(tmp_path, script):
+    settings = json.dumps({"lease_s": 30, "grace_s": 0.2, "max_time_s": 0.5, "log": str(tmp_path / "log")})
+    line = f'sleep 60 & echo $! > {tmp_path}/pid; exec "$@"'
+    words = ["sh", "-c", line, "sh", sys.executable, SCRIPT, settings, "sh", "-c", script]
+    assert subprocess.run(words, start_new_session=True, timeout=TIMEOUT_S).returncode in (124, 137)
+    pid = int((tmp_path / "pid").read_text())
+    assert alive(pid)
+    os.kill(pid, signal.SIGKILL)
+
+
+def test_hangup_reaches_the_command_of_a_session_leader(tmp_path):
+    settings = json.dumps({"lease_s": 250, "grace_s": 1, "log": str(tmp_path / "log")})
+    words = [sys.executable, SCRIPT, settings, "sh", "-c", f"touch {tmp_path}/ready; exec sleep 200"]
+    with on_terminal(words) as (process, keyboard), Path(os.devnull).open() as null:
+        until((tmp_path / "ready").exists)
+        os.dup2(null.fileno(), keyboard)  # This closes the terminal.
+        assert process.wait(TIMEOUT_S) == 128 + signal.SIGHUP
 
 
 def test_command_on_a_terminal_reads_input_and_gets_ctrl_c_once(tmp_path: Path) -> None:

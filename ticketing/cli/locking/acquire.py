@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
-import os
 import signal
 from argparse import Namespace
-from contextlib import AbstractAsyncContextManager
 
 from ticketing.cli.arguments import Invocation, parse_key, seconds, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error
@@ -16,6 +15,7 @@ from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
 from ticketing.cli.output import write_json, write_line
+from ticketing.cli.process_control import exit_by_signal
 from ticketing.client import Ticket, TicketBroker
 from ticketing.inputs.client_file import Access
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX
@@ -85,7 +85,7 @@ def acquire(options: Namespace, request: LockRequest, job: Job | None, *, debug:
 
 
 async def _acquire(
-    connection: AbstractAsyncContextManager[TicketBroker],
+    connection: contextlib.AbstractAsyncContextManager[TicketBroker],
     request: LockRequest,
     access: Access,
     job: Job | None,
@@ -100,13 +100,16 @@ async def _acquire(
         nonlocal stopped_by
         if number in STOP_SIGNALS:
             if stopped_by:
-                os._exit(128 + number)
+                exit_by_signal(number)
             stopped_by = number
             if waiting is not None:
                 waiting.cancel()
 
     numbers = STOP_SIGNALS if supervisor is None else supervisor.signals
-    with SignalRelay(numbers, leave_queue, identify_sender=job is not None) as relay:
+    with (
+        supervisor or contextlib.nullcontext(),
+        SignalRelay(numbers, leave_queue, identify_sender=job is not None) as relay,
+    ):
         # Closing the broker does not release a ticket that is still referenced, so a lock can outlive this process.
         async with connection as broker:
             waiting = asyncio.create_task(request_lock(broker, access, request))
@@ -132,7 +135,8 @@ async def _acquire(
 def _interrupted(number: int) -> CommandFailed:
     message = f"received {signal.Signals(number).name} while waiting for the lock"
     failure = CommandFailed(message, ExitCode.INTERRUPTED)
-    failure.code = 128 + number
+    if number != signal.SIGINT:
+        failure.code = 128 + number
     return failure
 
 

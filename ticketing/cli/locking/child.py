@@ -1,126 +1,163 @@
-"""Start a command without a shell, signal it and its descendants, and wait for it."""
+"""The supervisor's side of a job: start it through a guard, signal it, and learn when it is gone."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import marshal
 import os
 import signal
 import subprocess
-import threading
-from collections.abc import Iterable, Mapping
+import sys
 from pathlib import Path
-from typing import NamedTuple
 
-from ticketing.cli.locking.lease_watch import Job
-from ticketing.cli.process_control import adopt_orphans, die_with_parent
+from ticketing.cli.errors import CommandFailed, warn
+from ticketing.cli.locking import job_guard
+from ticketing.cli.locking.job_guard import FRAME, Launch, Message, read_exactly
+from ticketing.cli.locking.process_tree import ProcessTree, descendants
+from ticketing.cli.process_control import adopt_orphans, has_terminal
 
 
 class Child:
-    """A running command. It inherits the standard streams and every other inherited descriptor.
+    """A command and everything that it starts. It inherits the standard streams and every other inherited descriptor.
 
-    Without a terminal it leads its own process group, and signals go to that group. On a terminal it stays in our
-    group, so that it can read input and receive Ctrl-C and Ctrl-Z. Its processes are then found through /proc.
+    Without a terminal it leads its own process group. On a terminal it stays in our group, so that it can read input
+    and receive Ctrl-C and Ctrl-Z.
     """
 
-    def __init__(
-        self, job: Job, environment: Mapping[str, str], *, own_group: bool, mask: Iterable[int]
-    ) -> None:
-        """Start the command with the signal mask `mask`, or raise `OSError`."""
-        bind_to_parent = die_with_parent()
-        if not own_group:
-            adopt_orphans()
+    def __init__(self) -> None:
+        """Start the guard, which gets ready while the caller waits for the lock. Call this before any thread starts."""
+        self._loop = asyncio.get_running_loop()
+        self.exited: asyncio.Future[int] = self._loop.create_future()
+        """The first process's exit code, or minus the signal that killed it."""
+        self.start_error: OSError | None = None
+        self.expired = False
+        """The guard killed the job at its deadline."""
+        self._tree: ProcessTree | None = None
+        self._empty = False
+        adopt_orphans()
+        self._unrelated = _inherited_descendants()
+        their_orders, self._orders = os.pipe()
+        self._reports, their_reports = os.pipe()
+        try:
+            self._guard = _start_guard(their_orders, their_reports)
+        finally:
+            os.close(their_orders)
+            os.close(their_reports)
 
-        def prepare() -> None:
-            if not job.warn_only:
-                bind_to_parent()
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    def start(self, launch: Launch) -> None:
+        """Start the command. If it cannot be executed, it exits at once and `start_error` says why."""
+        content = marshal.dumps(tuple(launch))
+        with contextlib.suppress(BrokenPipeError), open(self._orders, "wb", closefd=False) as orders:
+            orders.write(FRAME.pack(Message.START, len(content)) + content)
+        os.set_blocking(self._orders, False)
+        frame = read_exactly(self._reports, FRAME.size)
+        if not frame:
+            raise CommandFailed(
+                f"cannot start the job: its guard process exited with code {self._guard.wait()}",
+                hint="check this machine's free memory and process limit, then run the command again",
+            )
+        self._tree = ProcessTree(self._guard.pid, FRAME.unpack(frame)[1], own_group=launch.own_group)
+        self._loop.add_reader(self._reports, self._read, self._tree)
 
-        self._process = subprocess.Popen(  # noqa: S603
-            job.command,
-            env=environment,
-            close_fds=False,
-            process_group=0 if own_group else None,
-            preexec_fn=prepare,  # noqa: PLW1509 - it only makes system calls
-        )
-        self.own_group = own_group
-        self.pid = self._process.pid
-        self.exited: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        """The exit code as a shell reports it: 128 + n after signal n."""
-        threading.Thread(target=self._wait, args=(asyncio.get_running_loop(),), daemon=True).start()
+    def set_deadline(self, deadline_ns: int) -> None:
+        """Move the time at which the guard kills the job. A lost message leaves the earlier deadline in force."""
+        with contextlib.suppress(BrokenPipeError, BlockingIOError):
+            os.write(self._orders, FRAME.pack(Message.DEADLINE, deadline_ns))
 
     def send(self, number: int) -> None:
         """Forward a signal to the command's own group, or to the command if it has none."""
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            if self.own_group:
-                os.killpg(self.pid, number)
-            elif not self.exited.done():
-                os.kill(self.pid, number)
+        if self._tree is not None and not self._empty:
+            self._tree.signal_first(number)
 
     def send_to_all(self, number: int) -> None:
-        """Signal the command and its descendants, and continue stopped ones so that they can exit."""
-        if self.own_group:
-            self.send(number)
-            self.send(signal.SIGCONT)
-            return
-        # Without /proc no descendant is visible, but the command itself must always get the signal.
-        running = [] if self.exited.done() else [self.pid]
-        for pid in dict.fromkeys(running + descendants(os.getpid())):
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, number)
-                os.kill(pid, signal.SIGCONT)
+        """Signal every process of the job."""
+        if self._tree is not None and not self._empty:
+            self._tree.signal_all(number)
+            self._guard.send_signal(signal.SIGCONT)  # A stopped guard would report nothing.
 
     def any_running(self) -> bool:
-        """Return whether the command or one of its descendants is still running."""
+        """Return whether a process of the job may still be running."""
+        if self._tree is not None and self._tree.root == os.getpid() and not self._empty:
+            # A scan that finds nothing is proof: every descendant has an ancestor that only we can reap.
+            found = self._tree.pids()
+            for pid in found:
+                with contextlib.suppress(ChildProcessError):
+                    os.waitpid(pid, os.WNOHANG)
+            self._empty = not found
+        return self._tree is not None and not self._empty
+
+    def pids(self) -> list[int]:
+        """List the job's processes that are visible."""
+        return [] if self._tree is None else self._tree.pids()
+
+    def dismiss_guard(self) -> None:
+        """Stop guarding the job, and leave its background processes alone."""
+        self._loop.remove_reader(self._reports)
+        self._tree = None
+        self._guard.kill()
+        self._guard.wait()
+
+    def close(self) -> None:
+        """Free the pipes. The guard then stops whatever is left of the job."""
+        if not self.any_running():
+            self.dismiss_guard()
+        self._loop.remove_reader(self._reports)
+        os.close(self._orders)
+        os.close(self._reports)
+        adopt_orphans(False)
+
+    def _read(self, tree: ProcessTree) -> None:
+        frame = read_exactly(self._reports, FRAME.size)
+        if not frame:
+            self._take_over(tree)
+            return
+        message, number = FRAME.unpack(frame)
+        if message == Message.FAILED:
+            self.start_error = OSError(number, os.strerror(number))
+        elif message == Message.EXPIRED:
+            self.expired = True
+        elif message == Message.EXITED:
+            tree.first_exited = True
+            self.exited.set_result(number)
+        elif message == Message.EMPTY:
+            self._empty = True
+            self._loop.remove_reader(self._reports)
+
+    def _take_over(self, tree: ProcessTree) -> None:
+        """The guard was killed, so the job's processes are now our own descendants."""
+        self._loop.remove_reader(self._reports)
+        self._guard.wait()
+        tree.root, tree.skip = os.getpid(), self._unrelated
         if not self.exited.done():
-            return True
-        if not self.own_group:
-            return bool(descendants(os.getpid()))
-        try:
-            os.killpg(self.pid, 0)
-        except ProcessLookupError:
-            return False
-        except PermissionError:
-            return True
-        # Zombies count as group members, and a container's first process often does not reap them.
-        rows = _processes()
-        return not rows or any(row.group == self.pid for row in rows)
-
-    def _wait(self, loop: asyncio.AbstractEventLoop) -> None:
-        status = self._process.wait()
-        code = 128 - status if status < 0 else status
-        with contextlib.suppress(RuntimeError):  # The loop is already closed.
-            loop.call_soon_threadsafe(self.exited.set_result, code)
+            tree.signal_first(signal.SIGKILL)
+            self.exited.set_result(-signal.SIGKILL)
+            warn("the job's guard process was killed, so the job is being stopped")
+        tree.first_exited = True
 
 
-class _Process(NamedTuple):
-    pid: int
-    parent: int
-    group: int
+def _inherited_descendants() -> frozenset[int]:
+    """Return the processes that a shell started before it replaced itself with this one, as in `tee & exec ...`."""
+    try:
+        if hasattr(os, "waitid"):
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return frozenset()  # The usual case needs no scan.
+    return frozenset(descendants(os.getpid()))
 
 
-def _processes() -> list[_Process]:
-    """List the live processes. The list is empty on systems without /proc."""
-    found = []
-    for entry in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            text = entry.read_text(errors="replace")
-        except OSError:
-            continue
-        state, parent, group = text.rpartition(")")[2].split()[:3]
-        if state not in "ZX":
-            found.append(_Process(int(entry.parent.name), int(parent), int(group)))
-    return sorted(found)
+def _start_guard(orders: int, reports: int) -> subprocess.Popen[bytes]:
+    def prepare() -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        os.set_inheritable(orders, True)
+        os.set_inheritable(reports, True)
 
-
-def descendants(pid: int) -> list[int]:
-    """List the live descendants of a process, parents first."""
-    children: dict[int, list[int]] = {}
-    for row in _processes():
-        children.setdefault(row.parent, []).append(row.pid)
-    found: list[int] = []
-    level = [pid]
-    while level:
-        level = [child for parent in level for child in children.get(parent, [])]
-        found += level
-    return found
+    return subprocess.Popen(  # noqa: S603
+        # The path of a virtual environment often contains "ticketing", which `pkill -f` would match.
+        [os.path.realpath(sys.executable), "-S", "-P", "-m", "job_guard", str(orders), str(reports)],
+        env=os.environ | {"PYTHONPATH": str(Path(job_guard.__file__).parent)},
+        close_fds=False,
+        # A job keeps its terminal only if the guard leaves our session after starting it.
+        start_new_session=not has_terminal(),
+        preexec_fn=prepare,  # noqa: PLW1509 - it only makes system calls
+    )

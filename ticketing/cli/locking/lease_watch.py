@@ -94,6 +94,10 @@ class LeaseWatch:
             return Action.EXTEND, sleep_s
         return Action.NOTHING, sleep_s
 
+    def guard_after_s(self, remaining_s: float) -> float:
+        """Return the seconds until the guard must kill the job: after our own SIGKILL, and within the lease."""
+        return remaining_s - self._margin_s / 2
+
     def start_grace(self, now_s: float) -> None:
         """Record that SIGTERM was sent, so that SIGKILL follows."""
         self._kill_s = now_s + self._job.grace_s

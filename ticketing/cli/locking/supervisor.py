@@ -10,27 +10,35 @@ import time
 
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.locking.child import Child
+from ticketing.cli.locking.job_guard import Launch
 from ticketing.cli.locking.lease_watch import CHECK_S, KILL_RETRY_S, Action, Job, LeaseWatch
 from ticketing.cli.locking.signal_relay import STOP_SIGNALS, SignalRelay
 from ticketing.cli.output import printable
-from ticketing.cli.process_control import in_terminal_foreground
+from ticketing.cli.process_control import exit_by_signal, in_terminal_foreground
 from ticketing.client import AccessDenied, AuthError, Ticket
+from ticketing.clock import best_effort_elapsed_ns
 from ticketing.protocol.fields import LEASE_MAX
+from ticketing.units import NEVER_NS, SECOND
 
 _KILLS_MAX = 50
-"""SIGKILL is repeated because a forking process can escape one scan of the process tree."""
+"""A process that survives this many rounds of SIGKILL belongs to another user, or hangs in the kernel."""
 
 
 class Supervisor:
-    """Runs one job, forwards signals to it, and stops it before its lease expires."""
+    """A context manager that runs one job, forwards signals to it, and stops it before its lease expires."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
         self._name = f"`{printable(job.command[0])}`"
         self._watch = LeaseWatch(job)
         self._terminal = in_terminal_foreground()
-        self._child: Child | None = None
+        self._child = Child()
         self._stop_requested = False
+        self._interrupted = False
+        """We received SIGINT."""
+        self._interrupted_alone = False
+        """We received SIGINT after the job's exit, so the job could not handle it."""
+        self._job_done = False
         self._release_interrupted = False
         self._extension: asyncio.Task[bool] | None = None
         self._extension_error: Exception | None = None
@@ -38,40 +46,61 @@ class Supervisor:
         job_control = () if self._terminal else (signal.SIGCONT, signal.SIGTSTP)
         self.signals = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, *job_control)
 
+    def __enter__(self) -> Supervisor:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._child.close()
+
     async def run(self, ticket: Ticket, relay: SignalRelay) -> int:
-        """Run the job, and return the exit code. The lock is released unless a minimum hold outlasts this call."""
+        """Run the job, and return the exit code.
+
+        The lock is released, unless a minimum hold outlasts this call or a stopped job still has a process.
+        """
         started_s, kept = time.monotonic(), False
         try:
             # Nothing is awaited before the start, so a stop signal is either seen by the caller or forwarded.
             relay.on_signal = self._forward
-            self._child = self._start(ticket, relay)
-            code = await self._wait(self._child, ticket, started_s + self._job.max_time_s)
-            self._child = None  # The system may now reuse its process id.
+            self._start(ticket, relay)
+            code = await self._wait(ticket, started_s + self._job.max_time_s)
+            self._job_done = True
+            if self._child.start_error is not None:
+                raise self._cannot_run(self._child.start_error)
             kept = not self._watch.expired and await self._hold(ticket, started_s + self._job.hold_s)
         finally:
             relay.on_signal = self._interrupt_release
             if self._extension is not None:
                 self._extension.cancel()
                 await asyncio.wait([self._extension])
-            lost = not kept and await _release(ticket) is False
+            lost = not kept and not self._child.any_running() and await _release(ticket) is False
         if lost and not self._watch.expired:
             warn(f"the lock was lost before it was released; {self._name} exited with code {code}")
-        return ExitCode.LEASE_RAN_OUT if lost or self._watch.expired else code
+        if lost or self._watch.expired:
+            return ExitCode.LEASE_RAN_OUT
+        if self._interrupted_alone or (self._interrupted and code == ExitCode.INTERRUPTED):
+            return ExitCode.INTERRUPTED
+        return code
 
     def _forward(self, number: int, from_terminal: bool) -> None:
         self._stop_requested |= number in STOP_SIGNALS
+        if number == signal.SIGINT:
+            self._interrupted = True
+            self._interrupted_alone |= self._job_done
+        if number == signal.SIGHUP and os.getsid(0) == os.getpid():
+            from_terminal = False  # A terminal that hangs up signals only the session leader.
         # A child in our process group has already received the terminal's signals.
-        if self._child is not None and not (self._terminal and (from_terminal or number == signal.SIGWINCH)):
+        if not (self._terminal and (from_terminal or number == signal.SIGWINCH)):
             self._child.send(number)
 
     def _interrupt_release(self, number: int, _from_terminal: bool) -> None:
         if number in STOP_SIGNALS:
             if self._release_interrupted:
-                os._exit(128 + number)
+                exit_by_signal(number)
+            self._interrupted_alone |= number == signal.SIGINT
             self._release_interrupted = True
             say("Releasing the lock. Interrupt again to exit without waiting.")
 
-    def _start(self, ticket: Ticket, relay: SignalRelay) -> Child:
+    def _start(self, ticket: Ticket, relay: SignalRelay) -> None:
         job, remaining_s = self._job, max(ticket.conservative_remaining(), 0)
         if ticket.lost or remaining_s < job.grace_s + job.budget_s:
             raise CommandFailed(
@@ -91,42 +120,83 @@ class Supervisor:
         }
         if not job.pass_token:
             environment.pop("TICKETING_TOKEN", None)
-        try:
-            return Child(job, environment, own_group=not self._terminal, mask=relay.original_mask)
-        except OSError as error:
-            code, hint = ExitCode.NOT_FOUND, "check PATH, or give the full path"
-            if not isinstance(error, FileNotFoundError):
-                code, hint = ExitCode.NOT_EXECUTABLE, "make the file executable, or name its interpreter"
-            elif " " in job.command[0]:
-                hint = "the command runs without a shell; write -- sh -c '...'"
-            raise CommandFailed(
-                f"cannot run {self._name}: {(error.strerror or str(error)).lower()}", code, hint=hint
-            ) from None
+        self._child.start(
+            Launch(
+                list(job.command),
+                environment,
+                blocked=[int(number) for number in relay.original_mask],
+                own_group=not self._terminal,
+                deadline_ns=self._guard_deadline_ns(ticket),
+                grace_ns=int(job.grace_s * SECOND),
+            )
+        )
 
-    async def _wait(self, child: Child, ticket: Ticket, deadline_s: float) -> int:
-        """Wait for the command. If it was stopped, wait for the processes that it started too."""
-        watch, kills, timed_out = self._watch, 0, False
+    def _guard_deadline_ns(self, ticket: Ticket) -> int:
+        if self._job.warn_only:
+            return NEVER_NS
+        now_ns = best_effort_elapsed_ns()  # Read first, so that a pause here makes the deadline earlier.
+        return now_ns + int(self._watch.guard_after_s(ticket.conservative_remaining()) * SECOND)
+
+    def _cannot_run(self, error: OSError) -> CommandFailed:
+        code, hint = ExitCode.NOT_FOUND, "check PATH, or give the full path"
+        if not isinstance(error, FileNotFoundError):
+            code, hint = ExitCode.NOT_EXECUTABLE, "make the file executable, or name its interpreter"
+        elif " " in self._job.command[0]:
+            hint = "the command runs without a shell; write -- sh -c '...'"
+        return CommandFailed(f"cannot run {self._name}: {str(error.strerror).lower()}", code, hint=hint)
+
+    async def _wait(self, ticket: Ticket, deadline_s: float) -> int:
+        """Wait for the command. Unless it exits normally, stop the processes that it started and wait for them too."""
+        child, watch, kills, timed_out = self._child, self._watch, 0, False
         while True:
+            if child.expired and not watch.terminating:
+                watch.expired = True
+                warn(f"the lease ran out while this process was suspended or blocked: killed {self._name}")
+                watch.start_grace(-math.inf)
             if child.exited.done():
-                if self._stop_requested and not watch.terminating:
-                    child.send_to_all(signal.SIGTERM)
-                    watch.start_grace(time.monotonic())
-                if not watch.terminating or kills >= _KILLS_MAX or not child.any_running():
-                    return ExitCode.TIMED_OUT if timed_out else child.exited.result()
+                if not watch.terminating and (self._stop_requested or child.exited.result() < 0):
+                    self._terminate()
+                if not watch.terminating or not child.any_running():
+                    child.dismiss_guard()
+                    status = child.exited.result()
+                    return ExitCode.TIMED_OUT if timed_out else 128 - status if status < 0 else status
             elif time.monotonic() >= deadline_s and not watch.terminating:
                 timed_out = True
-                child.send_to_all(signal.SIGTERM)
-                watch.start_grace(time.monotonic())
+                self._terminate()
                 warn(f"reached --max-time ({self._job.max_time_s:g} s): sent SIGTERM to {self._name}")
             action, sleep_s = watch.step(
                 time.monotonic(), ticket.conservative_remaining(), lost=bool(ticket.lost)
             )
-            self._perform(action, child, ticket)
+            self._perform(action, ticket)
             kills += action is Action.KILL
+            if kills >= _KILLS_MAX and not await self._outwait_survivors(ticket):
+                watch.expired = True
+                return ExitCode.LEASE_RAN_OUT
             if child.exited.done():
                 await asyncio.sleep(min(sleep_s, KILL_RETRY_S))
             else:
                 await asyncio.wait([child.exited], timeout=sleep_s)
+
+    def _terminate(self) -> None:
+        self._child.send_to_all(signal.SIGTERM)
+        self._watch.start_grace(time.monotonic())
+
+    async def _outwait_survivors(self, ticket: Ticket) -> bool:
+        """Keep the lock for processes that SIGKILL does not stop. Return False if they outlast it."""
+        pids = ", ".join(map(str, self._child.pids()[:10])) or "ids unknown"
+        warn(
+            f"cannot kill every process of {self._name} ({pids}): they belong to another user, or hang in the kernel."
+            " The lock is not released while they run. Stop them by hand."
+        )
+        while self._child.any_running():
+            if ticket.lost or ticket.conservative_remaining() <= 0:
+                warn(f"the lock is lost, and processes of {self._name} are still running")
+                return False
+            if self._job.extend and ticket.conservative_remaining() < self._job.lease_s * 2 / 3:
+                self._perform(Action.EXTEND, ticket)
+            self._child.send_to_all(signal.SIGKILL)
+            await asyncio.sleep(CHECK_S)
+        return True
 
     async def _hold(self, ticket: Ticket, until_s: float) -> bool:
         """Keep the lock until `until_s`. Return True if a final lease does that, so that it must not be released.
@@ -143,13 +213,13 @@ class Supervisor:
             await asyncio.sleep(min(left_s, CHECK_S))
         return False
 
-    def _perform(self, action: Action, child: Child, ticket: Ticket) -> None:
+    def _perform(self, action: Action, ticket: Ticket) -> None:
         if action is Action.EXTEND and (self._extension is None or self._extension.done()):
             self._extension = asyncio.create_task(self._extend(ticket))
         elif action is Action.KILL:
-            child.send_to_all(signal.SIGKILL)
+            self._child.send_to_all(signal.SIGKILL)
         elif action is Action.TERM:
-            child.send_to_all(signal.SIGTERM)
+            self._child.send_to_all(signal.SIGTERM)
             self._warn_of_expiry(ticket, f"sent SIGTERM to {self._name}")
         elif action is Action.WARN:
             self._warn_of_expiry(
@@ -167,6 +237,8 @@ class Supervisor:
             self._extension_error = error
             return False
         self._extension_error = None
+        if extended:
+            self._child.set_deadline(self._guard_deadline_ns(ticket))
         return extended
 
     def _warn_of_expiry(self, ticket: Ticket, consequence: str) -> None:
