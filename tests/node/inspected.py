@@ -27,7 +27,7 @@ class InspectedNode(Node):
     def transfer(self, name):
         return self.leadership.transfer(self.iteration.begin(), name)
 
-    def pose_as_older_version(self):
-        """Take an incarnation without feature bits. Call this before the node starts."""
-        self.incarnation |= 1
+    def pose_as_older_version(self, level=0):
+        """Take an incarnation of an older feature level. Call this before the node starts."""
+        self.incarnation |= 1 << level
         self.local.incarnation = self.bootstrap.protocol._process.incarnation = self.incarnation

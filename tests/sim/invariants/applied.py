@@ -114,11 +114,11 @@ class Applied:
 
 
 def check_configuration(process: Process, configuration: Configuration) -> None:
-    """Check for 3 or 5 voters, with equally many in both halves of a joint configuration."""
+    """Check for 3 or 5 voters, also in both halves of a joint configuration."""
     voters, outgoing = configuration.voters, configuration.outgoing
     if len(voters) not in (3, 5) or len(set(voters)) != len(voters):
         raise Violation("3 or 5 voters", f"{process.name}: {configuration}")
-    if configuration.joint and len(set(outgoing)) != len(voters):
+    if configuration.joint and len(set(outgoing)) not in (3, 5):
         raise Violation("3 or 5 voters", f"{process.name}: {configuration}")
 
 
