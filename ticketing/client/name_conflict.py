@@ -24,8 +24,8 @@ def check_name_conflict() -> None:
         if Path(folder, _PUBLISHED_FILE).exists():
             raise ImportError(
                 f"the published package 'ticketing' is installed as well ({folder}): both have the import name "
-                f"'{ALIAS}'. Run `pip uninstall ticketing`, then `pip install --force-reinstall --no-deps .` "
-                "in this project's checkout",
+                f"'{ALIAS}'. Run `pip uninstall ticketing`, then install this project again with "
+                "`pip install --force-reinstall`",
                 name=ALIAS,
                 path=folder,
             )
