@@ -111,7 +111,7 @@ def test_tls_is_the_default_off_loopback(tmp_path: Path) -> None:
 def test_named_hosts_listen_on_all_addresses(tmp_path: Path) -> None:
     write_cluster(plan(hosts=HOSTS, client_port=7000), tmp_path / "names")
     settings = load_node(tmp_path / "names" / "node-2").settings
-    assert settings.node.places[1] == ("node-2", "b.example:7000", "b.example:8000", "b.example:9000")
+    assert settings.node.places[1] == ("node-2", "b.example:7000", "b.example:8000", "b.example:9000", 0)
     assert settings.listen_client == "[::]:7000"
     write_cluster(plan(hosts=("fd00::1", "[fd00::2]", "FD00::3")), tmp_path / "addresses")
     settings = load_node(tmp_path / "addresses" / "node-3").settings

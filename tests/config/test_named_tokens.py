@@ -43,7 +43,9 @@ def test_limited_tokens_stay_apart_from_full_ones(file):
     assert before.files[file] is None, "a running node watches for the file to appear"
     after = load(file, "\ufeff" + (BILLING + SUPPORT).replace("\n", "\r\n")).settings
     assert after.node == replace(
-        before.node, named_tokens=((SECRET, Rights("billing", (b"billing/", "좌석/".encode()), 5)),)
+        before.node,
+        admin_secrets=after.node.admin_secrets,
+        named_tokens=((SECRET, Rights("billing", (b"billing/", "좌석/".encode()), 5)),),
     )
     assert after.read_only_tokens == (("the-secret-of-support", Rights("support")),)
     assert after.admin_tokens == before.admin_tokens

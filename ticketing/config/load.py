@@ -10,9 +10,10 @@ import msgspec
 from ticketing import __version__
 from ticketing.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, NodeFile
 from ticketing.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
+from ticketing.config.revision import read_revision
 from ticketing.config.topology import check_nodes, listen_addresses
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
-from ticketing.inputs.files import read_bytes, reason
+from ticketing.inputs.files import read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
@@ -68,6 +69,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
     if path.is_dir():
         path = path / NODE_FILE
     own = signatures([path.absolute(), tokens_path(path).absolute()])
+    revision = read_revision(read_text(path))[0]  # Read first, so that old tokens never get a newer revision.
     file = read_toml(path)
     model = file.read(NodeFile)
     if model is None:
@@ -110,6 +112,8 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         limits=Limits(**{name: getattr(model.limits, name) for name in Limits.__struct_fields__}),
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         version=__version__,
+        admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),
+        token_revision=revision,
     )
     settings = ServerSettings(
         node=node,

@@ -43,6 +43,7 @@ def test_prepare_then_resume(hosts):
 @pytest.mark.parametrize("options", ["", "--dir elsewhere"])
 def test_move_updates_every_file_and_host(make_hosts, options):
     hosts = make_hosts("ssh")
+    hosts.run("config push")
     hosts.ssh_down.add("b.example")
     hosts.run(f"{REPLACE} --host d.example --no-wait {options}")
     hosts.leader.join()

@@ -18,11 +18,14 @@ from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, ex
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.cli.remote.push import plan_push, push, require_valid_certificates, ssh_targets
 from ticketing.config.check import Checked, check_path, display_value, effective_values
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import NODE_FILE
 from ticketing.inputs.problems import ConfigError, Problem
 
 app = new_app(no_args_is_help=True)
@@ -118,6 +121,9 @@ def push_files(
         if dry_run:
             require_valid_certificates(plans)
         else:
+            record_revision(cluster)  # Covers tokens that were edited by hand.
+            if any(read_bytes(plan.node.file) != plan.files[NODE_FILE] for plan in plans):
+                plans = plan_push(cluster, nodes, force=force)
             push(cluster, plans)
         results = [None if dry_run else reload_node(item, "configuration pushed") for item in nodes]
     rows, code = [], ExitCode.DONE

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.cli.errors import usage_error, warn
+from ticketing.cli.process_control import own_command
 from ticketing.config.load import load_node
 
 CHECK_S = 60.0
@@ -66,7 +67,7 @@ def node_owner(file: Path) -> Owner | None:
 
 
 def _start_problem(owner: Owner, file: Path) -> str:
-    command = [sys.executable, "-m", "ticketing", "config", "show", str(file.absolute())]
+    command = own_command("config", "show", str(file.absolute()))
     try:
         done = subprocess.run(  # noqa: S603
             command,

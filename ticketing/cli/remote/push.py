@@ -18,6 +18,7 @@ from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode, referenced_files
 from ticketing.config.named_tokens import tokens_content
+from ticketing.config.revision import read_revision
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER, TOKENS_FILE
@@ -92,6 +93,10 @@ def plan_host(
         files[TOKENS_FILE] = named or b""
     plan = HostPlan(node, target, files, remote)
     known = {digest(None), *cluster.operations.pushes.get(node.name, PushHistory()).digests}
+    # A file that was copied by hand before the first revision lacks only that line, which comes first.
+    first_line, _, rest = files[NODE_FILE].partition(b"\n")
+    if read_revision(first_line.decode(errors="replace"))[0]:
+        known.add(digest(rest))
     if not force and (foreign := [name for name in plan.changed if plan.remote.digests[name] not in known]):
         raise CommandFailed(
             f"{target} has a version of {', '.join(foreign)} that was not pushed from this directory",
