@@ -19,7 +19,7 @@ from ticketing.locks.codec import UnknownEntry, decode_commands, encode_commands
 from ticketing.locks.commands import FORMAT as ENTRY_FORMAT
 from ticketing.locks.commands import Grant
 from ticketing.locks.table.restore import BadSnapshot
-from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
 from ticketing.node.membership import messages as membership_messages
@@ -138,7 +138,7 @@ def begin(stream: int = STREAM_FORMAT, table: int = SNAPSHOT_FORMAT) -> Begin:
     )
 
 
-@pytest.mark.parametrize("other", [0, GROUPS_SNAPSHOT_FORMAT + 1])
+@pytest.mark.parametrize("other", [0, 99])
 def test_unknown_snapshot_format_is_refused(other: int) -> None:
     for header in (begin(stream=other), begin(table=other)):
         with pytest.raises(BadSnapshot, match=rf"format {other}\b"):
