@@ -11,6 +11,8 @@ GROUPS = 1
 """Key sets and semaphores."""
 PROMISE_WITH_BOUND = 1
 """Bootstrap promises that carry a lease bound."""
+RESIZE = 2
+"""Versioned node lists, and changes between three and five voters."""
 READERS = 2
 """Shared locks, and semaphores whose holders have different limits."""
 CURRENT = 2
