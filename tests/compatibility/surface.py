@@ -1,7 +1,7 @@
 """Lists the public surface of the installed program, one item per line.
 
-`released.txt` is this list for the last release. To record a new release, check it out and run
-`python -m tests.compatibility.surface > tests/compatibility/released.txt`.
+`released.txt` is this list for commit 6077f92, which includes all of 9c2d369's. To record a new release, check it out
+and run `python -m tests.compatibility.surface > tests/compatibility/released.txt`. The diff must only add lines.
 """
 
 import asyncio
@@ -18,21 +18,21 @@ import aiohttp
 import typer
 
 import ticketing
-from tests.e2e.cluster import Cluster, run_ticketing
+from tests.e2e.cluster import PROJECT, Cluster, run_ticketing
 from tests.e2e.waiting import until_async
 from ticketing.cli.app import app
 from ticketing.cli.errors import ExitCode
 from ticketing.config.models import NodeFile
 from ticketing.inputs.client_models import AdminFile, ClientFile
 
-PACKAGES = ("ticketing", "ticketing.client", "ticketing.fencing", "saro_ticketing")
+PACKAGES = ("ticketing", "ticketing.client", "ticketing.fencing", "ticketing.testing", "saro_ticketing")
 MODULES = (
     *(f"ticketing.client.{name}" for name in ("broker", "errors", "telemetry", "ticket")),
     *(f"ticketing.fencing.{name}" for name in ("asynchronous", "blocking", "marks")),
 )
 """The modules that define the public names. Programs may import from them directly."""
 PROTOCOLS = ("__init__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__await__", "__bool__")
-BUILT_BY_THE_LIBRARY = ("Ticket", "Lost")
+BUILT_BY_THE_LIBRARY = ("Ticket", "Lost", "Lock")
 QUERIES = (
     *("/livez", "/readyz", "/v1/status", "/v1/clock", "/v1/checksum", "/v1/members"),
     *("/v1/can-stop?place=node-1", "/v1/locks", "/v1/locks/seat", "/v1/unknown"),
@@ -52,6 +52,15 @@ def static_surface():
         yield from _config_keys(model, f"config {name}.toml ")
     for path in Path(ticketing.__file__).parent.rglob("*.py"):
         yield from (f"environment {name}" for name in re.findall(r'"(TICKETING_[A-Z_]+)"', path.read_text()))
+    yield from _gateway(json.loads((PROJECT / "docs/reference/openapi.json").read_text()))
+
+
+def _gateway(document):
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            yield from (f"gateway {method.upper()} {path} {status}" for status in operation["responses"])
+    for name, schema in document["components"]["schemas"].items():
+        yield from (f"gateway {name}.{key}" for key in schema.get("properties", ()))
 
 
 def _python_names():
@@ -158,7 +167,8 @@ async def live_surface(cluster):
         if path.is_file() and path.name != "node.log":
             name = re.sub(r"node-\d", "node-N", path.relative_to(folder).as_posix())
             found.append(f"file {name}")
-            if path.suffix == ".json":
+            # Only nodes read the lease journal. Its layout may change as long as old files still open.
+            if path.suffix == ".json" and path.name != "leases.json":
                 found += _json_keys(json.loads(path.read_text()), f"file {name} ")
     return found
 
