@@ -110,7 +110,7 @@ def test_the_command_without_dependencies_says_what_to_install(words: list[str])
     done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
-    assert "without --no-deps" in done.stderr
+    assert "pip install ." in done.stderr
 
 
 def test_acquire_from_a_command_line_needs_no_more_than_the_client() -> None:
