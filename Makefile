@@ -55,13 +55,13 @@ sim: $(STAMP)
 
 # Regenerates the reference pages from the code.
 docs: $(STAMP)
-	$(BIN)/python -m tests.cli.reference
-	$(BIN)/python -m tests.config.reference
-	$(BIN)/python -m tests.server.metrics_reference
+	$(BIN)/python -m tools.cli_reference
+	$(BIN)/python -m tools.config_reference
+	$(BIN)/python -m tools.metrics_reference
 
 # Regenerates the dashboard pictures in docs/images from a temporary cluster.
 screenshots: $(STAMP)
-	$(BIN)/python -m tests.tui.screenshots
+	$(BIN)/python -m tools.screenshots
 
 # The product beside the reference servers: under 5 minutes.
 bench: $(STAMP)
@@ -74,7 +74,7 @@ bench-peers: compiled
 
 # Builds a copy of the tree with mypyc (docs/performance.md). Needs a C compiler.
 COMPILED := .compiled
-COPIED := ticketing saro_ticketing pytest_ticketing tests benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
+COPIED := ticketing saro_ticketing pytest_ticketing tests tools benchmarks docs examples clients pyproject.toml setup.py README.md Makefile
 compiled: $(STAMP)
 	rm -rf $(addprefix $(COMPILED)/,$(COPIED))
 	mkdir -p $(COMPILED)

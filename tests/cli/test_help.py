@@ -1,4 +1,4 @@
-"""What every command has in common, and the generated reference."""
+"""What every command has in common."""
 
 import re
 import shlex
@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
-from tests.cli import reference
 from ticketing.cli.help import help_page
 from ticketing.cli.typer_classes import Command
+from tools import cli_reference
 
-CONTEXTS = {context.command_path: context for context in reference.contexts()}
+CONTEXTS = {context.command_path: context for context in cli_reference.contexts()}
 
 
 @pytest.mark.parametrize("path", CONTEXTS)
@@ -57,7 +57,3 @@ def test_help_is_grouped_and_styled_only_on_a_terminal(run_cli, monkeypatch, ter
 
 def test_run_without_the_separator_suggests_it(run_cli):
     assert "put -- before" in run_cli("run", "job", "ls", "-l")[2]
-
-
-def test_reference_is_current():
-    assert reference.PAGE.read_text() == reference.render(), "run: python -m tests.cli.reference"

@@ -1,4 +1,4 @@
-"""Regenerate docs/images/top*.svg from a real temporary cluster: `python -m tests.tui.screenshots`."""
+"""Regenerate docs/images/top*.svg from a real temporary cluster: `make screenshots`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ticketing.tui.live.app import TopApp
 from ticketing.tui.reader import Reader
 from ticketing.tui.state import DashboardState
 
-FOLDER = Path(__file__).parents[2] / "docs" / "images"
+FOLDER = Path(__file__).parents[1] / "docs" / "images"
 WIDE, NARROW = (124, 34), (80, 24)
 WARM_UP_S = 24
 """Time for the sparklines to fill."""
