@@ -20,6 +20,7 @@ def kinds(results: list[object]) -> list[str]:
 
 
 async def test_a_cancelled_or_expired_wait_returns_no_ticket(node: NodeProcess, broker: TicketBroker) -> None:
+    """Reported in https://github.com/vitessio/vitess/issues/8309"""
     async with await broker.acquire("expired-wait", 0, 60, 0):
         calls = [asyncio.ensure_future(broker.acquire("expired-wait", 60, 30, 0)) for _ in range(20)]
         await until_waiting(node, "expired-wait", 20)
@@ -42,6 +43,7 @@ async def test_a_cancelled_or_expired_wait_returns_no_ticket(node: NodeProcess, 
 
 
 async def test_a_block_runs_with_the_lock_or_not_at_all(node: NodeProcess, broker: TicketBroker) -> None:
+    """Reported in https://github.com/kragniz/python-etcd3/issues/599"""
     ran = []
 
     def blocking(wait: float) -> None:
@@ -69,6 +71,7 @@ async def test_a_block_runs_with_the_lock_or_not_at_all(node: NodeProcess, broke
 async def test_a_token_that_does_not_hold_the_key_releases_nothing(
     broker: TicketBroker, other: TicketBroker
 ) -> None:
+    """Reported in https://github.com/apache/superset/pull/43462"""
     former = await other.acquire("wrong-token", 0, 30, 0)
     assert await former.release() is True
     assert await other.release("wrong-token", former.token) is False  # nobody holds it
@@ -81,6 +84,7 @@ async def test_a_token_that_does_not_hold_the_key_releases_nothing(
 
 
 async def test_reacquiring_a_held_key_times_out_and_keeps_the_first_lock(broker: TicketBroker) -> None:
+    """Reported in https://github.com/awslabs/amazon-dynamodb-lock-client/issues/56"""
     async with await broker.acquire("reentrant", 0, 30, 0) as first:
         for wait in (0, 1):
             with raises_timeout():

@@ -27,6 +27,7 @@ def resident_bytes(pid: int) -> int:
 
 
 async def test_released_keys_use_no_memory(node: NodeProcess, open_session: OpenSession) -> None:
+    """Reported in https://github.com/perrich/Hangfire.MemoryStorage/pull/21"""
     session = await open_session()
 
     async def pairs(number: int) -> None:
@@ -48,6 +49,8 @@ async def test_released_keys_use_no_memory(node: NodeProcess, open_session: Open
 
 
 async def test_a_replayed_handshake_is_rejected(node: NodeProcess) -> None:
+    """Reported in https://github.com/etcd-io/etcd/issues/14444"""
+
     async def read_banner() -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
         host, _, port = node.client.rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
@@ -72,6 +75,7 @@ async def test_a_replayed_handshake_is_rejected(node: NodeProcess) -> None:
 
 @pytest.mark.parametrize("signal", [SIGTERM, SIGINT], ids=["term", "int"])
 async def test_shutdown_does_not_wait_for_clients(tmp_path: Path, signal: Signals) -> None:
+    """Reported in https://github.com/python/cpython/issues/104344"""
     cluster = Cluster(tmp_path / "cluster", 1)
     try:
         cluster.start()

@@ -23,6 +23,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 async def test_only_leases_that_run_out_during_an_outage_expire(cluster: Cluster) -> None:
+    """Reported in https://github.com/etcd-io/etcd/issues/2660"""
     leader = await cluster.wait_healthy()
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
         assert await broker.wait_ready(15)

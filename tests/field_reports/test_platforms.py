@@ -49,6 +49,7 @@ print("done")
 
 
 def test_the_client_works_without_posix_functions(node: NodeProcess) -> None:
+    """Reported in https://github.com/python/cpython/issues/137863"""
     ended = subprocess.run(
         [sys.executable, "-c", PROGRAM, node.client],
         cwd=PROJECT,

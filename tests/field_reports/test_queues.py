@@ -18,6 +18,7 @@ from ticketing.client import TicketBroker, TicketError
 async def test_disconnecting_right_after_an_acquire_leaves_no_waiter(
     node: NodeProcess, broker: TicketBroker, open_session: OpenSession
 ) -> None:
+    """Reported in https://github.com/python-zk/kazoo/issues/732"""
     held = await broker.acquire("disconnect", 0, 60, 0)
     for number in range(200):
         session = await open_session()
@@ -33,6 +34,7 @@ async def test_disconnecting_right_after_an_acquire_leaves_no_waiter(
 
 
 async def test_an_expired_wait_leaves_no_waiter(node: NodeProcess, broker: TicketBroker) -> None:
+    """Reported in https://github.com/zk-ruby/zk/issues/49"""
     held = await broker.acquire("timeout", 0, 60, 0)
     began = time.monotonic()
     results = await asyncio.gather(
@@ -47,6 +49,7 @@ async def test_an_expired_wait_leaves_no_waiter(node: NodeProcess, broker: Ticke
 
 
 async def test_waiting_does_not_shorten_the_lease(broker: TicketBroker, other: TicketBroker) -> None:
+    """Reported in https://github.com/etcd-io/etcd/issues/9921"""
     first = await broker.acquire("full-lease", 0, 2, 0)
     # The second caller waits two seconds and still gets its full two-second lease.
     second = await other.acquire("full-lease", 30, 2, 1.5)
@@ -64,6 +67,7 @@ async def test_waiting_does_not_shorten_the_lease(broker: TicketBroker, other: T
 async def test_a_holder_that_reacquires_goes_to_the_back_of_the_queue(
     node: NodeProcess, open_session: OpenSession
 ) -> None:
+    """Reported in https://github.com/ionelmc/python-redis-lock/issues/104"""
     sessions = [await open_session() for _ in range(8)]
     held = await sessions[0].acquire(b"fifo", 60, 60)
     waiting = []
@@ -88,6 +92,7 @@ async def test_a_holder_that_reacquires_goes_to_the_back_of_the_queue(
 
 
 async def test_a_lock_order_deadlock_ends_in_a_timeout(broker: TicketBroker, other: TicketBroker) -> None:
+    """Reported in https://github.com/redisson/redisson/issues/1160"""
     rng = random.Random(160)
     ended = {"both": 0, "timeout": 0}
 
@@ -115,6 +120,7 @@ async def test_a_lock_order_deadlock_ends_in_a_timeout(broker: TicketBroker, oth
 
 @pytest.mark.parametrize("held", ["job1", "job/1", "JOB", "jo\u0308b"])
 async def test_similar_keys_are_independent(broker: TicketBroker, held: str) -> None:
+    """Reported in https://github.com/etcd-io/etcd/pull/6284"""
     async with await broker.acquire(held, 0, 30, 0):
         for key in ("job", "job/", "j\u00f6b"):
             async with await broker.acquire(key, 0, 30, 0):
