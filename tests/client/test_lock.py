@@ -225,9 +225,9 @@ async def test_decorator_computes_the_key_from_the_arguments(broker, locks, key)
         ("key", lambda broker: broker.lock("{typo}")(lambda seat: None)),
         ("key", lambda broker: broker.lock("{")(lambda: None)),
         ("key", lambda broker: broker.lock(7)(lambda: None)),
-        ("function", lambda broker: broker.lock("key")(lambda: (yield))),
-        ("function", lambda broker: broker.lock("key")(lambda: asyncio.sleep(0))()),
-        ("function", lambda broker: broker.lock("key")(contextlib.contextmanager(lambda: (yield)))),
+        ("lease", lambda broker: broker.lock("key", lease=[30])),
+        ("lease", lambda broker: broker.lock("key", lease=1) and broker.lock("key", lease=True)),
+        ("reentrant", lambda broker: broker.lock("key", reentrant=True).acquire_sync()),
         ("keys", lambda broker: broker.lock_all([])),
         ("keys", lambda broker: broker.lock_all("seat")),
         ("keys", lambda broker: broker.lock_all(map(str, range(17)))),
@@ -328,6 +328,57 @@ def test_shared_wrapper_keeps_overlapping_blocks_apart(threaded):
             next(stale)
         assert ticket.extend_sync()
         live.close()
+
+
+def test_each_way_to_enter_a_shared_lock_ends_its_own_block(threaded):
+    """Revoking each grant lets the blocks overlap, as on a semaphore. `LeaseLost` names the ticket that ended."""
+
+    def revoked(ticket):
+        broker.release_sync("key", ticket.token)
+        return rf"\(token {ticket.token}\)"
+
+    class LocksWhileEntering:
+        def __enter__(self):
+            with lock:
+                pass
+
+        def __exit__(self, *error):
+            pass
+
+    with TicketBroker([threaded.address]) as broker:
+        lock, stacks = broker.lock("key"), [contextlib.ExitStack() for _ in range(3)]
+        names = [revoked(stack.enter_context(lock)) for stack in stacks]
+        with LocksWhileEntering():
+            pass
+        for _ in range(50):  # the interpreter rewrites hot code
+            with lock: pass  # fmt: skip  # noqa: E701
+        for number in 1, 0, 2:
+            with pytest.raises(LeaseLost, match=names[number]):
+                stacks[number].close()
+
+
+def test_dropped_ticket_logs_where_it_was_acquired(threaded, caplog):
+    async def awaited():
+        await broker.lock("awaited").acquire()
+
+    with TicketBroker([threaded.address]) as broker, pytest.warns(ResourceWarning):  # noqa: PT031
+        broker.lock("blocking").acquire_sync()
+        broker.acquire_sync("plain", 5, 30, 0)
+        asyncio.run(awaited())
+        threaded.wait_until(lambda: caplog.text.count(f"acquired at {__file__}:") == 3)
+    assert {record.levelname for record in caplog.records} == {"WARNING"}
+
+
+def test_pickling_says_what_to_pass_instead(threaded):
+    with TicketBroker([threaded.address]) as broker, broker.lock("key") as ticket:
+        for value, hint in (
+            (ticket, "detach"),
+            (ticket.lost, "detach"),
+            (broker.lock("key"), "key"),
+            (broker, "each"),
+        ):
+            with pytest.raises(TypeError, match=f"cannot pickle.*{hint}"):
+                pickle.dumps(value)
 
 
 async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):

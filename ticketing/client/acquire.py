@@ -36,7 +36,6 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     WAIT_OVER,
     Acquire,
-    Claim,
 )
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventKind, failure_detail
@@ -51,7 +50,7 @@ from ticketing.protocol.frames import (
     UNSUPPORTED,
 )
 from ticketing.protocol.handshake import PROTOCOL
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
 RETRY_MIN_NS = 10 * MS
 RETRY_MAX_NS = 200 * MS
@@ -67,8 +66,8 @@ def conservative_end_ns(sent_ns: int, read_ns: int, lease_s: int, waited_ms: int
     See docs/internals/specification.md#client-library.
     """
     lease_ns = lease_s * SECOND
-    by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000
-    by_response = read_ns + lease_ns * 998 // 1000
+    by_request = sent_ns + (lease_ns + waited_ms * MS) * RATE_PER_MILLE // 1000
+    by_response = read_ns + lease_ns * RATE_PER_MILLE // 1000
     return min(by_request, by_response)
 
 
@@ -77,110 +76,102 @@ def retry_pause_ns(redirects: int) -> int:
     return min(RETRY_MIN_NS << min(redirects - 2, 10), RETRY_MAX_NS) if redirects > 1 else 0
 
 
-async def acquire(
-    dispatcher: Dispatcher,
-    key: bytes,
-    wait_ns: int,
-    lease_s: int,
-    budget_ns: int,
-    claim: Claim | None = None,
-    now: int = 0,
-) -> LeaseState:
-    """Return the granted lease, or raise TicketError.
-
-    With a `claim`, `key` is its first key. `now` is an optional clock reading from this loop iteration.
-    """
-    events = dispatcher.settings.events
-    started_ns = now or dispatcher.recent_ns()
-    wait_end_ns = started_ns + wait_ns if wait_ns else 0
-    request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s, claim)
-    if claim is not None:
-        request.first_ns = claim.first_ns
-    if events is not None:
-        events.emit(EventKind.ASKED, key)
+async def acquire(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
+    """Send a request, and return the granted lease or raise TicketError."""
+    if dispatcher.settings.events is not None:
+        dispatcher.settings.events.emit(EventKind.ASKED, request.key)
     try:
         if len(dispatcher.waiting) >= WAITING_MAX:
             text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
             raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
-        dispatcher.submit(request, started_ns)
+        request.future = dispatcher.loop.create_future()
+        dispatcher.submit(request, request.started_ns)
         redirects = 0
-        try:
-            while await request.future == NOT_LEADING and (wait_ns or not redirects):
-                # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
-                redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
-                first_ns = request.first_ns
-                if pause_ns := retry_pause_ns(redirects):
-                    await asyncio.sleep(min(jitter(pause_ns), wait_end_ns - dispatcher.clock()) / SECOND)
-                request = Acquire(dispatcher.loop.create_future(), key, wait_end_ns, lease_s, claim)
-                request.first_ns = first_ns
-                request.leader_only = True
-                dispatcher.submit(request)
-        except BaseException as interruption:
-            _clean_up(dispatcher, request, interruption)
-            raise
-        end_ns = _check_grant(dispatcher, request, wait_ns, budget_ns)
-    except BaseException as error:
-        if claim is not None:
-            claim.first_ns = request.first_ns
-        if events is not None:
-            events.emit(EventKind.FAILED, key, failure_detail(error), dispatcher.clock() - started_ns)
+        while await request.future == NOT_LEADING and (request.wait_ns or not redirects):
+            # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
+            redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
+            if pause_ns := retry_pause_ns(redirects):
+                await asyncio.sleep(min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND)
+            request = request.redirected()
+            dispatcher.submit(request)
+    except BaseException as interruption:
+        give_up(dispatcher, request, interruption)
         raise
-    if events is not None:
-        events.emit(EventKind.ACQUIRED, key, "", request.read_ns - started_ns)
+    return conclude(dispatcher, request)
+
+
+def conclude(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
+    """Return the lease of a finished request, or release an unusable grant and raise."""
+    if request.outcome not in GRANTS:
+        raise _failed(dispatcher, request, _failure(dispatcher, request))
+    end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
+    left_ns = end_ns - dispatcher.clock()
+    if left_ns < request.budget_ns or left_ns <= 0 or dispatcher.closing:
+        dispatcher.release_unwanted(request)
+        raise _failed(dispatcher, request, _unusable_grant(dispatcher, request, left_ns))
+    settings, claim = dispatcher.settings, request.claim
+    if settings.events is not None:
+        settings.events.emit(EventKind.ACQUIRED, request.key, "", request.read_ns - request.started_ns)
     lease = LeaseState(
-        dispatcher.settings,
+        settings,
         dispatcher.domains,
-        key,
+        request.key,
         request.token,
         request.domain,
-        lease_s,
+        request.lease,
         end_ns,
         request.read_ns,
     )
     if claim is not None:
-        lease.other_keys, lease.slot = claim.keys[1:], request.slot
+        lease.keys, lease.slot = claim.keys, request.slot
     return lease
 
 
-def _check_grant(dispatcher: Dispatcher, request: Acquire, wait_ns: int, budget_ns: int) -> int:
-    """Return the conservative end of a usable grant. Otherwise release any grant and raise."""
-    if request.outcome not in GRANTS:
-        raise _failure(dispatcher, request, wait_ns)
-    end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
-    left = end_ns - dispatcher.clock()
-    if left >= budget_ns and left > 0 and not dispatcher.closing:
-        return end_ns
-    dispatcher.release_unwanted(request)
-    key = escaped(request.key)
-    if dispatcher.closing:
-        raise Indeterminate(
-            f"'{key}' was granted while the broker was closing, and is being released",
+def give_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> None:
+    """Undo a request whose caller has left. If a grant may exist, raise a cancellation as indeterminate."""
+    if _undo(dispatcher, request) and isinstance(error, asyncio.CancelledError):
+        text = (
+            f"the acquire of '{escaped(request.key)}' was cancelled after it may have been sent; "
+            "the client cancels it on the server in the background"
         )
-    raise InsufficientLease(
-        f"'{key}' was granted with {max(0, left) / SECOND:.3f} s left of a lease of {request.lease} s, "
-        f"less than the budget of {budget_ns / SECOND:g} s; it is being released",
-    )
+        cancelled = IndeterminateCancelledError(TicketErrorKind.INDETERMINATE, text)
+        raise _failed(dispatcher, request, cancelled) from error
+    _failed(dispatcher, request, error)
 
 
-def _clean_up(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> None:
-    """Undo a request whose caller has left. If a grant may exist, report a cancellation as indeterminate."""
+def _undo(dispatcher: Dispatcher, request: Acquire) -> bool:
+    """Withdraw, cancel or release. Return whether a grant may exist."""
     if dispatcher.loop.is_closed():
-        return  # the suspended coroutine is being garbage-collected
+        return False  # the suspended coroutine is being garbage-collected
     if request.state == QUEUED:
         dispatcher.withdraw(request)
-        return
+        return False
     if request.state == SENT:
         dispatcher.abandon(request)
     elif request.outcome in GRANTS:
         dispatcher.release_unwanted(request)
-    elif request.outcome != UNANSWERED:
-        return
-    if isinstance(error, asyncio.CancelledError):
-        raise IndeterminateCancelledError(
-            TicketErrorKind.INDETERMINATE,
-            f"the acquire of '{escaped(request.key)}' was cancelled after it may have been sent; "
-            "the client cancels it on the server in the background",
-        ) from error
+    return request.outcome in GRANTS or request.outcome == UNANSWERED
+
+
+def _failed(dispatcher: Dispatcher, request: Acquire, error: BaseException) -> BaseException:
+    """Report a failure, and save the queue position for the call's next request."""
+    if request.claim is not None:
+        request.claim.first_ns = request.first_ns
+    if (events := dispatcher.settings.events) is not None:
+        events.emit(
+            EventKind.FAILED, request.key, failure_detail(error), dispatcher.clock() - request.started_ns
+        )
+    return error
+
+
+def _unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
+    key = escaped(request.key)
+    if dispatcher.closing:
+        return Indeterminate(f"'{key}' was granted while the broker was closing, and is being released")
+    return InsufficientLease(
+        f"'{key}' was granted with {max(0, left_ns) / SECOND:.3f} s left of a lease of {request.lease} s, "
+        f"less than the budget of {request.budget_ns / SECOND:g} s; it is being released",
+    )
 
 
 def describe_keys(keys: tuple[bytes, ...]) -> str:
@@ -197,7 +188,8 @@ def refusal_error(dispatcher: Dispatcher) -> TicketError:
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 
 
-def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketError:
+def _failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
+    wait_ns = request.wait_ns
     outcome, key = request.outcome, describe_keys(request.claim.keys if request.claim else (request.key,))
     within = f" within {wait_ns / SECOND:.3g} s" if wait_ns else ""
     if outcome == TIMEOUT:
@@ -239,7 +231,7 @@ def _failure(dispatcher: Dispatcher, request: Acquire, wait_ns: int) -> TicketEr
     if outcome == REFUSED:
         return refusal_error(dispatcher)
     if outcome == CLOSED:
-        return BrokerClosed(f"cannot acquire '{key}': {dispatcher.closing_reason}")
+        return BrokerClosed(f"cannot acquire '{key}': the broker is closed")
     assert outcome == UNANSWERED, outcome
     text = (
         f"no response to the acquire of '{key}'; it may be held until the client's cancel reaches the leader"

@@ -14,9 +14,9 @@ from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.net.timer import NEVER, DeadlineTimer
+from ticketing.client.net.timer import DeadlineTimer
 from ticketing.protocol.frames import DENIED
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
 
 PAUSE_MIN_NS = 100 * MS
 _SCAN_NS = 20_000
@@ -25,7 +25,7 @@ _SCAN_NS = 20_000
 
 def extend_at_ns(end_ns: int, lease_s: int) -> int:
     """Return when a third of the lease has passed."""
-    return end_ns - lease_s * SECOND * 998 // 1500
+    return end_ns - lease_s * SECOND * RATE_PER_MILLE // 1500
 
 
 def pause_ns(lease_s: int) -> int:
@@ -58,7 +58,7 @@ class AutoExtender:
     def _scan(self, now: int) -> None:
         if self._dispatcher.retries.stopped:
             return
-        earliest = NEVER
+        earliest = NEVER_NS
         for lease in list(self.leases):
             if lease.release_started or lease.detached or lease.is_lost(now) or now >= lease.extend_until_ns:
                 self.leases.pop(lease, None)
@@ -92,7 +92,7 @@ class AutoExtender:
         ):
             return
         denied = request.outcome == DENIED
-        lease.next_extension_ns = NEVER if denied else dispatcher.clock() + pause_ns(lease.lease_s)
+        lease.next_extension_ns = NEVER_NS if denied else dispatcher.clock() + pause_ns(lease.lease_s)
         dispatcher.settings.logger.warning(
             "%s (%.1f s are left)", str(dispatcher.retries.failure(request)), lease.remaining_s()
         )

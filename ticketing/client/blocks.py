@@ -1,14 +1,26 @@
-"""Track the entered blocks of a shared `Lock`, and report a lease that is lost inside one."""
+"""Match each exit from a shared `Lock` to its entry. Blocks overlap on a semaphore, and after a lost lease.
+
+The rule: an exit ends the latest block of the same function call or `ExitStack`, or else the only open block.
+Any other exit is refused. The thread or task cannot decide, because a generator may move between them.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
-from contextlib import AsyncExitStack, ExitStack
+import sys
 from types import FrameType
 
-from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
+from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.ticket import Ticket
+
+_DELEGATES = frozenset(
+    ("__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context")
+)
+"""The methods through which an exit stack or another context manager reaches a lock."""
+_ONE_CALL = 8
+"""Two values of `f_lasti` that are at most this far apart may belong to the same call."""
 
 
 class LossWatcher:
@@ -34,89 +46,82 @@ class LossWatcher:
 
 
 class Block:
-    """One entered `with` block."""
+    """One entered block. `frame` is the caller of the lock's entry method, and `owner` the result of `_owner`."""
 
-    def __init__(self, frame: FrameType, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
-        """`frame` is the caller of `Lock.__enter__` or `Lock.__aenter__`."""
-        self.frame = frame
+    __slots__ = ("_frame", "_owner_position", "_position", "pid", "ticket", "watcher")
+
+    def __init__(self, frame: FrameType, owner: object, ticket: Ticket, watcher: LossWatcher | None) -> None:
         self.ticket = ticket
         self.watcher = watcher
         self.pid = os.getpid()
-        self._calls = {frame: frame.f_lasti}
-        """The frames that may hold the `with` statement, each with the instruction that made its call."""
-        if frame.f_code.co_name in ("__enter__", "__aenter__") and (outer := frame.f_back):
-            self._calls[outer] = outer.f_lasti  # another context manager delegates to the lock
+        self._frame = frame
+        self._position = frame.f_lasti
+        self._owner_position = owner.f_lasti if type(owner) is FrameType else 0
 
-    def is_left_by(self, frame: FrameType | None) -> bool:
-        """Return whether this frame entered the block and is now ending it.
+    def was_entered_here(self, frame: FrameType, owner: object) -> bool:
+        """Return whether the exit comes from the very call that entered, which `with` never does.
 
-        A pool's worker also enters and exits from one frame, but for unrelated callers. Unlike a `with` statement,
-        it makes both calls from the same place in its code.
+        A pool's worker does: it runs the entries and exits of unrelated callers.
         """
-        if frame not in self._calls:
-            return False
-        first, last = sorted((self._calls[frame], frame.f_lasti))
-        # One call spans up to two instructions and their caches, whose opcode is 0. `f_lasti` may be at any of them.
-        return len(frame.f_code.co_code[first : last + 1 : 2].replace(b"\0", b"")) > 2
+        if frame is self._frame:
+            return abs(frame.f_lasti - self._position) <= _ONE_CALL
+        return type(owner) is FrameType and abs(owner.f_lasti - self._owner_position) <= _ONE_CALL
 
-    def report_loss(self, error: BaseException | None) -> None:
-        """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-        if not self.ticket.lost_while_held or self.pid != os.getpid():
-            return
-        text = (
-            f"the lease of {self.ticket.key!r} (token {self.ticket.token}) was lost inside the block, so another "
-            "client may have held the lock; check any writes that were not fenced"
-        )
-        if error is None:
-            raise LeaseLost(text)
-        error.add_note(text)
+
+def _owner(frame: FrameType) -> object:
+    """Return the exit stack or function call on whose behalf `frame` enters or exits a lock."""
+    while frame.f_code.co_name in _DELEGATES:
+        if frame.f_globals is vars(contextlib) and "ExitStack." in frame.f_code.co_qualname:
+            return frame.f_locals["self"]
+        if frame.f_back is None:
+            break
+        frame = frame.f_back
+    return frame
+
+
+def calling_frame() -> FrameType:
+    """Return the frame that called or awaits this function's caller. A greenlet's first function has none."""
+    try:
+        return sys._getframe(2)
+    except ValueError:
+        return sys._getframe(1)
 
 
 class OpenBlocks:
-    """Matches each exit to its entry. Blocks overlap on a semaphore, and on a lock after a lost lease.
+    """The entered blocks of one `Lock`. Each `frame` is the caller of the lock's entry or exit method."""
 
-    A `with` statement enters and exits from the same frame, even in a generator that moves between threads. The thread
-    or task says nothing about the block, so an ambiguous exit is refused rather than guessed.
-    """
+    __slots__ = ("_by_owner", "_unmatched_exits")
 
     def __init__(self) -> None:
-        self._by_frame: dict[FrameType, list[Block]] = {}
+        self._by_owner: dict[object, list[Block]] = {}
         self._unmatched_exits = 0
 
-    def push(self, block: Block) -> None:
+    def push(self, frame: FrameType, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
         """Record an entry."""
-        self._by_frame.setdefault(block.frame, []).append(block)
+        owner = _owner(frame)
+        self._by_owner.setdefault(owner, []).append(Block(frame, owner, ticket, watcher))
 
     def pop(self, frame: FrameType) -> Block:
-        """Remove and return the block that `frame` is leaving."""
+        """Remove and return the block that is ending."""
+        owner = _owner(frame)
         try:
-            own = self._by_frame.get(frame)
-            block = own[-1] if own and own[-1].is_left_by(frame) else self._match_indirect(frame)
-            self._remove(block)
-            return block
+            own = self._by_owner.get(owner)
+            if not own or own[-1].was_entered_here(frame, owner):
+                owner = self._only_owner()
+                own = self._by_owner[owner]
+            if len(own) == 1:
+                del self._by_owner[owner]
+            return own.pop()
         finally:
-            # The tickets of unmatched exits are known once no other block remains.
-            if self._unmatched_exits and len(left := self._all()) <= self._unmatched_exits:
-                self._unmatched_exits = 0
-                for each in left:
-                    self._remove(each)
-                    each.ticket.close()
+            if self._unmatched_exits:
+                self._release_unmatched()
 
-    def _match_indirect(self, frame: FrameType) -> Block:
-        """Match an exit through a wrapper object such as `ExitStack`, or else the only open block."""
-        blocks, wrapper = self._all(), frame.f_locals.get("self")
-        blocks = [each for each in blocks if each.pid == os.getpid()] or blocks
-        wrapped = [
-            each
-            for each in self._all()
-            if wrapper is not None
-            and each.frame.f_code is not frame.f_code
-            and each.frame.f_locals.get("self") is wrapper
-        ]
-        if len(wrapped) > 1 and not isinstance(wrapper, ExitStack | AsyncExitStack):
-            wrapped = [each for each in wrapped if each.is_left_by(frame.f_back)]
-        if wrapped or len(blocks) == 1:
-            return (wrapped or blocks)[-1]
+    def _only_owner(self) -> object:
+        blocks = [(owner, block) for owner, own in list(self._by_owner.items()) for block in own]
+        # A forked child inherits the blocks of threads that it does not have.
+        blocks = [(owner, block) for owner, block in blocks if block.pid == os.getpid()] or blocks
+        if len(blocks) == 1:
+            return blocks[0][0]
         if not blocks:
             raise TicketError(TicketErrorKind.INVALID_INPUT, "cannot exit this Lock: it has not been entered")
         self._unmatched_exits += 1
@@ -126,11 +131,11 @@ class OpenBlocks:
         )
         raise TicketError(TicketErrorKind.INVALID_INPUT, text)
 
-    def _all(self) -> list[Block]:
-        return [block for blocks in list(self._by_frame.values()) for block in blocks]
-
-    def _remove(self, block: Block) -> None:
-        blocks = self._by_frame[block.frame]
-        blocks.remove(block)
-        if not blocks:
-            del self._by_frame[block.frame]
+    def _release_unmatched(self) -> None:
+        """The tickets of refused exits are known once no other block remains."""
+        left = [(owner, block) for owner, own in list(self._by_owner.items()) for block in own]
+        if len(left) <= self._unmatched_exits:
+            self._unmatched_exits = 0
+            for owner, block in left:
+                self._by_owner.pop(owner, None)
+                block.ticket.close()

@@ -9,33 +9,34 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import lru_cache, partial
 from types import TracebackType
-from typing import Any
+from typing import Any, NoReturn
 
 from ticketing.client import arguments
 from ticketing.client import tls as tls_modes
 from ticketing.client.access import ClusterAccess, ConfigFile, Configured
 from ticketing.client.acquire import acquire, refusal_error
 from ticketing.client.arguments import Seconds
+from ticketing.client.decorator import Keys
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, TicketError
 from ticketing.client.lease import LeaseState
-from ticketing.client.lock import Keys, Lock, LockOptions
+from ticketing.client.lock import Lock
+from ticketing.client.lock_call import LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
-from ticketing.client.net.requests import Extension
+from ticketing.client.net.requests import Acquire, Extension
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.session import CloseReason
-from ticketing.client.net.timer import NEVER
 from ticketing.client.runtime import Runtime, Work
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
 from ticketing.client.threads import GlobalLock
-from ticketing.client.ticket import Ticket
+from ticketing.client.ticket import Ticket, note_origin
 from ticketing.client.tls import TlsMode
 from ticketing.clock import Clock, best_effort_elapsed_ns
 from ticketing.protocol.fields import LEASE_MAX
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 _starting = GlobalLock()
 
@@ -130,6 +131,11 @@ class TicketBroker:
     def __deepcopy__(self, memo: object) -> TicketBroker:
         return self
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "cannot pickle a TicketBroker; create one in each process, for example with `from_config()`"
+        )
+
     @property
     def domain(self) -> str | None:
         """The current cluster lifetime as `<first token>.<16 hex digits>`, or None before the first contact."""
@@ -156,6 +162,7 @@ class TicketBroker:
         auto_extend: bool | Seconds = True,
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
+        reentrant: bool = False,
     ) -> Lock:
         """Return a lock for use in `with`, in `async with` or as a decorator.
 
@@ -171,12 +178,15 @@ class TicketBroker:
             auto_extend: Extend the lease while the block runs. A duration stops extending after that time.
             cancel_on_loss: Cancel an async block as soon as its lease is lost.
             on_retry: Called with the error when a request is lost and will be replaced.
+            reentrant: If this thread or task already holds the key, reuse its ticket instead of queueing.
 
         Raises:
             InvalidInputError: An argument is out of range.
 
         """
-        return self._lock((key,), 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, on_retry)
+        return self._lock(
+            (key,), on_retry, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+        )
 
     def lock_all(
         self,
@@ -188,21 +198,16 @@ class TicketBroker:
         auto_extend: bool | Seconds = True,
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
+        reentrant: bool = False,
     ) -> Lock:
         """Like `lock`, for 1 to 16 keys that are granted together, with one fencing token and one lease.
 
         No key is held while waiting, so overlapping sets cannot deadlock. A decorator takes format strings, or a
         function that returns the keys. Entering raises `Unsupported` if a node is too old for key sets.
         """
+        keys = keys if callable(keys) else arguments.key_set(keys)
         return self._lock(
-            keys if callable(keys) else arguments.key_set(keys),
-            0,
-            wait,
-            lease,
-            min_work_budget,
-            auto_extend,
-            cancel_on_loss,
-            on_retry,
+            keys, on_retry, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
         )
 
     def semaphore(
@@ -216,41 +221,26 @@ class TicketBroker:
         auto_extend: bool | Seconds = True,
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
+        reentrant: bool = False,
     ) -> Lock:
         """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
 
         Entering raises `LockConflict` if the name is in use as a lock or with another limit, and `Unsupported` if a
         node is too old for semaphores.
         """
+        limit = arguments.permit_limit(limit)
         return self._lock(
-            (name,),
-            arguments.permit_limit(limit),
-            wait,
-            lease,
-            min_work_budget,
-            auto_extend,
-            cancel_on_loss,
-            on_retry,
+            (name,), on_retry, limit, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
         )
 
-    def _lock(
-        self,
-        keys: Keys,
-        limit: int,
-        wait: Seconds | None,
-        lease: Seconds,
-        min_work_budget: Seconds,
-        auto_extend: bool | Seconds,
-        cancel_on_loss: bool,
-        on_retry: Callable[[TicketError], object] | None,
-    ) -> Lock:
-        arguments.check_callback("on_retry", on_retry)
-        wait_ns = NEVER if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
-        lease_s = arguments.lease_seconds(lease)
-        budget_ns = arguments.budget_ns(min_work_budget, lease_s)
-        options = LockOptions(
-            limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, on_retry
-        )
+    def _lock(self, keys: Keys, on_retry: Callable[[TicketError], object] | None, *given: Any) -> Lock:
+        try:
+            options = _cached_lock_options(*given)
+        except TypeError:  # an argument is unhashable
+            options = _lock_options(*given)
+        if on_retry is not None:
+            arguments.check_callback("on_retry", on_retry)
+            options = options._replace(on_retry=on_retry)
         return Lock(self._get_runtime, keys, options)
 
     async def acquire(
@@ -284,9 +274,12 @@ class TicketBroker:
         loop = asyncio.get_running_loop()
         runtime = self._runtime
         if runtime is not None and (dispatcher := runtime.direct(loop)):
-            return Ticket(self, runtime, await acquire(dispatcher, *request), extend_ns)
+            granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+            return note_origin(Ticket(self, runtime, granted, extend_ns))
         runtime = self._get_runtime(loop)
-        return await runtime.call(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
+        return note_origin(
+            await runtime.call(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
+        )
 
     def acquire_sync(
         self,
@@ -300,12 +293,15 @@ class TicketBroker:
         """Blocking form of `acquire`. An interruption such as Ctrl-C cancels the request."""
         request, extend_ns = _validate(key, wait, lease, min_work_budget), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
-        return runtime.call_sync(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
+        return note_origin(
+            runtime.call_sync(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
+        )
 
     async def _acquire(
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
-        return Ticket(self, runtime, await acquire(dispatcher, *request), extend_ns)
+        granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+        return Ticket(self, runtime, granted, extend_ns)
 
     async def release(self, key: str, token: int) -> bool:
         """Release a grant by its key and fencing token. Results and errors are those of `Ticket.release`."""
@@ -413,7 +409,8 @@ class TicketBroker:
 
     def _get_runtime(self, loop: asyncio.AbstractEventLoop | None) -> Runtime:
         """Return this process's runtime, starting it if necessary. A closing runtime refuses acquires itself."""
-        if runtime := self._own_runtime():
+        runtime = self._runtime
+        if runtime is not None and runtime.pid == os.getpid():
             return runtime
         with _starting:
             if runtime := self._own_runtime():
@@ -432,6 +429,25 @@ class TicketBroker:
             runtime.close_soon()
 
 
+def _lock_options(
+    limit: int,
+    wait: Seconds | None,
+    lease: Seconds,
+    budget: Seconds,
+    auto_extend: bool | Seconds,
+    cancel_on_loss: bool,
+    reentrant: bool,
+) -> LockOptions:
+    wait_ns = NEVER_NS if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
+    lease_s = arguments.lease_seconds(lease)
+    budget_ns = arguments.budget_ns(budget, lease_s)
+    return LockOptions(limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, reentrant)
+
+
+# A program uses few combinations, and creates a `Lock` for almost every block.
+_cached_lock_options = lru_cache(maxsize=256, typed=True)(_lock_options)
+
+
 def _validate(key: str, wait: Seconds, lease: Seconds, budget: Seconds) -> tuple[bytes, int, int, int]:
     wait_ns, lease_s = arguments.wait_ns(wait), arguments.lease_seconds(lease)
     budget_ns = arguments.budget_ns(budget, lease_s)
@@ -440,7 +456,7 @@ def _validate(key: str, wait: Seconds, lease: Seconds, budget: Seconds) -> tuple
 
 def _extend_ns(value: bool | Seconds) -> int:
     if isinstance(value, bool):
-        return NEVER if value else 0
+        return NEVER_NS if value else 0
     return arguments.nanoseconds("auto_extend", value)
 
 

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from ticketing.client.domain import DomainTracker
 from ticketing.client.futures import post
@@ -47,16 +48,21 @@ class LeaseState:
         "end_ns",
         "extend_until_ns",
         "key",
+        "keys",
         "lease_s",
         "lost_while_held",
+        "nested_blocks",
         "next_extension_ns",
-        "other_keys",
         "release",
         "release_started",
         "released",
         "slot",
+        "ticket",
         "token",
     )
+
+    ticket: Callable[[], Any]
+    """A weak reference to the ticket of a `Lock`."""
 
     def __init__(
         self,
@@ -71,8 +77,10 @@ class LeaseState:
     ) -> None:
         """A `granted_ns` of 0 suppresses the `ended` event."""
         self.key = key
-        self.other_keys: tuple[bytes, ...] = ()
-        """The rest of a key set. Releases and extensions name only `key`."""
+        self.keys: tuple[bytes, ...] = (key,)
+        """All keys of a set. Releases and extensions name only the first."""
+        self.nested_blocks = 0
+        """How many more re-entrant blocks have started than ended."""
         self.slot: int | None = None
         self.detached = False
         """Neither auto-extension nor garbage collection may touch the grant."""

@@ -16,12 +16,11 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # noqa: F401 - registers its exit hook first; see the end of this module
 import contextlib
 import os
 import threading
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
@@ -61,7 +60,7 @@ class Runtime:
         self.domains = domains
         self.closing = False
         self.fast_path: FastPath | None = None
-        self._pid = os.getpid()
+        self.pid = os.getpid()
         self._background = BackgroundLoop()
         self.shared = Dispatcher(self._background.loop, settings, domains)
         """The background thread's dispatcher. It connects when it first has a request."""
@@ -70,7 +69,6 @@ class Runtime:
         self._supervision: asyncio.TimerHandle | None = None
         self._fast_path_retired = asyncio.Event()
         self._shutdown: asyncio.Task[None] | None = None
-        self._blocking_program = False
         domains.listeners.add(self._domain_replaced)
         _running.add(self)
         self._first_loop = loop if loop is not None and self._attach(loop) else None
@@ -78,7 +76,7 @@ class Runtime:
     @property
     def inherited(self) -> bool:
         """Whether this is a forked child's copy. Process IDs also reveal forks that skip Python's fork hooks."""
-        return self._pid != os.getpid()
+        return self.pid != os.getpid()
 
     def dispatchers(self) -> list[Dispatcher]:
         """Return the fast path's dispatcher, if there is one, and the shared one."""
@@ -95,23 +93,22 @@ class Runtime:
             return fast.dispatcher
         return None
 
-    async def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
+    def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> Awaitable[T]:
         """Run `work` on a dispatcher's loop. `discard` receives a result whose caller has left."""
         loop = asyncio.get_running_loop()
         if dispatcher := self.direct(loop):
-            return await work(dispatcher)
+            return work(dispatcher)
         self.check_process()
         if self.fast_path is None:
             calls = self._calls[loop] = self._calls.get(loop, 0) + 1
             if calls >= FAST_PATH_CALLS:
                 del self._calls[loop]
                 self._attach(loop)
-        return await self._background.call(partial(work, self.shared), discard)
+        return self._background.call(partial(work, self.shared), discard)
 
     def call_sync(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
         """Like `call`, but block the calling thread or greenlet."""
         self.check_may_block()
-        self._blocking_program |= self.fast_path is None
         return self._background.call_sync(partial(work, self.shared), discard)
 
     def wait_sync(self, request: Retryable) -> None:
@@ -242,14 +239,11 @@ class Runtime:
             shared.loop.stop()
 
     def prepare_for_exit(self) -> None:
-        """Deliver queued releases when the main thread exits. Other threads can still extend and release."""
+        """Deliver queued releases when the main thread exits. Other threads keep using the broker."""
         with contextlib.suppress(BrokerClosed):
             self._background.call_sync(self._wait_closed if self.closing else self._drain)
 
     async def _drain(self) -> None:
-        if self._blocking_program:
-            self.shared.closing_reason = "the main thread has exited; join worker threads before it returns"
-            self.shared.refuse_acquires()  # a thread in `acquire_sync` must not keep the interpreter alive
         if self.fast_path is not None and not self.fast_path.loop.is_running():
             self.fast_path.take_over_requests(final=True)
         await self.shared.drain(DRAIN_S)
@@ -280,5 +274,5 @@ def _disown_all() -> None:
 after_fork(_disown_all)
 atexit.register(_at_exit, Runtime.close)
 # `atexit` runs after threads are joined, and not at all in a `multiprocessing` child. This hook runs before the join.
-# Hooks run in reverse order, so it also precedes the one that joins `concurrent.futures` workers.
-getattr(threading, "_register_atexit", atexit.register)(_at_exit, Runtime.prepare_for_exit)
+with contextlib.suppress(RuntimeError):  # a thread imports this module after the main thread has exited
+    getattr(threading, "_register_atexit", atexit.register)(_at_exit, Runtime.prepare_for_exit)

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import sys
 import warnings
+import weakref
 from collections.abc import Generator
 from functools import partial
 from types import TracebackType
+from typing import NoReturn
 
 from ticketing.client import arguments
 from ticketing.client.arguments import Seconds
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.futures import post, running_loop
+from ticketing.client.holdings import Holdings
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Retryable
@@ -28,15 +31,13 @@ class Lost:
     `conservative_remaining()` runs out. Checking it needs no network.
     """
 
-    __slots__ = ("_lease", "_runtime", "_ticket")
+    __slots__ = ("_ticket",)
 
-    def __init__(self, ticket: Ticket, runtime: Runtime, lease: LeaseState) -> None:
-        self._ticket = ticket  # prevents the release on garbage collection
-        self._runtime = runtime
-        self._lease = lease
+    def __init__(self, ticket: Ticket) -> None:
+        self._ticket = ticket
 
     def __bool__(self) -> bool:
-        return self._lease.is_lost()
+        return self._ticket._lease.is_lost()
 
     def __repr__(self) -> str:
         return f"<lost: {bool(self)}>"
@@ -47,18 +48,18 @@ class Lost:
 
     async def wait(self) -> bool:
         """Return True when the lease is lost, or False when the ticket is released."""
-        return await self._lease.wait_lost()
+        return await self._ticket._lease.wait_lost()
 
     def wait_sync(self) -> bool:
         """Blocking form of `wait`."""
-        return self._runtime.call_sync(lambda _: self._lease.wait_lost())
+        return self._ticket._runtime.call_sync(lambda _: self.wait())
 
     def __await__(self) -> Generator[object, None, bool]:
         return self.wait().__await__()
 
 
 class Ticket:
-    """A granted lock. Any thread or loop of the process that acquired it may use it.
+    """A granted lock. Any thread or loop of the process that acquired it may use it. Only a broker creates one.
 
     Leaving its `with` or `async with` block releases the lock and waits for the response. A failed release is raised,
     or added as a note if the block raised. With `auto_extend`, the lease is extended while the block runs.
@@ -69,15 +70,26 @@ class Ticket:
         "_block_loop",
         "_broker",
         "_extend_ns",
+        "_holdings",
         "_lease",
+        "_origin",
         "_runtime",
         "domain",
         "token",
     )
 
-    def __init__(self, broker: object, runtime: Runtime, lease: LeaseState, extend_ns: int = 0) -> None:
+    def __init__(
+        self,
+        broker: object,
+        runtime: Runtime,
+        lease: LeaseState,
+        extend_ns: int = 0,
+        holdings: Holdings | None = None,
+    ) -> None:
         self._broker = broker  # an unreferenced broker closes itself
         self._runtime = runtime
+        self._holdings = holdings
+        self._origin: tuple[str, int] | None = None
         self._lease = lease
         self._extend_ns = extend_ns
         self._block_loop: asyncio.AbstractEventLoop | None = None
@@ -85,6 +97,9 @@ class Ticket:
         """The fencing token, larger than every earlier one from this cluster."""
         self.domain = lease.domain
         """`<first token>.<16 hex digits>`, or None from a legacy server."""
+        if holdings is not None:
+            lease.ticket = weakref.ref(self)
+            holdings.add(runtime, lease)
 
     def __repr__(self) -> str:
         if self._lease.released is None:
@@ -100,6 +115,12 @@ class Ticket:
     def __deepcopy__(self, memo: object) -> Ticket:
         return self
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "cannot pickle a Ticket, which belongs to this process; to hand the lock over, call `ticket.detach()` "
+            "and pass `ticket.key` and `ticket.token` to the other process's `broker.extend()` and `broker.release()`"
+        )
+
     @property
     def key(self) -> str:
         """The locked key, the first key of a set, or the semaphore's name."""
@@ -108,7 +129,7 @@ class Ticket:
     @property
     def keys(self) -> tuple[str, ...]:
         """All keys of this ticket, in the order requested."""
-        return (self.key, *(key.decode() for key in self._lease.other_keys))
+        return tuple(key.decode() for key in self._lease.keys)
 
     @property
     def slot(self) -> int | None:
@@ -118,7 +139,7 @@ class Ticket:
     @property
     def lost(self) -> Lost:
         """True once the lease is over or cannot be proved valid. Also awaitable."""
-        return Lost(self, self._runtime, self._lease)
+        return Lost(self)
 
     @property
     def lost_while_held(self) -> bool:
@@ -176,6 +197,8 @@ class Ticket:
         self._runtime.check_process()
         self._lease.detached = True
         self._runtime.stop_extending(self._lease)
+        if self._holdings is not None:
+            self._holdings.remove(self._runtime, self._lease)
         self._lease.report_end("detached")
 
     def close(self) -> None:
@@ -204,6 +227,8 @@ class Ticket:
         lease.release = request
         if lease.extend_until_ns:
             runtime.stop_extending(lease)
+        if self._holdings is not None:
+            self._holdings.remove(runtime, lease)
         retries = (direct or runtime.shared).retries
         if retries.add(request, now) if direct and not defer else retries.add_threadsafe(request):
             return request
@@ -311,10 +336,44 @@ class Ticket:
         if lease is None or lease.release_started or lease.detached or sys.is_finalizing():
             return
         runtime = self._runtime
+        if self._holdings is not None:
+            self._holdings.remove(runtime, lease)
         if runtime.inherited or runtime.shared.retries.stopped:
             return
         post((runtime.direct(running_loop()) or runtime.shared).loop, lease.report_end, "collected")
         message = f"{self!r} was never released; releasing it now"
         self._release_in_background(defer=True)
-        if not lease.lost_while_held:
-            warnings.warn(message, ResourceWarning, source=self, stacklevel=2)
+        if lease.lost_while_held:
+            return
+        if self._origin is not None:
+            # Python hides ResourceWarning by default. A finalizer must not take a log handler's lock itself.
+            text = (
+                "the ticket for '%s', acquired at %s:%d, was dropped without a release, so the key is now free for "
+                "others; keep the ticket while the work runs, or use a `with` block"
+            )
+            post(
+                runtime.shared.loop, runtime.settings.logger.warning, text, escaped(lease.key), *self._origin
+            )
+        warnings.warn(message, ResourceWarning, source=self, stacklevel=2)
+
+
+def note_origin(ticket: Ticket) -> Ticket:
+    """Record where the application called the function that calls this one, for the warning about a dropped ticket."""
+    frame = sys._getframe(1)
+    frame = frame.f_back or frame  # a greenlet's first function has no caller
+    ticket._origin = (frame.f_code.co_filename, frame.f_lineno)
+    return ticket
+
+
+def begin_nested_block(ticket: Ticket) -> Ticket:
+    """Count a re-entered `Lock` block."""
+    ticket._lease.nested_blocks += 1
+    return ticket
+
+
+def end_nested_block(ticket: Ticket) -> bool:
+    """Count the end of a `Lock` block. Return whether another block still uses the ticket."""
+    if not ticket._lease.nested_blocks:
+        return False
+    ticket._lease.nested_blocks -= 1
+    return True

@@ -186,7 +186,7 @@ async def test_grant_read_while_closing_is_released(new_server, new_broker, monk
 
 OUTLIVING = """
 import sys, threading
-from ticketing.client import TicketBroker, TicketError
+from ticketing.client import TicketBroker
 
 broker = TicketBroker([sys.argv[1]])
 entered = threading.Event()
@@ -195,10 +195,8 @@ def work():
     with broker.acquire_sync("key-0", 5, 200, 0):
         entered.set()
         threading.main_thread().join()  # returns once the interpreter has begun to end
-        try:
-            broker.acquire_sync("key-1", 5, 200, 0)
-        except TicketError as error:
-            print(error.kind)
+        with broker.lock("key-1"):
+            print("locked")
     print("released")
 
 threading.Thread(target=work).start()
@@ -206,32 +204,46 @@ entered.wait()
 """
 
 
-def test_thread_outliving_main_can_release_but_not_acquire(
-    threaded,
-):
-    script = [sys.executable, "-X", "dev", "-c", OUTLIVING, threaded.address]
-    done = subprocess.run(script, check=False, timeout=30, capture_output=True, text=True)
-    assert (done.returncode, done.stdout.split(), done.stderr) == (0, ["closed", "released"], "")
-    threaded.wait_until(lambda: not threaded.server.sessions)
-    assert nothing_is_held(threaded)
+IMPORTS_LATE = """
+import sys, threading
 
+def work():
+    threading.main_thread().join()
+    from ticketing import TicketBroker
+    with TicketBroker([sys.argv[1]]) as broker, broker.lock("key-0"):
+        print("locked")
+    print("released")
+
+threading.Thread(target=work).start()
+"""
 
 POOL = """
-import sys, time
+import sys, threading
 from ticketing.client import TicketBroker
 from concurrent.futures import ThreadPoolExecutor
 
 broker = TicketBroker([sys.argv[1]])
 ticket = broker.acquire_sync("key-0", 5, 200, 0)
-waiting = ThreadPoolExecutor(1).submit(broker.acquire_sync, "key-0", 100, 200, 0)
-while not waiting.running():
-    time.sleep(0.01)
+
+def work():
+    with broker.lock("key-0"):
+        print("locked")
+    print("released")
+
+ThreadPoolExecutor(1).submit(work)
+threading.Timer(0.2, ticket.release_sync).start()
 """
 
 
-def test_waiting_pool_worker_does_not_block_exit(threaded):
-    """The pool joins its workers at exit, so the client's hook must run first."""
-    subprocess.run([sys.executable, "-c", POOL, threaded.address], check=True, timeout=30)
+@pytest.mark.parametrize(
+    "program", [OUTLIVING, IMPORTS_LATE, POOL], ids=["holding", "imports late", "waiting"]
+)
+def test_thread_outliving_main_finishes_its_work(threaded, program):
+    script = [sys.executable, "-X", "dev", "-c", program, threaded.address]
+    done = subprocess.run(script, check=False, timeout=30, capture_output=True, text=True)
+    assert (done.returncode, done.stdout.split(), done.stderr) == (0, ["locked", "released"], "")
+    threaded.wait_until(lambda: not threaded.server.sessions)
+    assert nothing_is_held(threaded)
 
 
 FORKED = """
@@ -277,7 +289,7 @@ async def test_extension_continues_after_acquires_are_refused(new_server, new_br
     (await server.next(frames.Q)).grant(1)
     async with await call as ticket:
         dispatcher = dispatcher_of(broker)
-        dispatcher.refuse_acquires()  # as at the interpreter's exit
+        dispatcher.refuse_acquires()  # as while the broker closes
         await clock.advance(11, server)
         (await server.next(frames.EXTEND)).extended()
         await run_pending()

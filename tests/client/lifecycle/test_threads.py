@@ -165,7 +165,7 @@ def wait():
         broker.acquire_sync("key", 200, 30, 0)
     except TicketError as error:
         print(error.kind)
-threading.Thread(target=wait).start()
+threading.Thread(target=wait, daemon=True).start()
 while not counters.waiting:
     time.sleep(0.001)
 """

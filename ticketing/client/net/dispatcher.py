@@ -22,10 +22,10 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
 from ticketing.client.net.session import FLUSH_S, CloseReason, Session
-from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
+from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 DRAIN_S = 5.0
 """How long closing waits for unanswered releases and cancels."""
@@ -45,7 +45,6 @@ class Dispatcher:
         """Unsent acquires that have no session, in arrival order."""
         self.closing = False
         """Acquires are refused. Releases and extensions work until `retries` stops."""
-        self.closing_reason = "the broker is closed"
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
         self._changed = asyncio.Event()
         self._starting = True
@@ -76,7 +75,7 @@ class Dispatcher:
         elif request.wait_end_ns or pool.starting:
             request.first_ns = request.first_ns or self.clock()
             self.waiting[request] = None
-            self._timer.wake_by(request.wait_end_ns or NEVER)
+            self._timer.wake_by(request.wait_end_ns or NEVER_NS)
             pool.start()
         else:
             request.settle(NO_SESSION)
@@ -162,7 +161,7 @@ class Dispatcher:
                     self._queue_cancel(request, send=True)
 
     def _expire(self, now: int) -> None:
-        earliest = NEVER
+        earliest = NEVER_NS
         for request in list(self.waiting):
             if not request.wait_end_ns:
                 continue  # a try-acquire waits until the pool has started

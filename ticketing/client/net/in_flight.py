@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Protocol
 
 from ticketing.client.net.requests import Extension, Retryable
-from ticketing.client.net.timer import NEVER
 from ticketing.protocol.frames import EXTENDED, RELEASED
+from ticketing.units import NEVER_NS
 
 IGNORED_MAX = 65_536
 """Limit on remembered abandoned requests. Older ones are too old to be answered."""
@@ -142,7 +142,7 @@ class InFlight:
 
     def due(self, now: int) -> tuple[int, list[Retryable]]:
         """Return the next deadline and the requests whose attempt has timed out."""
-        earliest = NEVER
+        earliest = NEVER_NS
         late: list[Retryable] = []
         for request in self._open.values():
             if now >= request.response_due_ns:

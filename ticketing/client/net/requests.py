@@ -9,7 +9,7 @@ from typing import Protocol
 
 from ticketing.client.futures import complete
 from ticketing.protocol.frames import DENIED, EXTEND
-from ticketing.units import SECOND
+from ticketing.units import RATE_PER_MILLE, SECOND
 
 # States of an acquire.
 QUEUED = 0
@@ -50,7 +50,7 @@ class Carrier(Protocol):
         """Ignore a late response to this request."""
 
 
-@dataclass
+@dataclass(slots=True)
 class Claim:
     """What the successive requests of one `Lock` call share."""
 
@@ -67,6 +67,7 @@ class Acquire:
     """One request for a key. It gets a random owner ID when it is sent, and that ID is never reused."""
 
     __slots__ = (
+        "budget_ns",
         "claim",
         "domain",
         "first_ns",
@@ -81,12 +82,16 @@ class Acquire:
         "sent_ns",
         "session",
         "slot",
+        "started_ns",
         "state",
         "token",
         "wait_end_ns",
+        "wait_ns",
         "waited_ms",
     )
 
+    future: asyncio.Future[int]
+    """Set by the loop that handles the request. `state` and `outcome` stay valid if the caller cancels it."""
     # Set when the request is sent.
     owner: int
     domain: str | None
@@ -100,27 +105,32 @@ class Acquire:
     slot: int | None
 
     def __init__(
-        self,
-        future: asyncio.Future[int],
-        key: bytes,
-        wait_end_ns: int,
-        lease: int,
-        claim: Claim | None = None,
+        self, key: bytes, wait_ns: int, lease: int, budget_ns: int, now: int, claim: Claim | None = None
     ) -> None:
-        self.future = future
-        """Receives the outcome. `state` and `outcome` stay valid if the caller cancels it."""
+        """With a `claim`, `key` is its first key."""
         self.key = key
-        self.wait_end_ns = wait_end_ns
+        self.started_ns = now
+        self.wait_ns = wait_ns
+        self.wait_end_ns = now + wait_ns if wait_ns else 0
         """0 for a try-acquire."""
         self.lease = lease
+        self.budget_ns = budget_ns
         self.claim = claim
-        self.first_ns = 0
+        self.first_ns = 0 if claim is None else claim.first_ns
         """When the call first queued, here or on a server. The leader orders waiters by it. 0 for a new request."""
-        self.leader_only = not wait_end_ns
+        self.leader_only = not wait_ns
         """Send only to a node that a leader hint names."""
         self.state = QUEUED
         self.outcome = UNANSWERED
         self.session: Carrier | None = None
+
+    def redirected(self) -> Acquire:
+        """Return the request that replaces this one after a not-leading response."""
+        request = Acquire(self.key, self.wait_ns, self.lease, self.budget_ns, self.started_ns, self.claim)
+        request.future = self.future.get_loop().create_future()
+        request.first_ns = self.first_ns
+        request.leader_only = True
+        return request
 
     def settle(self, outcome: int, state: int = FINISHED) -> None:
         """Record the outcome and wake the caller."""
@@ -242,4 +252,4 @@ class Extension(Retryable):
 
     def end_ns(self, lease_s: int) -> int:
         """After the response: return the earliest end of a restarted lease. Two clock rates may differ by 0.2 %."""
-        return self.start_ns + lease_s * SECOND * 998 // 1000
+        return self.start_ns + lease_s * SECOND * RATE_PER_MILLE // 1000

@@ -15,11 +15,11 @@ from ticketing.client.errors import (
 from ticketing.client.futures import post
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
-from ticketing.client.net.timer import NEVER, SCAN_NS, DeadlineTimer
+from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 RETRY_NS = 5 * SECOND
 """Total time for all attempts of one request, counted from the call."""
@@ -163,7 +163,7 @@ class RetryQueue:
         request.resolve(outcome)
 
     def _expire(self, now: int) -> None:
-        earliest = NEVER
+        earliest = NEVER_NS
         for request in list(self.open):
             if now >= request.deadline_ns:
                 self.finish(request, UNANSWERED)

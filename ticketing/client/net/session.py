@@ -23,7 +23,7 @@ from ticketing.client.net.requests import (
     Extension,
     Retryable,
 )
-from ticketing.client.net.timer import NEVER, DeadlineTimer
+from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
@@ -48,7 +48,7 @@ from ticketing.protocol.frames import (
     encode_hello,
 )
 from ticketing.protocol.handshake import PROTOCOL, READY, Banner, ClientHandshake
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 STEP_NS = 3 * SECOND
 """Timeout for each of TCP connect, TLS, banner and first line."""
@@ -150,7 +150,7 @@ class Session(asyncio.BufferedProtocol):
         self.closed: asyncio.Future[CloseReason] = loop.create_future()
         self.disconnected: asyncio.Future[None] | None = None
         """Completes after `closed`, when the transport has closed. None if there never was a transport."""
-        self.opened_ns = NEVER
+        self.opened_ns = NEVER_NS
         self.iteration_ns = 0
         """A clock reading from this loop iteration while a flush is scheduled, otherwise 0."""
         self._listener = listener
@@ -167,12 +167,12 @@ class Session(asyncio.BufferedProtocol):
         self._flush_due = False
         self._alone = True
         """The last read held one response, so the next request is probably alone in its iteration."""
-        self._resume_by_ns = NEVER
+        self._resume_by_ns = NEVER_NS
         """While paused: when queued try-acquires fail."""
         self._acquires: dict[int, Acquire] = {}
         self._in_flight = InFlight(retries)
         self._received_ns = 0
-        self._step_by_ns = self._superseded_by_ns = NEVER
+        self._step_by_ns = self._superseded_by_ns = NEVER_NS
         self._timer = DeadlineTimer(loop, self._clock, self._check_deadlines)
         self._granted_once = False
         self._buffer = memoryview(bytearray(READ_BUFFER))
@@ -328,7 +328,7 @@ class Session(asyncio.BufferedProtocol):
 
     def _write(self, batch: list[Acquire | Retryable], now: int) -> None:
         assert self._transport is not None
-        earliest = NEVER
+        earliest = NEVER_NS
         opcode = Q if self.extended else frames.ACQUIRE
         parts = []
         owners: Iterator[tuple[int]] | None = None
@@ -411,7 +411,7 @@ class Session(asyncio.BufferedProtocol):
                 self._uncorrelated(opcode, key)
                 return
             # The cancel was already answered. Release this late grant too.
-            request = Acquire(self._loop.create_future(), key, 0, LEASE_MAX)
+            request = Acquire(key, 0, LEASE_MAX, 0, now)
             request.domain = self.domain
             request.state = ABANDONED
         elif (opcode != GRANTED) is not self.extended or (
@@ -474,13 +474,13 @@ class Session(asyncio.BufferedProtocol):
 
     def mark_superseded(self) -> None:
         """Shorten the response deadlines, because another node is reported as the leader."""
-        if self._superseded_by_ns == NEVER:
+        if self._superseded_by_ns == NEVER_NS:
             self._superseded_by_ns = self._clock() + SUPERSEDED_NS
             self._timer.wake_by(self._superseded_by_ns)
 
     def clear_superseded(self) -> None:
         """Restore the response deadlines, because this node is the leader."""
-        self._superseded_by_ns = NEVER
+        self._superseded_by_ns = NEVER_NS
 
     def _check_deadlines(self, now: int) -> None:
         if self.closed.done():
@@ -510,7 +510,7 @@ class Session(asyncio.BufferedProtocol):
     def _check_queue(self, now: int) -> int:
         """Fail queued acquires whose wait has expired, and return the time of the next check."""
         self._queue = [item for item in self._queue if isinstance(item, Retryable) or item.state == QUEUED]
-        earliest = NEVER
+        earliest = NEVER_NS
         for item in self._queue:
             if isinstance(item, Retryable):
                 continue
@@ -522,16 +522,16 @@ class Session(asyncio.BufferedProtocol):
         return max(earliest, now + QUEUE_SCAN_NS)
 
     def _check_acquires(self, now: int) -> int:
-        earliest = NEVER
+        earliest = NEVER_NS
         superseded_by = self._superseded_by_ns
         for request in self._acquires.values():
             due_ns = request.response_due_ns
-            if superseded_by != NEVER and request.state == SENT:
+            if superseded_by != NEVER_NS and request.state == SENT:
                 # A request sent after the hint gets the full timeout.
                 due_ns = min(due_ns, max(superseded_by, request.sent_ns + SUPERSEDED_NS))
             if now >= due_ns:
                 self.close("io", f"no response to an acquire of '{escaped(request.key)}'")
-                return NEVER
+                return NEVER_NS
             if due_ns < earliest:
                 earliest = due_ns
         return earliest
@@ -541,7 +541,7 @@ class Session(asyncio.BufferedProtocol):
         for request in late:
             if request.fatal:
                 self.close("io", f"no response to a cancel of '{escaped(request.key)}'")
-                return NEVER
+                return NEVER_NS
         self._in_flight.retry(late)
         return earliest
 

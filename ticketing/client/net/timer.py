@@ -6,10 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 from ticketing.clock import Clock
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
-NEVER = 1 << 62
-"""Later than any clock reading."""
 SCAN_NS = 2_000
 """Minimum pause between deadline scans, per item scanned. It bounds the CPU share of scanning."""
 
@@ -30,7 +28,7 @@ class DeadlineTimer:
         self._clock = clock
         self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
-        self.at_ns = NEVER
+        self.at_ns = NEVER_NS
 
     def wake_by(self, deadline_ns: int) -> None:
         """Request a callback at this time, unless an earlier one is pending."""
@@ -44,7 +42,7 @@ class DeadlineTimer:
 
     def _fire(self) -> None:
         self._handle = None
-        deadline, self.at_ns = self.at_ns, NEVER
+        deadline, self.at_ns = self.at_ns, NEVER_NS
         now = self._clock()
         if now < deadline:
             self.wake_by(deadline)
@@ -53,7 +51,7 @@ class DeadlineTimer:
 
     def stop(self) -> None:
         """Cancel the pending callback."""
-        self.at_ns = NEVER
+        self.at_ns = NEVER_NS
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None

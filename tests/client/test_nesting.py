@@ -1,0 +1,134 @@
+"""A thread or task that locks a key which it already holds."""
+
+import asyncio
+import contextvars
+
+import pytest
+
+from tests.client.support.fake_server import until
+from tests.client.support.lock_table import FakeLockTable
+from ticketing import InsufficientLease, LeaseLost, LockTimeout, TicketBroker
+from ticketing.protocol import frames
+
+
+@pytest.fixture
+def broker(threaded):
+    with TicketBroker([threaded.address]) as broker:
+        yield broker
+
+
+def test_nested_lock_says_why_it_times_out(broker, caplog):
+    with broker.lock("key"), pytest.raises(LockTimeout, match="already holds 'key'"):
+        broker.lock("key", wait=0).acquire_sync()
+    with broker.lock("key"):
+        pass
+    assert not caplog.records
+
+
+async def test_nested_lock_warns_at_once_and_still_queues(threaded, broker, caplog):
+    async def release_when_queued():
+        await until(lambda: threaded.locks.waiting(b"key"))
+        assert "already holds 'key'" in caplog.text
+        await outer.release()
+
+    async with broker.lock("key") as outer:
+        helper = asyncio.create_task(release_when_queued())
+        async with broker.lock("key", wait=10) as inner:
+            assert inner.token > outer.token
+    await helper
+
+
+def test_reentrant_blocks_share_a_ticket_until_the_last_one_ends(threaded, broker):
+    lock = broker.lock("key", reentrant=True)
+
+    def block():
+        with lock as ticket:
+            yield ticket
+
+    with lock as outer:
+        with lock as inner:
+            assert inner is outer
+        assert lock(lambda: threaded.locks.holder(b"key"))() == outer.token
+        outliving = block()
+        assert next(outliving) is outer
+    assert threaded.locks.holder(b"key") == outer.token
+    outliving.close()
+    assert [request.opcode for request in threaded.server.log] == [frames.Q, frames.RELEASE]
+
+
+async def test_only_the_same_task_and_broker_reenters(threaded, broker, caplog):
+    async def enter(lock):
+        async with lock:
+            pass
+
+    lock = broker.lock("key", wait=0, reentrant=True)
+    async with lock, TicketBroker([threaded.address]) as other:
+        await enter(lock)
+        for call in (
+            asyncio.create_task(enter(lock)),
+            asyncio.to_thread(lock(lambda: None)),
+            enter(other.lock("key", wait=0, reentrant=True)),
+        ):
+            with pytest.raises(LockTimeout, match=r"is not free$"):
+                await call
+
+
+def test_next_caller_on_a_pool_thread_does_not_reenter(broker):
+    """anyio runs each call in a copy of its caller's context."""
+    lock = broker.lock("key", wait=0, reentrant=True)
+    contextvars.Context().run(lock.__enter__)
+    with pytest.raises(LockTimeout):
+        contextvars.Context().run(lock.__enter__)
+    lock.__exit__(None, None, None)
+
+
+def test_detached_ticket_is_no_longer_the_callers(broker):
+    ticket = broker.lock("key").acquire_sync()
+    with broker.lock("key", reentrant=True):
+        pass
+    ticket.detach()
+    with pytest.raises(LockTimeout, match=r"is not free$"), broker.lock("key", wait=0, reentrant=True):
+        pass
+
+
+async def test_reentry_checks_the_outer_lease(new_server, new_broker, clock):
+    server = await new_server()
+    FakeLockTable(server)
+    broker = new_broker(server)
+    ticket = await broker.lock("key", lease=3, auto_extend=False).acquire()
+    with pytest.raises(InsufficientLease):
+        await broker.lock("key", min_work_budget=5, reentrant=True).__aenter__()
+    with pytest.raises(LeaseLost, match="inside the block"):
+        async with broker.lock("key", reentrant=True):
+            await clock.jump(4)
+    with pytest.raises(LeaseLost, match="cannot re-enter"):
+        await broker.lock("key", reentrant=True).__aenter__()
+    await ticket.release()
+
+
+async def test_sets_and_semaphores_count_as_held(new_server, new_broker):
+    def answer(request):
+        if request.opcode == frames.RELEASE:
+            request.released()
+        elif not request.wait:
+            request.timeout()
+        elif request.options[1]:
+            request.session.send(frames.encode_permit(len(server.log), request.ident, 0, 0, request.key))
+        else:
+            request.grant(len(server.log))
+
+    server = await new_server(scheduling=True, answer=answer)
+    broker = new_broker(server)
+    async with broker.lock_all(["a", "b"]) as both, broker.semaphore("pool", 2) as permit:
+        async with (
+            broker.lock("b", reentrant=True) as b,
+            broker.semaphore("pool", 2, reentrant=True) as again,
+        ):
+            assert (b, again) == (both, permit)
+        with pytest.raises(LockTimeout, match="already holds 'b'"):
+            await broker.lock_all(["c", "b"], wait=0, reentrant=True).__aenter__()
+        with pytest.raises(LockTimeout, match=r"is not free$"):
+            await broker.semaphore("pool", 2, wait=0).acquire()
+        async with broker.semaphore("pool", 2):
+            with pytest.raises(LockTimeout, match="already holds 'pool'"):
+                await broker.semaphore("pool", 2, wait=0).acquire()

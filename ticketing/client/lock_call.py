@@ -1,0 +1,208 @@
+"""One call of a `Lock`: its requests, which share one deadline and one queue position.
+
+Invariants:
+
+1. A call has at most one request that can still be granted. It sends a new one only after the server has refused
+   the previous one or confirmed its cancel.
+2. Every request carries the time at which the call first queued, so repeating it keeps its position.
+3. Cancellation is a plain `CancelledError`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ticketing.client.acquire import acquire, describe_keys
+from ticketing.client.errors import (
+    OUT_OF_SCOPE,
+    AccessDenied,
+    Indeterminate,
+    IndeterminateCancelledError,
+    InsufficientLease,
+    LeaseLost,
+    LockTimeout,
+    TicketError,
+)
+from ticketing.client.holdings import callers_holdings
+from ticketing.client.lease import LeaseState
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import UNANSWERED, Acquire, Claim, Retryable
+from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.runtime import Runtime
+from ticketing.client.ticket import Ticket
+from ticketing.protocol.fields import WAIT_MAX, escaped
+from ticketing.protocol.frames import DENIED
+from ticketing.units import SECOND
+
+GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
+_WAIT_MAX_NS = WAIT_MAX * SECOND
+
+
+class LockOptions(NamedTuple):
+    """The validated arguments of `TicketBroker.lock`."""
+
+    limit: int
+    wait_ns: int
+    lease_s: int
+    budget_ns: int
+    extend_ns: int
+    cancel_on_loss: bool
+    reentrant: bool
+    on_retry: Callable[[TicketError], object] | None = None
+
+
+class LockCall:
+    """Acquires the keys for the thread or task that creates it."""
+
+    __slots__ = (
+        "_broker",
+        "_claim",
+        "_deadline_ns",
+        "_holdings",
+        "_nested",
+        "_options",
+        "_runtime",
+        "reentered",
+    )
+
+    def __init__(
+        self, broker: object, runtime: Runtime, keys: tuple[bytes, ...], options: LockOptions
+    ) -> None:
+        """The ticket keeps `broker` alive."""
+        self.reentered: Ticket | None = None
+        """The caller's own ticket, if a re-entrant lock reuses it. The call must then not run."""
+        self._broker = broker
+        self._runtime = runtime
+        self._claim = Claim(keys, options.limit)
+        self._options = options
+        self._deadline_ns = 0
+        self._nested = ""
+        self._holdings = callers_holdings()
+        if self._holdings.leases:
+            self._check_nesting(self._holdings.on(runtime, keys))
+
+    def _check_nesting(self, held: list[LeaseState]) -> None:
+        options, keys = self._options, self._claim.keys
+        # A lock and a semaphore of one name never wait for each other: the server refuses the request.
+        held = [lease for lease in held if (lease.slot is None) == (not options.limit)]
+        if options.reentrant and (covering := [each for each in held if set(keys) <= set(each.keys)]):
+            self.reentered = self._reenter(covering[-1])
+            if self.reentered is not None:
+                return
+        held = [lease for lease in held if not lease.is_lost()]
+        if len(held) >= (options.limit or 1):
+            key = escaped(next(key for key in keys if key in held[0].keys))
+            self._nested = (
+                f"this thread or task already holds '{key}', so it waits for itself; "
+                "release the key first, or pass reentrant=True if the outer lock covers the inner one"
+            )
+            if options.wait_ns:
+                self._runtime.settings.logger.warning("nested lock: %s", self._nested)
+
+    def _reenter(self, lease: LeaseState) -> Ticket | None:
+        keys, left_s = describe_keys(self._claim.keys), lease.remaining_s()
+        if not left_s:
+            raise LeaseLost(
+                f"cannot re-enter '{keys}': the outer lease is lost; leave its block and lock again"
+            )
+        if left_s * SECOND < self._options.budget_ns:
+            raise InsufficientLease(
+                f"cannot re-enter '{keys}': the outer lease has {left_s:.3f} s left, less than the budget; "
+                "extend it first, or give it a longer lease"
+            )
+        ticket: Ticket | None = lease.ticket()
+        return ticket
+
+    async def run(self) -> Ticket:
+        """Wait for the grant and start auto-extension."""
+        try:
+            while isinstance(result := await self._runtime.call(self._attempt, _discard), TicketError):
+                self._report_retry(result)
+        except IndeterminateCancelledError as error:
+            # anyio recognizes its own cancellation by the original arguments.
+            raise asyncio.CancelledError(*(error.__cause__ or error).args) from None
+        return result.__enter__()
+
+    def run_sync(self) -> Ticket:
+        """Blocking form of `run`."""
+        while isinstance(result := self._runtime.call_sync(self._attempt, _discard), TicketError):
+            self._report_retry(result)
+        return result.__enter__()
+
+    def _report_retry(self, error: TicketError) -> None:
+        assert self._options.on_retry is not None
+        self._options.on_retry(error)
+
+    def _next_request(self, now: int) -> Acquire | None:
+        """Build a request for the rest of the wait, or for as much as the wire allows. None if it is over."""
+        options = self._options
+        self._deadline_ns = self._deadline_ns or now + options.wait_ns
+        left_ns = self._deadline_ns - now
+        if left_ns <= 0 and options.wait_ns:
+            return None
+        wait_ns = min(left_ns, _WAIT_MAX_NS) if options.wait_ns else 0
+        return Acquire(self._claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, self._claim)
+
+    def _ticket(self, lease: LeaseState) -> Ticket:
+        return Ticket(self._broker, self._runtime, lease, self._options.extend_ns, self._holdings)
+
+    async def _attempt(self, dispatcher: Dispatcher) -> Ticket | TicketError:
+        """Return a ticket, or an error for `on_retry` after which the caller attempts again. Raise other errors."""
+        options, claim = self._options, self._claim
+        while True:
+            if claim.cancel is not None:
+                await self._confirm(dispatcher, claim.cancel)
+                claim.cancel = None
+            request = self._next_request(dispatcher.recent_ns())
+            if request is None:
+                break
+            try:
+                return self._ticket(await acquire(dispatcher, request))
+            except LockTimeout as error:
+                if request.wait_ns == options.wait_ns:
+                    raise self._timeout(str(error)) from None
+                if request.wait_end_ns == self._deadline_ns:
+                    break
+            except Indeterminate as error:
+                if not self._may_retry(dispatcher):
+                    raise
+                if options.on_retry is not None:
+                    return error
+        problems = "" if dispatcher.pool.is_ready else dispatcher.pool.describe_problems()
+        raise self._timeout(
+            f"'{describe_keys(claim.keys)}' was not granted within {options.wait_ns / SECOND:g} s{problems}"
+        )
+
+    def _may_retry(self, dispatcher: Dispatcher) -> bool:
+        return (
+            self._claim.cancel is not None
+            and not dispatcher.closing
+            and dispatcher.clock() < self._deadline_ns
+        )
+
+    def _timeout(self, text: str) -> LockTimeout:
+        return LockTimeout(f"{text}: {self._nested}" if self._nested else text)
+
+    async def _confirm(self, dispatcher: Dispatcher, cancel: Retryable) -> None:
+        """Repeat the cancel of a lost request until the leader answers it, even through a long outage."""
+        if cancel in dispatcher.retries.open and cancel.deadline_ns <= self._deadline_ns:
+            await cancel.wait(dispatcher.loop)
+        while cancel.outcome in (None, UNANSWERED):
+            now = dispatcher.clock()
+            cancel = cancel.copy(min(now + RETRY_NS, self._deadline_ns))
+            hopeless = now >= self._deadline_ns or dispatcher.closing or dispatcher.pool.refusal
+            if hopeless or not dispatcher.retries.add(cancel):
+                raise Indeterminate(
+                    f"no response to the acquire of '{describe_keys(self._claim.keys)}' or to its cancel; "
+                    f"the key may be held until its lease expires{dispatcher.pool.describe_problems()}"
+                )
+            await cancel.wait(dispatcher.loop)
+        if cancel.outcome == DENIED:
+            raise AccessDenied(f"cannot acquire '{describe_keys(self._claim.keys)}': {OUT_OF_SCOPE}")
+
+
+def _discard(result: Ticket | TicketError) -> None:
+    if isinstance(result, Ticket):
+        result.close()
