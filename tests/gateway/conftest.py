@@ -43,14 +43,14 @@ def events():
 async def start(events):
     """Start gateways on the test's loop. Without a cluster, they get an address that refuses connections."""
 
-    async def start(cluster=None, identity=None, addrs=None, tls="off", **limits):
+    async def start(cluster=None, identity=None, addrs=None, tls="off", allow_future=False, **limits):
         addresses, token = (f"127.0.0.1:{closed.getsockname()[1]}",), "secret"
         if cluster is not None:
             addresses, token = tuple(node.spec.client for node in cluster.nodes), cluster.cluster.client_token
         if addrs is not None:
             addresses = addrs
         limits.setdefault("check_s", TIMEOUT_S)
-        settings = GatewaySettings("127.0.0.1:0", addresses, tls, identity, Limits(**limits))
+        settings = GatewaySettings("127.0.0.1:0", addresses, tls, identity, Limits(**limits), allow_future)
         url = await stack.enter_async_context(
             serve(settings, lambda _, event, **fields: events.append(event))
         )

@@ -70,8 +70,16 @@ async def test_matrix(api, tokens, kind, key):
 
 @pytest.mark.process
 async def test_missing_and_wrong_tokens_are_told_apart(api):
-    for token, detail in ((None, "no usable bearer token"), ("wrong", "rejected")):
-        assert detail in (await api.using(token).post("acquire", key="a")).body["detail"]
+    challenge = b'WWW-Authenticate: Bearer realm="ticketing"'
+    invalid = (challenge + b', error="invalid_token"\r\n', b"rejected")
+    # The second use of a wrong token is refused from the cache.
+    for token, expected in [
+        ("", (challenge + b"\r\n", b"no usable bearer token")),
+        *[("unknown", invalid)] * 2,
+    ]:
+        async with api.raw(api.using(token).encode(key="a")) as (reader, _):
+            response = await reader.read()
+        assert all(text in response for text in expected), response
 
 
 @pytest.mark.process

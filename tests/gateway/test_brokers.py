@@ -21,14 +21,13 @@ class Broker:
 
 
 class Cluster:
-    def __init__(self, ca):
-        self.ca = ca
+    def __init__(self):
         self.handshakes, self.opened = [], []
         self.reachable = True
         self.send_rejections = asyncio.Event()
 
     def cache(self, **limits):
-        settings = GatewaySettings("", (), str(self.ca), limits=Limits(check_s=600, rejected_s=600, **limits))
+        settings = GatewaySettings("", (), limits=Limits(check_s=600, rejected_s=600, **limits))
         self.brokers = Brokers(settings, lambda *_, **fields: None)
         return self.brokers
 
@@ -44,8 +43,8 @@ class Cluster:
 
 
 @pytest.fixture
-async def scripted(monkeypatch, tmp_path):
-    cluster = Cluster(tmp_path / "ca.pem")
+async def scripted(monkeypatch):
+    cluster = Cluster()
     monkeypatch.setattr("ticketing.gateway.brokers.connect", cluster.connect)
     yield cluster
     cluster.send_rejections.set()
@@ -111,14 +110,3 @@ async def test_token_that_cannot_be_rechecked_stops_working(scripted):
 
 async def test_unused_broker_closes(scripted):
     assert await closes(await scripted.cache(recheck_s=0.01, unused_s=0).get("good", "a"))
-
-
-async def test_new_ca_file_replaces_the_broker_after_its_requests(scripted):
-    cache = scripted.cache(recheck_s=0.01, trusted_s=0)
-    old = await cache.get("good", "a")
-    with old:
-        scripted.ca.write_text("new")
-        assert await cache.get("good", "a") is not old
-        await asyncio.sleep(0.05)
-        assert not old.broker.closed.is_set()
-    assert await closes(old)

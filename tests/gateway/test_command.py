@@ -68,7 +68,7 @@ async def test_dev_starts_a_gateway_for_its_own_cluster():
         assert process.returncode == 0
 
 
-async def test_cluster_with_tls(monkeypatch, start, tmp_path):
+async def test_cluster_with_tls_and_a_changed_ca_file(monkeypatch, start, tmp_path):
     monkeypatch.setattr(
         "ticketing.cli.local.cluster.make_cluster",
         lambda specs, **options: make_cluster(specs, **options | {"tls": True}),
@@ -77,8 +77,31 @@ async def test_cluster_with_tls(monkeypatch, start, tmp_path):
         await eventually(lambda: api.code("acquire", key="a"), "ok")
         assert await api.using("wrong").code("acquire", key="b") == "auth"
         assert (await api.request("GET", "/readyz")).code == "ok"
-        for options in ({"tls": str(certificates(tmp_path / "other")[0])}, {"tls": "off", "check_s": 0.05}):
-            assert (await (await start(cluster, **options)).request("GET", "/readyz")).code == "unavailable"
+        assert (await (await start(cluster, check_s=0.05)).request("GET", "/readyz")).code == "unavailable"
+
+        ca = certificates(tmp_path / "other")[0]
+        other = await start(cluster, tls=str(ca))
+        assert (await other.request("GET", "/readyz")).code == "unavailable"
+        ca.write_bytes((cluster.home / "ca/ca.pem").read_bytes())
+        await other.ok("acquire", key="c")
+
+
+async def test_future_domain_needs_the_flag(monkeypatch):
+    def dated_ahead(specs, **options):
+        return make_cluster(specs, **options | {"first_token": 1 << 60})
+
+    monkeypatch.setattr("ticketing.cli.local.cluster.make_cluster", dated_ahead)
+    with DevCluster(1) as cluster:
+        with gateway_process(cluster, "--allow-future-domain") as (api, _):
+            await eventually(lambda: api.code("acquire", key="a"), "ok")
+            assert (await api.request("GET", "/readyz")).code == "ok"
+        with gateway_process(cluster) as (api, _):
+            assert (
+                await api.code("acquire", key="b")
+                == (await api.request("GET", "/readyz")).code
+                == "unavailable"
+            )
+        assert "--allow-future-domain" in (cluster.folder / "gateway.log").read_text()
 
 
 async def test_silent_node_does_not_delay_readiness(cluster, start):

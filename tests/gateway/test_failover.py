@@ -32,6 +32,10 @@ def kill_leader(cluster):
     process.wait()
 
 
+async def readiness(api):
+    return (await api.request("GET", "/readyz")).code
+
+
 @pytest.fixture
 def three():
     with DevCluster(3) as cluster:
@@ -92,6 +96,7 @@ async def test_errors_stay_distinct_as_nodes_fail(three):
     kill_leader(cluster)
     await queued(cluster, "seat", 1)
     assert await api.using("wrong").code("acquire", key="free") == "auth"
+    assert await readiness(api) == "ok"
     await api.ok("release", **grant)
     grant = await waiter
     kill_leader(cluster)
@@ -99,3 +104,4 @@ async def test_errors_stay_distinct_as_nodes_fail(three):
     # The release's last attempt may still close the session, which makes an acquire on it indeterminate.
     await eventually(lambda: api.code("acquire", key="free", wait=0), "unavailable")
     await eventually(lambda: api.code("acquire", key="free", wait=0.1), "unavailable")
+    await eventually(lambda: readiness(api), "unavailable")

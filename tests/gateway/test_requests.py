@@ -15,6 +15,15 @@ from ticketing.gateway.settings import Limits
 from ticketing.protocol.handshake import Banner, build_banner
 
 JSON = {"Content-Type": "application/json"}
+MEMBER = Banner("n" * 16, domain="1.0123456789abcdef")
+FUTURE = MEMBER._replace(domain=f"{1 << 60}.0123456789abcdef")
+
+
+def problem_in(response):
+    head, _, body = response.partition(b"\r\n\r\n")
+    assert b"\r\nContent-Type: application/problem+json\r\n" in head
+    assert int(head.split()[1]) == json.loads(body)["status"]
+    return json.loads(body)
 
 
 def test_reference_is_current():
@@ -86,32 +95,54 @@ async def test_headers_and_routes(start, method, path, headers, code):
 async def test_bad_body_is_refused_and_the_connection_closes(start, header, body, body_s, status):
     api = await start(body_s=body_s)
     async with api.raw(api.head(header) + body) as (reader, _):
-        assert (await reader.read()).split()[1] == status
-
-
-async def test_oversized_headers_are_refused_at_once(start):
-    api = await start(headers_s=600)
-    async with api.raw(api.head(*(f"X-{n}: {'a' * 7000}" for n in range(5)))) as (reader, _):
-        assert (await reader.read()).split()[1] == b"400"
+        assert problem_in(await reader.read())["status"] == int(status)
 
 
 @pytest.mark.parametrize(
-    ("banner", "code"),
+    "data",
     [
-        (build_banner(Banner("n" * 16, domain="1.0123456789abcdef")), "ok"),
-        (build_banner(Banner("n" * 16)), "unavailable"),
-        (b"SSH-2.0\n", "unavailable"),
-        (b"", "unavailable"),
+        b"hello\r\n\r\n",
+        b"GET /livez HTTP/9\r\n\r\n",
+        b"GET /livez HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer secret\x01\r\n\r\n",
+        b"GET /livez HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer secret" + b"a" * 9000 + b"\r\n\r\n",
+        b"GET /livez HTTP/1.1\r\nHost: x\r\n"
+        + b"".join(b"X-%d: %b\r\n" % (n, b"a" * 7000) for n in range(5)),
     ],
-    ids=["member", "not formed", "another service", "closes"],
+    ids=["no HTTP", "version", "control character", "long header", "many long headers"],
 )
-async def test_readiness_needs_a_cluster_member(start, events, banner, code):
+async def test_malformed_request_gets_problem_details_at_once(start, data):
+    async with (await start(headers_s=600)).raw(data) as (reader, _):
+        problem = problem_in(await reader.read())
+    assert problem["code"] == "invalid_input"
+    assert "secret" not in problem["detail"]
+
+
+async def test_failed_handler_gets_problem_details(start, events, monkeypatch):
+    monkeypatch.setattr("ticketing.gateway.handler.client_token", None)
+    assert await (await start()).code("acquire", key="a") == "internal"
+    events.remove("request failed")
+
+
+@pytest.mark.parametrize(
+    ("banner", "allow_future", "code"),
+    [
+        (build_banner(MEMBER), False, "ok"),
+        (build_banner(MEMBER._replace(leaderless=True)), False, "unavailable"),
+        (build_banner(FUTURE), False, "unavailable"),
+        (build_banner(FUTURE), True, "ok"),
+        (build_banner(Banner("n" * 16)), False, "unavailable"),
+        (b"SSH-2.0\n", False, "unavailable"),
+        (b"", False, "unavailable"),
+    ],
+    ids=["member", "no leader", "future", "future allowed", "not formed", "another service", "closes"],
+)
+async def test_readiness_needs_a_working_cluster(start, events, banner, allow_future, code):
     def greet(_, writer):
         writer.write(banner)
         writer.close()
 
     async with await asyncio.start_server(greet, "127.0.0.1", 0) as node:
-        api = await start(addrs=(f"127.0.0.1:{node.sockets[0].getsockname()[1]}",))
+        api = await start(addrs=(f"127.0.0.1:{node.sockets[0].getsockname()[1]}",), allow_future=allow_future)
         assert (await api.request("GET", "/readyz")).code == code
     assert ("not ready" in events) == (code != "ok")
 

@@ -12,15 +12,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from pathlib import Path
 
 from ticketing.client import TicketBroker
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.gateway.token_check import CheckQueue, connect, token_rejected
-from ticketing.server.fingerprints import signatures
 from ticketing.server.log import Log
-from ticketing.server.settings import Signatures
 
 REJECTED_MAX = 1_024
 
@@ -33,11 +30,9 @@ def stopping() -> ProblemError:
 class Entry:
     """A cached broker. A request uses it inside a `with` block."""
 
-    def __init__(self, token: str, broker: TicketBroker, ca: Signatures) -> None:
+    def __init__(self, token: str, broker: TicketBroker) -> None:
         self.token = token
         self.broker = broker
-        self.ca = ca
-        """The version of the CA file that the broker loaded."""
         self.requests = 0
         self.checked_s = self.used_s = time.monotonic()
         self.rejected = False
@@ -62,7 +57,7 @@ class Brokers:
         self._log = log
         self._current: dict[str, Entry] = {}
         self._open: dict[Entry, asyncio.Task[None]] = {}
-        """Also contains replaced entries, until their requests finish."""
+        """Also contains removed entries, until their brokers have closed."""
         self._checks: dict[str, asyncio.Task[Entry | ProblemError]] = {}
         self._rejected_until_s: dict[str, float] = {}
         self._queue = CheckQueue(settings)
@@ -87,7 +82,7 @@ class Brokers:
         # Callers share the check. It outlives them, because a node keeps a rejected connection for a second.
         result = await asyncio.shield(self._checks[token])
         if isinstance(result, ProblemError):
-            raise ProblemError(result.problem, str(result))
+            raise ProblemError(result.problem, str(result), result.headers)
         return result
 
     def reject(self, token: str) -> None:
@@ -122,8 +117,7 @@ class Brokers:
             del self._checks[token]
 
     async def _check(self, token: str) -> Entry:
-        """Connect with a token. Keep the new broker if the token has none, or if the CA file has changed."""
-        ca = signatures([Path(self._settings.cluster_tls)])
+        """Connect with a token. Keep the new broker if the token has none."""
         try:
             broker = await connect(self._settings, token, self._log)
         except ProblemError as error:
@@ -137,8 +131,7 @@ class Brokers:
             entry = self._current.get(token)
             if entry is None:
                 self._make_space()
-            if entry is None or entry.ca != ca:
-                entry = self._current[token] = Entry(token, broker, ca)
+                entry = self._current[token] = Entry(token, broker)
                 self._open[entry] = asyncio.create_task(self._maintain(entry))
                 cleanup.pop_all()
             entry.checked_s = time.monotonic()
@@ -172,8 +165,7 @@ class Brokers:
         """Repeat the handshake while the entry is needed, because nodes keep a removed token's sessions open."""
         while True:
             await asyncio.sleep(self._limits.recheck_s)
-            replaced = self._current.get(entry.token) is not entry
-            if not entry.requests and (replaced or time.monotonic() - entry.used_s > self._limits.unused_s):
+            if not entry.requests and time.monotonic() - entry.used_s > self._limits.unused_s:
                 self._remove(entry)
                 return
             async with self._rechecks:

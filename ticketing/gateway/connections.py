@@ -15,6 +15,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import REQUEST_BYTES_MAX, Limits
 from ticketing.server.log import Log
 from ticketing.server.net.connection import OPEN, prepare_socket
@@ -28,13 +29,16 @@ WRITE_BUFFER = 64 * 1024
 PROBE_S = 10
 USER_TIMEOUT_MS = 30_000
 """With TCP keep-alive probes, this ends the wait of a caller whose host has disappeared."""
+_HEADERS_TOO_LARGE = ProblemError(
+    Problem.INVALID_INPUT, f"the headers are too large; send at most {REQUEST_BYTES_MAX} bytes per request"
+).last_response()
 _HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class Caller(HttpConnection, asyncio.Protocol):
     """One connection to the gateway."""
 
-    __slots__ = ("_budget", "_descriptor", "_http", "_pool", "network", "reusable")
+    __slots__ = ("_budget", "_descriptor", "_head_end", "_http", "_pool", "network", "reusable")
 
     def __init__(self, pool: Connections, descriptor: int, network: str, tls: ssl.SSLContext | None) -> None:
         stream = None if tls is None else TlsStream(tls)
@@ -46,15 +50,17 @@ class Caller(HttpConnection, asyncio.Protocol):
         self._pool = pool
         self._descriptor = descriptor
         self._budget = REQUEST_BYTES_MAX
+        self._head_end: bytes | None = b""
+        """The last bytes of a request's unfinished headers, or None once they are complete."""
         self._http: web.RequestHandler | None = None
 
     def __enter__(self) -> None:
         """Serve an authenticated request. Meanwhile the connection has no deadline and cannot be evicted."""
-        self._budget = 0
+        self._budget, self._head_end = 0, None
         self._pool.set_deadline(self, None)
 
     def __exit__(self, *_: object) -> None:
-        self._budget = REQUEST_BYTES_MAX
+        self._budget, self._head_end = REQUEST_BYTES_MAX, b""
         self._pool.set_deadline(self, self._pool.idle)
 
     def extend_deadline(self) -> None:
@@ -76,7 +82,7 @@ class Caller(HttpConnection, asyncio.Protocol):
         self._pool.log("warning", "TLS failed", remote=self.network, reason=reason_of(error))
 
     def opened(self) -> None:  # noqa: D102
-        self._http = self._pool.server()
+        self._http = self._pool.protocol()
         self._http.connection_made(PlainTransport(self))
 
     def received(self, data: bytes) -> None:  # noqa: D102
@@ -84,10 +90,12 @@ class Caller(HttpConnection, asyncio.Protocol):
             self.reusable = len(data) <= self._budget
             if data := data[: self._budget]:
                 self._budget -= len(data)
+                if self._head_end is not None:
+                    head = self._head_end + data
+                    self._head_end = None if b"\r\n\r\n" in head else head[-3:]
                 self._http.data_received(data)
-            if not self.reusable:
-                # NUL is invalid in headers and in JSON. aiohttp then refuses a truncated head instead of waiting.
-                self._http.data_received(b"\0")
+            if not self.reusable and self._head_end is not None:
+                self.finish(_HEADERS_TOO_LARGE)  # aiohttp would wait for the rest.
 
     def pause_writing(self) -> None:
         """Disconnect a caller that does not read its responses."""
@@ -113,10 +121,16 @@ class Connections:
     """All open connections. At the limit, a new one evicts one that has no authenticated request in progress."""
 
     def __init__(
-        self, server: web.Server, tls: Callable[[], ssl.SSLContext | None], limits: Limits, log: Log
+        self,
+        server: web.Server,
+        protocol: Callable[[], web.RequestHandler],
+        tls: Callable[[], ssl.SSLContext | None],
+        limits: Limits,
+        log: Log,
     ) -> None:
         self.loop = asyncio.get_running_loop()
-        self.server = server
+        self._server = server
+        self.protocol = protocol
         self.log = log
         self.handshakes = Handshakes(self.loop)
         self.unauthenticated = Deadlines(limits.headers_s)
@@ -175,8 +189,8 @@ class Connections:
     async def close(self) -> None:
         """Let the requests in progress respond, then close every connection."""
         await asyncio.gather(*self._attaching)
-        self.server.pre_shutdown()
-        await self.server.shutdown(DRAIN_S)
+        self._server.pre_shutdown()
+        await self._server.shutdown(DRAIN_S)
         for caller in list(self._open):
             self._drop(caller)
         await asyncio.sleep(0)  # Transports close their sockets in the next iteration.

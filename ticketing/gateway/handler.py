@@ -39,8 +39,8 @@ class Handler:
             route = _find_route(request)
             if route.operation is not None:
                 return await self._lock_request(request, route)
-            if request.path == "/readyz" and not await self._readiness.any_member():
-                detail = "no cluster member responds; see the gateway's log"
+            if request.path == "/readyz" and not await self._readiness.is_ready():
+                detail = "the gateway cannot reach a working cluster; see the gateway's log"
                 response = ProblemError(Problem.UNAVAILABLE, detail).response()
             else:
                 response = json_response(self._public[request.path])

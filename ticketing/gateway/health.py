@@ -7,8 +7,9 @@ import ssl
 import time
 
 from ticketing.client import TicketError, tls
+from ticketing.client.domain import DomainTracker, Verdict
 from ticketing.gateway.settings import GatewaySettings
-from ticketing.gateway.token_check import silent_logger
+from ticketing.gateway.token_check import silent_logger, with_flag_names
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.handshake import parse_banner
 from ticketing.server.log import Log
@@ -25,8 +26,8 @@ class Readiness:
         self._probe: asyncio.Task[bool] | None = None
         self._finished_s = 0.0
 
-    async def any_member(self) -> bool:
-        """Return whether some node responds as a member of a formed cluster."""
+    async def is_ready(self) -> bool:
+        """Return whether some node has a leader, or lost it only moments ago."""
         if self._probe is None or (self._probe.done() and time.monotonic() - self._finished_s > CACHE_S):
             self._probe = asyncio.create_task(self._check())
         return await asyncio.shield(self._probe)
@@ -66,4 +67,11 @@ class Readiness:
             return f"{address}: no response; check the node and the gateway's --tls"
         except (OSError, ValueError) as error:
             return f"{address}: {error}"
-        return "" if banner.domain else f"{address}: not in a formed cluster; run `ticketing status`"
+        if not banner.domain:
+            return f"{address}: not in a formed cluster; run `ticketing status`"
+        if banner.leaderless:
+            return f"{address}: no leader serves; run `ticketing status`"
+        domains = DomainTracker(self._settings.allow_future_domain)
+        if domains.observe(banner) is Verdict.REFUSED:
+            return f"{address}: {with_flag_names(domains.reason)}"
+        return ""

@@ -13,7 +13,7 @@ from ticketing.client import LockTimeout, TicketBroker, TicketError, TicketError
 from ticketing.clock import best_effort_elapsed_ns
 from ticketing.gateway.models import Acquire, Extend, Extended, Grant, Release, Released
 from ticketing.gateway.problems import Problem, ProblemError
-from ticketing.units import MS
+from ticketing.units import MS, RATE_PER_MILLE
 
 LEADER_WAIT_S = 3.0
 
@@ -44,7 +44,7 @@ class Call(NamedTuple):
 
     def elapsed_ms(self) -> float:
         """Return the least time that has passed on the caller's clock. Each clock may be off by 0.1 %."""
-        return (best_effort_elapsed_ns() - self.received_ns) * 0.998 / MS
+        return (best_effort_elapsed_ns() - self.received_ns) * RATE_PER_MILLE / 1000 / MS
 
 
 async def acquire(call: Call, body: Acquire) -> Grant:

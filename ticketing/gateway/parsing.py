@@ -19,8 +19,10 @@ def client_token(request: web.BaseRequest) -> str:
     scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "Bearer").partition(" ")
     # Nodes ignore padding, so one token could otherwise fill the broker cache with its spellings.
     token = token.strip() if token.isascii() else trim(token)
-    if scheme.lower() != "bearer" or not token.isprintable():
+    if scheme.lower() != "bearer":
         raise token_rejected()
+    if not token.isprintable():
+        raise token_rejected(token)
     return token
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
+from http import HTTPStatus
 
 import msgspec
 from aiohttp import web
@@ -10,6 +11,7 @@ from aiohttp import web
 from ticketing.gateway.models import ProblemDetails
 
 MEDIA_TYPE = "application/problem+json"
+CHALLENGE = 'Bearer realm="ticketing"'
 
 
 class Problem(Enum):
@@ -29,6 +31,7 @@ class Problem(Enum):
     NOT_JSON = 415, "The body is not declared as plain JSON"
     TIMEOUT = 423, "The lock was not granted within the wait"
     BUSY = 429, "A limit or quota is reached"
+    INTERNAL = 500, "The gateway failed"
     UNSUPPORTED = 501, "A node is too old for key sets and semaphores"
     UNAVAILABLE = 503, "The gateway cannot reach a leader, or is stopping"
     INDETERMINATE = 504, "The cluster did not respond, so the request may have taken effect"
@@ -40,7 +43,7 @@ class Problem(Enum):
 
 
 HEADERS = {
-    Problem.AUTH: {"WWW-Authenticate": 'Bearer realm="ticketing"'},
+    Problem.AUTH: {"WWW-Authenticate": CHALLENGE},
     Problem.BUSY: {"Retry-After": "1"},
     Problem.UNAVAILABLE: {"Retry-After": "1"},
 }
@@ -52,13 +55,26 @@ class ProblemError(Exception):
     def __init__(self, problem: Problem, detail: str, headers: dict[str, str] | None = None) -> None:
         super().__init__(detail)
         self.problem = problem
-        self._headers = headers or HEADERS.get(problem)
+        self.headers = headers or HEADERS.get(problem)
 
-    def response(self) -> web.Response:
-        """Build the HTTP response."""
+    def body(self) -> bytes:
+        """Encode the problem details."""
         problem = self.problem
         details = ProblemDetails(
             f"urn:ticketing:problem:{problem.code}", problem.code, problem.status, problem.title, str(self)
         )
-        body = msgspec.json.encode(details)
-        return web.Response(status=problem.status, body=body, content_type=MEDIA_TYPE, headers=self._headers)
+        return msgspec.json.encode(details)
+
+    def response(self) -> web.Response:
+        """Build the HTTP response."""
+        return web.Response(
+            status=self.problem.status, body=self.body(), content_type=MEDIA_TYPE, headers=self.headers
+        )
+
+    def last_response(self) -> bytes:
+        """Encode a whole response that closes the connection, for a request that aiohttp has not parsed."""
+        status, body = HTTPStatus(self.problem.status), self.body()
+        head = (
+            f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {MEDIA_TYPE}\r\nConnection: close\r\n"
+        )
+        return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body

@@ -62,8 +62,8 @@ ROUTES = {
     "/livez": Route("Check that the gateway runs", "For process supervisors.", models.Health),
     "/readyz": Route(
         "Check that the gateway can reach the cluster",
-        "For load balancers. It passes while some node completes any TLS handshake and responds as a member of a "
-        "formed cluster. It needs no leader, so that an election does not take every gateway out of service.",
+        "For load balancers. It fails when no node responds, or when none has known a serving leader for 2 s, as "
+        "after the loss of the majority. An ordinary election therefore takes no gateway out of service.",
         models.Health,
         (Problem.UNAVAILABLE,),
     ),

@@ -8,6 +8,7 @@ import gc
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 
 import uvloop
 from aiohttp import web
@@ -16,6 +17,7 @@ from ticketing.gateway.brokers import Brokers
 from ticketing.gateway.certificate import Certificate
 from ticketing.gateway.connections import Connections
 from ticketing.gateway.handler import Handler
+from ticketing.gateway.protocol import HttpProtocol
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.gateway.token_check import new_broker
 from ticketing.inputs.addresses import is_loopback
@@ -50,9 +52,13 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
     certificate = None if settings.identity is None else Certificate(settings.identity, log)
     brokers = Brokers(settings, log)
     server = web.Server(
-        Handler(settings, brokers, log, loopback=is_loopback(host)),
-        handler_cancellation=True,
-        access_log=None,
+        Handler(settings, brokers, log, loopback=is_loopback(host)), handler_cancellation=True
+    )
+    protocol = partial(
+        HttpProtocol,
+        server,
+        loop=asyncio.get_running_loop(),
+        access_log=None,  # type: ignore[arg-type]
         logger=http_log(log, "request failed"),
         auto_decompress=False,
         # `Connections` handles both.
@@ -60,7 +66,7 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
         lingering_time=0,
     )
     connections = Connections(
-        server, lambda: certificate.context if certificate else None, settings.limits, log
+        server, protocol, lambda: certificate.context if certificate else None, settings.limits, log
     )
     sockets = bind_all("gateway", settings.listen)
     acceptor = Acceptor(

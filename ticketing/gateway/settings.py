@@ -66,3 +66,5 @@ class GatewaySettings(NamedTuple):
     identity: tuple[Path, Path] | None = None
     """The certificate and key files for HTTPS."""
     limits: Limits = Limits()
+    allow_future_domain: bool = False
+    """The client library's option of this name."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
 from ticketing.client import TicketBroker, TicketError
-from ticketing.gateway.problems import Problem, ProblemError
+from ticketing.gateway.problems import CHALLENGE, Problem, ProblemError
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.server.log import Log
 
@@ -20,9 +21,15 @@ QUEUED_PER_SOURCE_MAX = 32
 def token_rejected(token: str = "") -> ProblemError:
     """Return the error for a client token that is rejected or, if empty, missing."""
     cause = "the cluster rejected this client token" if token else "the request has no usable bearer token"
-    return ProblemError(
-        Problem.AUTH, f"{cause}; send the token from client.toml as `Authorization: Bearer TOKEN`"
-    )
+    # RFC 6750, section 3.1: a request without a bearer token gets no error code.
+    headers = {"WWW-Authenticate": f'{CHALLENGE}, error="invalid_token"'} if token else None
+    detail = f"{cause}; send the token from client.toml as `Authorization: Bearer TOKEN`"
+    return ProblemError(Problem.AUTH, detail, headers)
+
+
+def with_flag_names(message: str) -> str:
+    """Reword a library message for the gateway's operator."""
+    return re.sub(r"allow_future_domain(=True)?", "--allow-future-domain", message)
 
 
 def silent_logger() -> logging.Logger:
@@ -35,7 +42,12 @@ def silent_logger() -> logging.Logger:
 def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
     return TicketBroker(
-        settings.addrs, token=token, tls=settings.cluster_tls, name="gateway", logger=silent_logger()
+        settings.addrs,
+        token=token,
+        tls=settings.cluster_tls,
+        name="gateway",
+        logger=silent_logger(),
+        allow_future_domain=settings.allow_future_domain,
     )
 
 
@@ -47,15 +59,19 @@ async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBrok
             if await broker.wait_ready(settings.limits.check_s):
                 cleanup.pop_all()
                 return broker
-            errors = broker.connection_errors()
-            # The library reports a rejection only if every node responds.
-            rejected = any(error.kind == "auth_failed" for error in errors.values())
-            reason = "; ".join(f"{address}: {error.detail}" for address, error in errors.items())
+            reason = "; ".join(
+                f"{address}: {error.detail}" for address, error in broker.connection_errors().items()
+            )
         except TicketError as error:
-            rejected, reason = error.kind == "auth", str(error)
-    if rejected:
-        raise token_rejected(token)
-    log("warning", "no leader", message="Cannot reach a leader. Run `ticketing status`.", reason=reason)
+            if error.kind == "auth":
+                raise token_rejected(token) from None
+            reason = str(error)
+    log(
+        "warning",
+        "no leader",
+        message="Cannot reach a leader. Run `ticketing status`.",
+        reason=with_flag_names(reason),
+    )
     raise ProblemError(
         Problem.UNAVAILABLE, "no leader can check the client token; retry, or see the gateway's log"
     )

@@ -9,6 +9,7 @@ import typer
 
 from ticketing.cli.arguments import client_access, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
+from ticketing.cli.option_table import ALLOW_FUTURE_DOMAIN
 from ticketing.cli.options import Addr, Config, Output, Tls, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.gateway.settings import GatewaySettings, Limits
@@ -40,6 +41,9 @@ def gateway(
     config: Config = None,
     addr: Addr = None,
     tls: Tls = None,
+    allow_future_domain: Annotated[
+        bool, typer.Option(ALLOW_FUTURE_DOMAIN.flags, help=ALLOW_FUTURE_DOMAIN.help)
+    ] = False,
     output: Output = "text",
 ) -> int:
     """Serve locks over HTTP.
@@ -71,7 +75,7 @@ def gateway(
         warn("the gateway does not verify the nodes' certificates; pass the cluster's CA file with --tls")
     try:
         run_gateway(
-            GatewaySettings(listen, access.addrs, access.tls, identity, limits),
+            GatewaySettings(listen, access.addrs, access.tls, identity, limits, allow_future_domain),
             lambda url: write_json({"url": url}) if as_json else write_line(f"Serving locks at {url}"),
         )
     except ListenError as error:
