@@ -39,6 +39,7 @@ ROUTES = {
     "GET /v1/locks/{key}": (READERS, 200),
     "GET /v1/members": (READERS, 200),
     "GET /v1/can-stop": (READERS, 400),
+    "GET /v1/sessions": (ADMIN, 400),
     "POST /v1/locks/{key}/revoke": (ADMIN, 400),
     "POST /v1/members/{place}/replace": (ADMIN, 400),
     "DELETE /v1/members/{place}/replace": (ADMIN, 400),
@@ -165,3 +166,11 @@ async def test_disconnect_closes_only_the_streams_of_the_selected_removed_token(
         with contextlib.suppress(ConnectionResetError):
             await asyncio.wait_for(stream._reader.read(), 20)
     assert (await request(server.admin, "POST", "/v1/disconnect", {"fingerprints": ["viewer"]}))[0] == 400
+
+
+async def test_disconnect_by_name_closes_a_stream_on_an_earlier_secret(server):
+    with contextlib.closing(await EventReader.follow(server.admin, token=TOKENS["read-only"])):
+        await reload(server, read_only_tokens=(("the second secret", Rights("viewer")),))
+        await reload(server, read_only_tokens=())
+        _, closed = await request(server.admin, "POST", "/v1/disconnect", {"names": ["viewer"]})
+    assert closed["admin_connections"] == 1

@@ -17,6 +17,7 @@ from tests.server.admin.raw_http import request_raw
 from tests.tui.harness import run_dashboard
 from ticketing.admin.client import AdminAccess
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.protocol import frames
 
 pytestmark = pytest.mark.process
 
@@ -131,3 +132,23 @@ async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, lo
     for which, session in (("--old", unnamed), ("", old), ("billing", new)):
         assert run(root, f"token remove {which} --disconnect --yes -o json")["closed"] == 1
         assert await asyncio.wait_for(session.over, 20) == "Eauth_failed"
+
+
+async def test_rotation_lists_old_clients_and_removal_closes_them(node, root, log_in, monkeypatch):
+    run(root, "token add --name billing --prefix billing/")
+    old = await log_in(node, exported_secret(root, "billing"))
+    old.send(frames.encode_hello(b"invoices\x1b[2J"))
+    assert (await old.acquire(b"billing/1", 5, 200)).what == "G"
+    run(root, "token rotate --name billing")
+    await log_in(node, exported_secret(root, "billing"))
+
+    assert "127.0.0.1  'invoices\\x1b[2J'" in run(root, "token rotate --name billing")
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=["\n"].pop))
+        assert "Paused" in run(root, "token rotate --name billing --finish")
+    result = run(root, "token rotate --name billing --finish -o json")
+    assert result["state"] == "done"
+    assert result["old_clients"] == [{"host": "127.0.0.1", "name": "invoices\x1b[2J"}]
+
+    assert run(root, "token remove billing --disconnect --yes -o json")["closed"] == 2
+    assert await asyncio.wait_for(old.over, 20) == "Eauth_failed"

@@ -1,6 +1,7 @@
 """The `token` commands for named tokens, and the other commands that must preserve them."""
 
 import itertools
+import re
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,8 @@ def test_add_list_update_and_remove(make_hosts, mode):
     added = hosts.run(ADD)
     assert added["changed"] == list(NODES)
     assert_works(hosts)
-    assert before.items() <= hosts.files().items()
+    after = {path: re.sub(rb"# Token revision.*\n", b"", data) for path, data in hosts.files().items()}
+    assert before.items() <= after.items()
     assert {path.stat().st_mode & 0o777 for path in hosts.files().keys() - before} == {0o600}
     assert hosts.run(ADD) == added | {"changed": []}
     hosts.run("token update --name billing --max-held none --dir ticketing-cluster/node-1")

@@ -189,3 +189,22 @@ def test_rotate_keeps_other_tokens_and_uses_token_files(hosts):
     hosts.run("token rotate --yes")
     assert fingerprint("another-application") in hosts.output
     assert hosts.accepted() == ("another-application", read_client_file(hosts.root / "client.toml").token)
+
+
+def test_every_step_that_changes_tokens_raises_the_revision(make_hosts):
+    hosts = make_hosts("ssh")
+    revisions = [0]
+    for command in (
+        "token rotate",
+        "token rotate --finish",
+        "token add --kind admin",
+        "token add --name billing",
+        "token update --name billing --max-held 1",
+        "token rotate --name billing",
+        "token rotate --name billing --finish",
+        "token remove billing --yes",
+    ):
+        hosts.run(command)
+        (revision,) = {node.settings.node.token_revision for node in ClusterDirectory(hosts.root).nodes()}
+        assert revision > revisions[-1], command
+        revisions.append(revision)

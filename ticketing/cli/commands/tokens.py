@@ -17,7 +17,12 @@ from ticketing.cli.credentials import named, tokens
 from ticketing.cli.credentials.delivery import Delivery, deliver
 from ticketing.cli.credentials.options import Dir, Finish, NoPause, command_line
 from ticketing.cli.credentials.reload import reload_node, report_reloads
-from ticketing.cli.credentials.rollout import distribute, require_no_replacement, run_rotation
+from ticketing.cli.credentials.rollout import (
+    distribute,
+    record_token_change,
+    require_no_replacement,
+    run_rotation,
+)
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.options import Output, Yes, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
@@ -85,19 +90,27 @@ def rotate(
     """Replace a token on all nodes without downtime.
 
     Adds a new token, pauses while you distribute client.toml or admin.toml, then removes the old token.
+    Before that, and when repeated during the pause, it lists the clients that are connected with the old token.
     Exits with 9 if a node has not loaded a step. Run it again to resume.
     """
     as_json, cluster = wants_json(output), _open(kind, folder, name)
     if name is None:
         command = ["token", "rotate", *(("--kind", kind) if kind != "client" else ())]
-        advance = partial(tokens.advance_rotation, cluster, kind)
+        advance, lists_clients = partial(tokens.advance_rotation, cluster, kind), kind == CLIENT
     else:
         kind, command = ROTATION_PREFIX + name, ["token", "rotate", "--name", name]
         advance = partial(named.advance_rotation, cluster, name)
         with cluster.lock():
-            named.require(cluster, name)
+            lists_clients = named.require(cluster, name).kind == CLIENT
     return run_rotation(
-        cluster, kind, advance, command_line(command, folder), finish=finish, yes=yes, as_json=as_json
+        cluster,
+        kind,
+        advance,
+        command_line(command, folder),
+        finish=finish,
+        yes=yes,
+        as_json=as_json,
+        lists_clients=lists_clients,
     )
 
 
@@ -202,6 +215,7 @@ def _add_unnamed(
         if kind == "peer" and changed:
             cluster.operations.rotations.pop(kind, None)  # That rotation's secret is no longer the newest.
         cluster.commit(changes)
+        record_token_change(cluster)
         results = [reload_node(node, f"{kind} token {name} added") for node in cluster.nodes()]
         use_command = command_line(["token", "use", name, "--kind", kind], folder)
         switched = None
@@ -332,8 +346,9 @@ def remove(
 ) -> int:
     """Remove a token from every node.
 
-    Open sessions continue unless you pass --disconnect. Held locks are not revoked. With --disconnect or a
-    named token, the change is pushed over SSH; otherwise remote nodes need `config push`.
+    Open sessions continue unless you pass --disconnect, which covers a named token's earlier secrets too.
+    Held locks are not revoked. With --disconnect or a named token, the change is pushed over SSH; otherwise
+    remote nodes need `config push`.
 
     Exits with 9 if the new token is not in use yet or if pushing or disconnecting fails, and with 10 if there
     is nothing to remove.
@@ -369,6 +384,7 @@ def remove(
         if disconnect:
             delivery = deliver(cluster, reason, disconnect=removed)
         else:
+            record_token_change(cluster)
             delivery = Delivery([reload_node(node, reason) for node in cluster.nodes()])
     return delivery.report(fields, [f"{reason} from the files of {', '.join(changed)}"], as_json=as_json)
 

@@ -12,7 +12,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import Disconnected, parse
 from ticketing.cli.credentials.reload import ReloadResult, call_node, reload_node, report_reloads
-from ticketing.cli.credentials.rollout import size_problems
+from ticketing.cli.credentials.rollout import record_token_change, size_problems
 from ticketing.cli.errors import CommandFailed, ExitCode, say, warn
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote.push import plan_push, push, ssh_targets
@@ -52,11 +52,19 @@ class Delivery(NamedTuple):
         return ExitCode.UNHEALTHY if self.failures else code
 
 
-def deliver(cluster: ClusterDirectory, reason: str, *, disconnect: Sequence[str] | None = None) -> Delivery:
+def deliver(
+    cluster: ClusterDirectory,
+    reason: str,
+    *,
+    disconnect: Sequence[str] | None = None,
+    name: str | None = None,
+) -> Delivery:
     """Push the files to the nodes that have SSH targets, and reload all nodes.
 
     `disconnect` lists the removed secrets whose connections to close. An empty list means all removed secrets.
+    With `name`, the connections on that token's earlier secrets close too.
     """
+    record_token_change(cluster)
     reloads, failures, closed = [], [], 0
     for node in cluster.nodes():
         try:
@@ -68,7 +76,7 @@ def deliver(cluster: ClusterDirectory, reason: str, *, disconnect: Sequence[str]
             failures.append(f"{node.name} may still accept the token and serve its sessions")
         if disconnect is not None and result.outcome != "unreachable":
             try:
-                closed += _disconnect(node, disconnect, reason)
+                closed += _disconnect(node, disconnect, name, reason)
             except AdminError as error:
                 why = "its version cannot do that, so restart it" if error.code == "not_found" else error
                 failures.append(f"{node.name} did not close the sessions: {why}")
@@ -87,8 +95,18 @@ def _push(cluster: ClusterDirectory, node: LoadedNode) -> None:
         push(cluster, [plan._replace(files=files)])
 
 
-def _disconnect(node: LoadedNode, secrets: Sequence[str], reason: str) -> int:
+def _disconnect(node: LoadedNode, secrets: Sequence[str], name: str | None, reason: str) -> int:
     fingerprints = [fingerprint(parse_token(secret)) for secret in secrets]
     body = {"id": new_id(), "reason": reason, "fingerprints": fingerprints}
-    result = parse(Disconnected, call_node(node, "POST", "/v1/disconnect", body))
+    try:
+        response = call_node(node, "POST", "/v1/disconnect", body | ({"names": [name]} if name else {}))
+    except AdminError as error:
+        if not name or error.code != "bad_request":
+            raise
+        response = call_node(node, "POST", "/v1/disconnect", body)
+        warn(
+            f"{node.name} runs an older version, which keeps the sessions on earlier secrets of {name};"
+            " if you ever rotated it, run `ticketing token remove --disconnect`"
+        )
+    result = parse(Disconnected, response)
     return result.sessions + result.admin_connections

@@ -13,7 +13,12 @@ from msgspec.structs import asdict, replace
 from ticketing.cli.arguments import whole_number
 from ticketing.cli.confirm import confirm
 from ticketing.cli.credentials.delivery import deliver
-from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
+from ticketing.cli.credentials.rollout import (
+    Progress,
+    distribute,
+    record_token_change,
+    require_no_replacement,
+)
 from ticketing.cli.credentials.tokens import new_secret, removal_question
 from ticketing.cli.errors import CommandFailed, say, usage_error, warn
 from ticketing.cli.output import write_table
@@ -166,7 +171,10 @@ def remove(
         with contextlib.suppress(OSError):  # The operator may keep other files there.
             export_directory(cluster, name).rmdir()
     kind, fingerprints = next(iter(found.values())).kind, list(map(fingerprint, removed))
-    return deliver(cluster, f"{subject} removed", disconnect=removed if disconnect else None).report(
+    delivery = deliver(
+        cluster, f"{subject} removed", disconnect=removed if disconnect else None, name=None if kept else name
+    )
+    return delivery.report(
         {"kind": kind, "name": name, "fingerprints": fingerprints, "changed": list(found)},
         [f"Removed {subject}."],
         as_json=as_json,
@@ -184,6 +192,7 @@ def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> P
     rotation = rotations[key]
     store(cluster, token)
     if len(token.secrets) > 1:
+        record_token_change(cluster)
         distribute(
             cluster, f"{'Checking' if rotation.announced else 'Adding'} secret {rotation.new} of {name}"
         )
@@ -192,6 +201,7 @@ def advance_rotation(cluster: ClusterDirectory, name: str, confirmed: bool) -> P
             store(cluster, token)
             return Progress(rotation.new, export_directory(cluster, name))
         store(cluster, replace(token, secrets=token.secrets[1:]))
+    record_token_change(cluster)
     distribute(cluster, f"Removing secret {rotation.old} of {name}")
     del rotations[key]
     cluster.commit()

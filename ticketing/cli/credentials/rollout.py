@@ -13,10 +13,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.admin.errors import AdminError
+from ticketing.cli.credentials.old_clients import OldClients, find_old_clients
 from ticketing.cli.credentials.reload import node_status, reload_node
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.remote.push import plan_push, push
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
 from ticketing.config.replacement import unfinished_replacements
@@ -72,6 +74,14 @@ def require_running(nodes: Sequence[LoadedNode]) -> None:
                 ) from None
 
 
+def record_token_change(cluster: ClusterDirectory) -> None:
+    """Raise the token revision if the tokens have changed. A failure must not delay a revocation."""
+    try:
+        record_revision(cluster)
+    except ConfigError as error:
+        warn(f"cannot record the token revision, so a stopped node will not notice this change: {error}")
+
+
 def distribute(cluster: ClusterDirectory, step: str) -> None:
     """Push the local files, and return when every node has loaded them."""
     say(step)
@@ -99,6 +109,7 @@ def run_rotation(
     finish: bool,
     yes: bool,
     as_json: bool,
+    lists_clients: bool = False,
 ) -> int:
     """Start or resume a rotation and print the result.
 
@@ -110,10 +121,20 @@ def run_rotation(
         finish: The operator confirms that applications have the new file. This never starts a rotation.
         yes: Do not pause.
         as_json: Print JSON.
+        lists_clients: The credential is a client token, so nodes can tell who still uses the old one.
 
     """
-    progress = None
+    progress, old_clients, may_ask = None, OldClients(), True
     while True:
+        # The list may lead to a question, so it is made without the lock.
+        if lists_clients and (paused := cluster.whole().operations.rotations.get(kind)) and paused.announced:
+            old_clients = find_old_clients(cluster.nodes(), paused.old)
+            old_clients.report(paused.old)
+            if finish and old_clients.clients and not yes and _is_terminal():
+                finish = _confirmed(
+                    "Type yes to remove the old token anyway, or press Enter to finish later:"
+                )
+                may_ask = False
         with cluster.lock():
             rotation = cluster.operations.rotations.get(kind)
             if finish and rotation is None:
@@ -125,12 +146,13 @@ def run_rotation(
             # A confirmation does not carry over to a rotation that another command started during the pause.
             same = progress is None or (rotation is not None and rotation.new == progress.fingerprint)
             progress = advance(finish and same)
-        if progress.waiting_for is None or not (finish := yes or _ask(progress.waiting_for)):
+        if progress.waiting_for is None or not (finish := yes or (may_ask and _ask(progress.waiting_for))):
             break
     fingerprint, file = progress or Progress()
     if as_json:
         state = "idle" if progress is None else "waiting" if file else "done"
-        write_json({"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)})
+        fields = {"kind": kind, "state": state, "fingerprint": fingerprint, "file": file and str(file)}
+        write_json(fields | (old_clients.fields() if lists_clients else {}))
     elif file:
         write_line(f"Paused. Give {file} to everything that uses it, then run: {command} --finish")
     else:
@@ -152,7 +174,14 @@ def _require_whole_cluster(cluster: ClusterDirectory) -> None:
 
 
 def _ask(file: Path) -> bool:
-    if sys.stdin is None or not sys.stdin.isatty():
-        return False
-    say(f"Give {file} to everything that uses it. Then type yes, or press Enter to finish later:")
+    question = f"Give {file} to everything that uses it. Then type yes, or press Enter to finish later:"
+    return _is_terminal() and _confirmed(question)
+
+
+def _is_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _confirmed(question: str) -> bool:
+    say(question)
     return sys.stdin.readline().strip().lower() in ("y", "yes")

@@ -10,7 +10,12 @@ from pathlib import Path
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.admin.errors import AdminError
 from ticketing.cli.credentials.reload import node_status, reload_node
-from ticketing.cli.credentials.rollout import Progress, distribute, require_no_replacement
+from ticketing.cli.credentials.rollout import (
+    Progress,
+    distribute,
+    record_token_change,
+    require_no_replacement,
+)
 from ticketing.cli.diagnostics.port_probe import probe
 from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.client.tls import context
@@ -121,6 +126,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     new = known[rotation.new]
     if old := known.get(rotation.old):
         cluster.commit(add_secret(cluster.nodes(), kind, new))
+        record_token_change(cluster)
         distribute(cluster, f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}")
         if file := user_file(cluster.root, kind):
             if current_secret(cluster, kind) == old:
@@ -135,6 +141,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
         else:
             raise usage_error(f"{cluster.root} has no {kind}.toml", hint="restore it to resume the rotation")
         cluster.commit(remove_secrets(cluster.nodes(), kind, [old], new))
+    record_token_change(cluster)
     distribute(cluster, f"Removing {kind} token {rotation.old}")
     del cluster.operations.rotations[kind]
     cluster.commit()

@@ -12,7 +12,7 @@ from ticketing.server.fingerprints import fingerprint, loaded_secrets
 
 
 def record_revision(cluster: ClusterDirectory) -> None:
-    """Raise the revision of all selected nodes if the tokens of one have changed, by a command or by hand.
+    """Raise the revision of all nodes if the tokens of one have changed, by a command or by hand.
 
     Call this under the directory's lock, before the files go to the nodes. A revision is at least the Unix time in
     milliseconds, so that it also rises in a directory that was restored from a backup.
@@ -21,9 +21,11 @@ def record_revision(cluster: ClusterDirectory) -> None:
         ConfigError: A `node.toml` is invalid or cannot be written.
 
     """
-    nodes = cluster.nodes()
+    nodes = cluster.all_nodes()
+    if len(nodes) == 1:
+        return  # A standalone node needs none, and one host's files may have missed changes themselves.
     texts = {node.file: read_bytes(node.file).decode("utf-8-sig") for node in nodes}
-    digests = {node.file: _digest(node) for node in nodes if not node.settings.node.standalone}
+    digests = {node.file: _digest(node) for node in nodes}
     recorded = {file: read_revision(texts[file]) for file in digests}
     if all(recorded[file][1] == digest for file, digest in digests.items()):
         return

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from ticketing.node.clients.access import SessionAccess
 from ticketing.node.clients.background import BackgroundWork
@@ -272,106 +271,12 @@ class Clients:
         session.ended = True
         self._shell.refuse(session, frames.encode_error(reason))
 
-    # --- the names from before the split, until the other parts of the node use the new ones
+    # The simulator still reads these two.
 
     @property
-    def mute(self) -> bool:  # noqa: D102
-        return self.output.mute
-
-    @mute.setter
-    def mute(self, value: bool) -> None:
-        self.output.mute = value
-
-    @property
-    def verify_grants_against(self) -> Any:  # noqa: D102
-        return self.output.verify_grants_against
-
-    @verify_grants_against.setter
-    def verify_grants_against(self, value: Any) -> None:
-        self.output.verify_grants_against = value
-
-    @property
-    def term_manager(self) -> Any:  # noqa: D102
-        return self.sessions.term_manager
-
-    @term_manager.setter
-    def term_manager(self, value: Any) -> None:
-        self.sessions.term_manager = value
-
-    @property
-    def redirect_address(self) -> str | None:  # noqa: D102
-        return self.requests.redirect_address
-
-    @redirect_address.setter
-    def redirect_address(self, value: str | None) -> None:
-        self.requests.redirect_address = value
-
-    @property
-    def dirty(self) -> Any:  # noqa: D102
-        return self.output.dirty
-
-    @property
-    def take_grants(self) -> Any:  # noqa: D102
-        return self.output.take_grants
-
-    @property
-    def write_out(self) -> Any:  # noqa: D102
-        return self.output.write_out
-
-    @property
-    def close_all(self) -> Any:  # noqa: D102
-        return self.sessions.close_all
-
-    @property
-    def drain(self) -> Callable[[], bool]:  # noqa: D102
-        return self.requests.drain
-
-    @property
-    def move(self) -> Callable[[ClientSession], None]:  # noqa: D102
-        return self.requests.move
-
-    @property
-    def hold(self) -> Any:  # noqa: D102
-        return self.requests.defer
-
-    @property
-    def stand_down(self) -> Any:  # noqa: D102
-        return self.requests.redirect
-
-    @property
-    def may_drain(self) -> Any:  # noqa: D102
-        return self.requests.deferred
-
-    @property
-    def _held(self) -> Any:
-        return self.requests.deferred
-
-    @property
-    def _ready(self) -> Any:
+    def _ready(self) -> object:
         return self.sessions.ready
 
     @property
-    def background(self) -> Any:  # noqa: D102
-        return self.sliced.pending
-
-    @property
-    def run_background(self) -> Any:  # noqa: D102
-        return self.sliced.run
-
-    @property
-    def probe(self) -> Callable[[ClientSession], None]:  # noqa: D102
-        return self.sliced.probe
-
-    @property
-    def remotes_of(self) -> Any:  # noqa: D102
-        return self.sessions.remotes_of
-
-    @property
-    def remotes_by_name(self) -> Any:  # noqa: D102
-        return self.sessions.remotes_by_name
-
-    def serve(self, _manager: object) -> None:  # noqa: D102
-        self.requests.serve()
-
-    def disconnect_removed(self, selects: Callable[[str], bool]) -> int:  # noqa: D102
-        return self.close_removed(lambda secret, _name: selects(secret))
+    def _held(self) -> object:
+        return self.requests.deferred

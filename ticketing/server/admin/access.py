@@ -48,7 +48,7 @@ def caller_of(request: web.Request, settings: ServerSettings) -> Caller | None:
 
 
 async def authorize(
-    request: web.Request, settings: ServerSettings, log: Log, removed: Callable[[str], bool] = lambda _: False
+    request: web.Request, settings: ServerSettings, log: Log, removed: Callable[[str], bool]
 ) -> Caller:
     """Return the caller, or raise `ApiError` if its token is wrong or does not allow the request.
 

@@ -234,13 +234,6 @@ class AdminConnections:
         for connection in list(self._connections):
             connection.abort()
 
-    def disconnect(self, selects: Callable[[str], bool]) -> int:
-        """Close the connections whose token `selects` accepts, and return their number."""
-        selected = [each for each in self._connections if each.caller and selects(each.caller.secret)]
-        for connection in selected:
-            connection.abort()
-        return len(selected)
-
     def close_callers(self, selects: Callable[[Caller], bool]) -> int:
         """Close the connections whose caller `selects` accepts, and return their number."""
         selected = [each for each in self._connections if each.caller and selects(each.caller)]
