@@ -21,7 +21,14 @@ from sqlalchemy import MetaData, NullPool, Table, create_engine, text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from ticketing.fencing import advance_mark, advance_mark_async, create_marks, create_marks_async
+from ticketing.fencing import (
+    advance_mark,
+    advance_mark_async,
+    check_mark,
+    check_mark_async,
+    create_marks,
+    create_marks_async,
+)
 
 KEY = "stock/42"
 STOCK = Table("stock", MetaData())
@@ -207,6 +214,16 @@ class Shop:
             (key, token),
             "INSERT INTO stock VALUES (1)",
             finish,
+        )
+
+    def read(self, token, before_commit=lambda: None, autocommit=False):
+        """Run a reader's transaction."""
+        self._transact(
+            autocommit,
+            (check_mark, check_mark_async),
+            (KEY, token),
+            "DELETE FROM stock WHERE 1 = 0",
+            before_commit,
         )
 
     def sold(self):

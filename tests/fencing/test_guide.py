@@ -2,12 +2,13 @@
 
 import ast
 import asyncio
+import itertools
 import re
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
+import asyncpg
 import pytest
 from sqlalchemy import text
 
@@ -34,20 +35,51 @@ def create_seats(connection):
     connection.execute(text("INSERT INTO seats VALUES (17, NULL, 0)"))
 
 
-@pytest.mark.parametrize("source", SNIPPETS, ids=["django", "sqlalchemy", "asyncpg"])
-def test_the_driver_examples_write_and_advance_the_mark(source, postgresql_url):
-    engine = new_engine(postgresql_url)
-    with engine.begin() as connection:
-        create_seats(connection)
-    names = {"ticket": SimpleNamespace(key="seat-17", token=7), "engine": engine, "dsn": str(postgresql_url)}
-    with open_django(postgresql_url, autocommit=True):
-        if coroutine := eval(
-            compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names
-        ):
-            asyncio.run(coroutine)
-    with engine.connect() as connection:
-        assert connection.scalar(text("SELECT owner FROM seats")) == "ben"
-        assert connection.execute(text("SELECT * FROM ticketing_marks")).all() == [("seat-17", 7)]
+@pytest.fixture(scope="module")
+def broker():
+    with TemporaryNode() as node:
+        yield node.broker()
+
+
+async def run_example(source, url, broker):
+    names = {"broker": broker, "engine": new_engine(url)}
+    code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    if "pool" in source:
+        async with asyncpg.create_pool(str(url), min_size=1, max_size=1) as pool:
+            await eval(code, names | {"pool": pool})
+        return
+
+    def run():
+        with open_django(url, autocommit=True):
+            exec(code, names)
+
+    await asyncio.to_thread(run)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("driver", "database"),
+    [
+        *itertools.product(["django", "sqlalchemy"], ["sqlite", "postgresql", "mysql"]),
+        ("asyncpg", "postgresql"),
+    ],
+)
+def test_the_driver_examples_lose_no_sale_under_default_isolation(driver, database, broker, request):
+    url = request.getfixturevalue(f"{database}_url")
+    source = SNIPPETS[["django", "sqlalchemy", "asyncpg"].index(driver)]
+    with new_engine(url).begin() as connection:
+        create_marks(connection)
+        connection.execute(text("CREATE TABLE stock AS SELECT 10 AS units"))
+    with open_django(url, autocommit=True):  # Django's setup is not thread-safe.
+        pass
+
+    async def sell_six():
+        await asyncio.gather(*(run_example(source, url, broker) for _ in range(6)))
+
+    asyncio.run(sell_six())
+    with new_engine(url).connect() as connection:
+        assert connection.scalar(text("SELECT units FROM stock")) == 4
+        assert connection.scalar(text("SELECT token FROM ticketing_marks")) > 0
 
 
 @pytest.mark.slow

@@ -55,6 +55,39 @@ def test_equal_and_higher_tokens_pass(shop: Shop) -> None:
         shop.sell(GREATEST - 1)
 
 
+def test_readers_pass_in_any_order_until_a_later_writer_commits(shop):
+    with pytest.raises(NoTransactionError):
+        shop.read(4, autocommit=True)
+    shop.read(4)
+    shop.sell(5)
+    for token in (8, 6, 7):
+        shop.read(token)
+    shop.sell(9)
+    with pytest.raises(StaleTokenError):
+        shop.read(8)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("written", [False, True], ids=["new key", "known key"])
+@pytest.mark.parametrize(("database", "driver"), [("postgresql", "psycopg"), ("mysql", "pymysql")])
+def test_a_reader_blocks_writers_but_not_readers(database, driver, written, request):
+    shop = Shop(request.getfixturevalue(f"{database}_url"), driver)
+    if written:
+        shop.sell(5)
+    writer = threading.Thread(target=shop.sell, args=(9,))
+
+    def overlap():
+        if written:  # The reader that inserts a key's row holds it alone.
+            shop.read(6)
+        writer.start()
+        writer.join(0.15)
+        assert (writer.is_alive(), shop.sold()) == (True, written)
+
+    shop.read(7, before_commit=overlap)
+    writer.join(20)
+    assert shop.sold() == written + 1
+
+
 def test_keys_are_compared_as_bytes(shop: Shop) -> None:
     shop.sell(12)
     shop.sell(10, "stock/43")

@@ -50,6 +50,12 @@ def test_each_slot_has_its_own_mark(db):
     assert marks(db) == {"pool 0": 7, "pool 1": 6}
 
 
+def test_a_reader_leaves_the_mark(db):
+    advance_marks(db, ticket(5, "a"))
+    advance_marks(db, SimpleNamespace(token=7, keys=["a"], slot=None, shared=True))
+    assert marks(db) == {"a": 5}
+
+
 async def test_sets_in_any_order_do_not_deadlock(postgresql_url):
     keys = [f"seat/{number}" for number in range(16)]
     connected = asyncio.Barrier(6)

@@ -3,18 +3,32 @@
 Call `advance_mark` first in the transaction that writes your data, and release the lock after the commit or rollback.
 """
 
-from ticketing.fencing.asynchronous import advance_mark_async, advance_marks_async, create_marks_async
-from ticketing.fencing.blocking import advance_mark, advance_marks, create_marks
-from ticketing.fencing.marks import TABLE, NoTransactionError, StaleTokenError, marks_schema
+from ticketing.fencing.asynchronous import (
+    advance_mark_async,
+    advance_marks_async,
+    check_mark_async,
+    create_marks_async,
+)
+from ticketing.fencing.blocking import advance_mark, advance_marks, check_mark, create_marks
+from ticketing.fencing.marks import (
+    TABLE,
+    NoTransactionError,
+    StaleSnapshotError,
+    StaleTokenError,
+    marks_schema,
+)
 
 __all__ = [
     "TABLE",
     "NoTransactionError",
+    "StaleSnapshotError",
     "StaleTokenError",
     "advance_mark",
     "advance_mark_async",
     "advance_marks",
     "advance_marks_async",
+    "check_mark",
+    "check_mark_async",
     "create_marks",
     "create_marks_async",
     "marks_schema",

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketing.fencing.blocking import advance_mark, create_marks
-from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, unsupported
+from ticketing.fencing.blocking import create_marks, fence
+from ticketing.fencing.drivers import is_a, libpq_in_transaction, pyformat, returns_row, unsupported
 from ticketing.fencing.marks import (
     POSTGRESQL,
     TABLE,
     Grant,
-    advance_parameters,
-    advance_statements,
+    is_reader,
     mark_keys,
+    mark_parameters,
+    mark_statements,
     marks_schema,
     require_current,
     require_transaction,
@@ -38,29 +39,38 @@ async def advance_mark_async(connection: Any, key: str, token: int, *, table: st
         table: The marks table.
 
     """
+    await _fence(connection, [key], token, table, shared=False)
+
+
+async def check_mark_async(connection: Any, key: str, token: int, *, table: str = TABLE) -> None:
+    """Like `check_mark`, for any connection that `advance_mark_async` accepts."""
+    await _fence(connection, [key], token, table, shared=True)
+
+
+async def advance_marks_async(connection: Any, ticket: Grant, *, table: str = TABLE) -> None:
+    """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
+    await _fence(connection, mark_keys(ticket), ticket.token, table, shared=is_reader(ticket))
+
+
+async def _fence(connection: Any, keys: list[str], token: int, table: str, *, shared: bool) -> None:
     if _is_asyncpg(connection):
         execute = _execute_asyncpg
     elif is_a(connection, "psycopg", "AsyncConnection"):
         execute = _execute_psycopg
     else:
-        await _sqlalchemy(connection).run_sync(advance_mark, key, token, table=table)
+        await _sqlalchemy(connection).run_sync(fence, keys, token, table, shared=shared)
         return
-    (statement,) = advance_statements(POSTGRESQL, table)
-    require_current(
-        key, token, await execute(connection, statement, advance_parameters(POSTGRESQL, key, token))
-    )
-
-
-async def advance_marks_async(connection: Any, ticket: Grant, *, table: str = TABLE) -> None:
-    """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
-    for key in mark_keys(ticket):
-        await advance_mark_async(connection, key, ticket.token, table=table)
+    statements = mark_statements(POSTGRESQL, table, shared=shared)
+    for key in keys:
+        parameters = mark_parameters(POSTGRESQL, key, token)
+        rows = [await execute(connection, statement, parameters) for statement in statements]
+        require_current(key, token, rows[-1], raised=not shared)
 
 
 async def _execute_asyncpg(connection: Any, statement: str, parameters: dict[str, object]) -> Any:
     require_transaction(connection.is_in_transaction())
-    statement = statement.replace(":key", "$1").replace(":token", "$2")
-    return await connection.fetchrow(statement, parameters["key"], parameters["token"])
+    values = [parameters[name] for name in ("key", "token") if f":{name}" in statement]
+    return await connection.fetchrow(statement.replace(":key", "$1").replace(":token", "$2"), *values)
 
 
 async def _execute_psycopg(connection: Any, statement: str, parameters: dict[str, object]) -> Any:
@@ -74,7 +84,7 @@ async def _execute_psycopg(connection: Any, statement: str, parameters: dict[str
         require_transaction(libpq_in_transaction(connection))
     async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
         await cursor.execute(pyformat(statement), parameters)
-        return await cursor.fetchone()
+        return await cursor.fetchone() if returns_row(statement) else None
 
 
 def _is_asyncpg(connection: object) -> bool:

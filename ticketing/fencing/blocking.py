@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from ticketing.fencing import mysql
 from ticketing.fencing.drivers import adapt
 from ticketing.fencing.marks import (
+    MYSQL,
     SQLITE,
     TABLE,
     Grant,
-    advance_parameters,
-    advance_statements,
+    is_reader,
     mark_keys,
+    mark_parameters,
+    mark_statements,
     marks_schema,
     require_current,
     require_transaction,
@@ -50,26 +55,45 @@ def advance_mark(connection: object, key: str, token: int, *, table: str = TABLE
 
     Raises:
         StaleTokenError: A later holder has written. Roll back.
+        StaleSnapshotError: A MySQL transaction read before an earlier holder committed. Roll back and repeat it.
         NoTransactionError: The connection is in autocommit mode and has no open transaction.
         ValueError: The key, token or table name is invalid, or a session has several possible databases.
         TypeError: The driver or database is not supported.
 
     """
-    database = adapt(connection, table)
-    statements = advance_statements(database.dialect, table)
-    parameters = advance_parameters(database.dialect, key, token)
-    require_transaction(database.in_transaction())
-    rows = [database.execute(statement, parameters) for statement in statements]
-    require_current(key, token, rows[-1])
-    if database.dialect == SQLITE:
-        # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
-        require_transaction(database.driver.in_transaction)
+    fence(connection, [key], token, table, shared=False)
+
+
+def check_mark(connection: object, key: str, token: int, *, table: str = TABLE) -> None:
+    """Check a reader's fencing token against the key's mark, and leave the mark as it is.
+
+    Call this first in a transaction that reads under a shared lock. It blocks writers of the key until that
+    transaction finishes. It takes the arguments of `advance_mark`, and raises the same errors.
+    """
+    fence(connection, [key], token, table, shared=True)
 
 
 def advance_marks(connection: object, ticket: Grant, *, table: str = TABLE) -> None:
     """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or a permit's slot.
 
-    It takes the same connections and raises the same errors. After an error, roll back to restore all the marks.
+    For a reader's ticket it calls `check_mark`. It takes the same connections and raises the same errors. After an
+    error, roll back to restore all the marks.
     """
-    for key in mark_keys(ticket):
-        advance_mark(connection, key, ticket.token, table=table)
+    fence(connection, mark_keys(ticket), ticket.token, table, shared=is_reader(ticket))
+
+
+def fence(connection: object, keys: Sequence[str], token: int, table: str, *, shared: bool) -> None:
+    """Lock and check the marks of `keys` in order. A writer also raises them."""
+    database = adapt(connection, table)
+    statements = mark_statements(database.dialect, table, shared=shared)
+    marks = {key: mark_parameters(database.dialect, key, token) for key in keys}
+    if database.dialect == MYSQL:
+        mysql.fence(database, marks, token, table, shared=shared)
+        return
+    require_transaction(database.in_transaction())
+    for key, parameters in marks.items():
+        rows = [database.execute(statement, parameters) for statement in statements]
+        require_current(key, token, rows[-1], raised=not shared)
+    if database.dialect == SQLITE:
+        # Wrappers such as aiosqlite hide `autocommit=True`, which shows only after a write.
+        require_transaction(database.driver.in_transaction)

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 from ticketing.fencing.marks import DIALECTS, MYSQL, POSTGRESQL, SQLITE
 
 _LIBPQ_IDLE = 0
-_MYSQL_NO_SUCH_SAVEPOINT = 1305
 
 
 class Database(NamedTuple):
@@ -28,9 +27,7 @@ class Database(NamedTuple):
     """The underlying connection, which knows the real transaction state."""
 
     def in_transaction(self) -> bool:
-        """Whether the next write will be part of a transaction that outlasts it."""
-        if self.dialect == MYSQL:
-            return self._keeps_savepoint()
+        """Whether the next write will be part of a transaction that outlasts it. MySQL needs a probe instead."""
         autocommit = getattr(self.driver, "autocommit", None)
         if self.dialect == SQLITE:
             # Since Python 3.12, a boolean `autocommit` overrides `isolation_level`.
@@ -44,18 +41,6 @@ class Database(NamedTuple):
             with self.driver.pipeline():
                 pass
         return hasattr(self.driver, "info") and libpq_in_transaction(self.driver)
-
-    def _keeps_savepoint(self) -> bool:
-        # MySQL has no `@@in_transaction` and not every driver exposes the status flags. Outside a transaction,
-        # the server forgets a savepoint immediately.
-        self.execute("SAVEPOINT ticketing_probe", {})
-        try:
-            self.execute("RELEASE SAVEPOINT ticketing_probe", {})
-        except Exception as error:
-            if getattr(error, "orig", error).args[:1] != (_MYSQL_NO_SUCH_SAVEPOINT,):
-                raise
-            return False
-        return True
 
 
 def adapt(connection: Any, table: str) -> Database:
@@ -112,6 +97,11 @@ def pyformat(statement: str) -> str:
     return re.sub(r":(\w+)", r"%(\1)s", statement)
 
 
+def returns_row(statement: str) -> bool:
+    """Whether a statement has a result. In a pipeline, a cursor's `description` is unset until the row is fetched."""
+    return statement.startswith("SELECT") or " RETURNING " in statement
+
+
 def unsupported(connection: object, supported: str) -> TypeError:
     """Return the error for an object that is not a supported connection."""
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
@@ -136,8 +126,7 @@ def _dbapi(dialect: str, new_cursor: Callable[[], Any], driver: Any) -> Database
     def execute(statement: str, parameters: dict[str, object]) -> Any:
         with new_cursor() as cursor:
             cursor.execute(pyformat(statement), parameters or None)
-            # In a pipeline, `description` is unset until the row is fetched.
-            return cursor.fetchone() if cursor.description or " RETURNING " in statement else None
+            return cursor.fetchone() if returns_row(statement) else None
 
     return Database(dialect, execute, driver)
 

@@ -28,8 +28,8 @@ _COLUMNS = {
     MYSQL: f"(`key` VARBINARY({_MYSQL_KEY_BYTES}) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
 }
 
-# Each sequence locks the row, raises the mark if necessary, and returns it. Row counts are no substitute: MySQL
-# reports the same count for an equal and a stale token, and a psycopg pipeline reports none.
+# Each sequence locks the row, raises the mark, and returns it. Row counts are no substitute: MySQL reports the same
+# count for an equal and a stale token, and a psycopg pipeline reports none.
 _ADVANCE = {
     SQLITE: (
         (
@@ -44,15 +44,32 @@ _ADVANCE = {
             " ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token"
         ),
     ),
+    # These leave the row unchanged, so that it can be compared with the snapshot. `MYSQL_RAISE` follows.
     MYSQL: (
-        (
-            "INSERT INTO {} (`key`, token) VALUES (UNHEX(:key), :token)"
-            " ON DUPLICATE KEY UPDATE token = GREATEST(token, :token)"
-        ),
-        # A plain SELECT could return an old mark from the transaction's snapshot.
+        "INSERT INTO {} (`key`, token) VALUES (UNHEX(:key), 0) ON DUPLICATE KEY UPDATE token = token",
         "SELECT token FROM {} WHERE `key` = UNHEX(:key) FOR UPDATE",
     ),
 }
+
+# A reader shares the row's lock with other readers. It inserts a missing row, because only a row can be locked.
+_CHECK = {
+    SQLITE: (
+        "INSERT OR IGNORE INTO {} (key, token) VALUES (:key, 0)",
+        "SELECT token FROM {} WHERE key = :key",
+    ),
+    POSTGRESQL: (
+        "INSERT INTO {} (key, token) VALUES (:key, 0) ON CONFLICT (key) DO NOTHING",
+        "SELECT token FROM {} WHERE key = :key FOR SHARE",
+    ),
+    MYSQL: (
+        "INSERT IGNORE INTO {} (`key`, token) VALUES (UNHEX(:key), 0)",
+        "SELECT token FROM {} WHERE `key` = UNHEX(:key) LOCK IN SHARE MODE",
+    ),
+}
+
+MYSQL_SNAPSHOT = "SELECT token FROM {} WHERE `key` = UNHEX(:key)"
+"""Reads the mark as the transaction's snapshot shows it."""
+MYSQL_RAISE = "UPDATE {} SET token = :token WHERE `key` = UNHEX(:key)"
 
 
 class StaleTokenError(Exception):
@@ -75,6 +92,13 @@ class StaleTokenError(Exception):
     def __str__(self) -> str:
         later = "a later token" if self.mark is None else f"token {self.mark}"
         return f"token {self.token} for {self.key!r} is stale: {later} has already written; roll back"
+
+
+class StaleSnapshotError(Exception):
+    """A MySQL transaction began reading before an earlier holder committed, so its reads would miss that write.
+
+    Roll back. The same ticket can repeat the transaction.
+    """
 
 
 class NoTransactionError(Exception):
@@ -103,6 +127,11 @@ def mark_keys(ticket: Grant) -> list[str]:
     return sorted(key if ticket.slot is None else f"{key} {ticket.slot}" for key in ticket.keys)
 
 
+def is_reader(ticket: Grant) -> bool:
+    """Return whether a ticket is for a shared lock. An application's own ticket class may lack the attribute."""
+    return getattr(ticket, "shared", False) is True
+
+
 def marks_schema(dialect: str, table: str = TABLE) -> str:
     """Return the `CREATE TABLE IF NOT EXISTS` statement for the marks table, for use in migrations.
 
@@ -119,13 +148,15 @@ def marks_schema(dialect: str, table: str = TABLE) -> str:
     return f"CREATE TABLE IF NOT EXISTS {_checked_table(table)} {_COLUMNS[DIALECTS[dialect]]}"
 
 
-def advance_statements(dialect: str, table: str) -> list[str]:
-    """Return the SQL that advances a mark, with `:name` placeholders. The last statement returns the mark."""
-    return [statement.format(_checked_table(table)) for statement in _ADVANCE[dialect]]
+def mark_statements(dialect: str, table: str, *, shared: bool) -> list[str]:
+    """Return a writer's or reader's SQL, with `:name` placeholders. The last statement returns the mark."""
+    return [
+        statement.format(_checked_table(table)) for statement in (_CHECK if shared else _ADVANCE)[dialect]
+    ]
 
 
-def advance_parameters(dialect: str, key: object, token: object) -> dict[str, object]:
-    """Validate a key and a fencing token, and return them as parameters for `advance_statements`."""
+def mark_parameters(dialect: str, key: object, token: object) -> dict[str, object]:
+    """Validate a key and a fencing token, and return them as parameters for `mark_statements`."""
     if not isinstance(key, str) or not key:
         raise ValueError(f"invalid key {key!r}; pass ticket.key")
     if not isinstance(token, int) or isinstance(token, bool) or not 0 < token < TOKEN_LIMIT:
@@ -138,10 +169,10 @@ def advance_parameters(dialect: str, key: object, token: object) -> dict[str, ob
     return {"key": key, "token": token}
 
 
-def require_current(key: str, token: int, row: Any) -> None:
-    """Raise `StaleTokenError` unless the row returned by `advance_statements` holds `token`."""
+def require_current(key: str, token: int, row: Any, *, raised: bool) -> None:
+    """Raise `StaleTokenError` unless the mark in `row` is at most `token`, and equal to it if it was `raised`."""
     mark = None if row is None else int(row[0])
-    if mark != token:
+    if mark is None or mark > token or (raised and mark != token):
         raise StaleTokenError(key, token, mark)
 
 

@@ -1,0 +1,71 @@
+"""A MySQL snapshot that is older than the lock must not hide the previous holder's write."""
+
+import threading
+from types import SimpleNamespace
+
+import pytest
+from sqlalchemy import NullPool, create_engine, text
+
+from ticketing.fencing import StaleSnapshotError, advance_mark, advance_marks, check_mark, create_marks
+
+STOCK = text("SELECT units FROM stock")
+
+
+@pytest.fixture
+def engine(mysql_url):
+    engine = create_engine(mysql_url, poolclass=NullPool)
+    with engine.begin() as connection:
+        create_marks(connection)
+        connection.execute(text("CREATE TABLE stock SELECT 10 AS units"))
+    return engine
+
+
+def sell(connection, token, key="b"):
+    advance_mark(connection, key, token)
+    connection.execute(text("UPDATE stock SET units = :units"), {"units": connection.scalar(STOCK) - 1})
+
+
+@pytest.mark.parametrize("fence", [advance_mark, check_mark])
+@pytest.mark.parametrize("earlier_sales", [0, 1])
+def test_a_snapshot_from_before_the_last_commit_is_refused(engine, earlier_sales, fence):
+    with engine.connect() as first, engine.connect() as second:
+        for _ in range(earlier_sales):
+            sell(first, 4)
+            first.commit()
+        second.scalar(STOCK)
+        sell(first, 5)
+        first.commit()
+        with pytest.raises(StaleSnapshotError, match="after taking the lock"):
+            fence(second, "b", 6)
+        second.rollback()
+        sell(second, 6)
+        assert second.scalar(STOCK) == 8 - earlier_sales
+
+
+@pytest.mark.parametrize(("level", "key"), [("READ COMMITTED", "b"), ("REPEATABLE READ", "other")])
+def test_a_harmless_early_read_passes_and_earlier_writes_are_kept(engine, level, key):
+    with engine.connect() as first, engine.connect().execution_options(isolation_level=level) as second:
+        second.scalar(STOCK)
+        sell(first, 5, key)
+        first.commit()
+        second.execute(text("UPDATE stock SET units = 100"))
+        advance_mark(second, "b", 6)
+        assert second.scalar(STOCK) == 100
+
+
+def test_fencing_opens_no_snapshot_of_its_own(engine):
+    with engine.connect() as first, engine.connect() as second:
+        advance_marks(second, SimpleNamespace(keys=["x", "y"], slot=None, token=6))
+        sell(first, 5)
+        first.commit()
+        assert second.scalar(STOCK) == 9
+
+
+def test_a_commit_during_the_wait_for_a_mark_is_visible(engine):
+    with engine.connect() as first, engine.connect() as second:
+        sell(first, 5)
+        commit = threading.Timer(0.2, first.commit)
+        commit.start()
+        advance_marks(second, SimpleNamespace(keys=["a", "b"], slot=None, token=6))
+        commit.join()
+        assert second.scalar(STOCK) == 9
