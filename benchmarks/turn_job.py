@@ -183,11 +183,11 @@ class Process:
         del name, content
         self.inbox.append(("disk", lambda _node: done()))
 
-    def store_lease_bound(
-        self, bound: object, done: Callable[[], None] | None, *, final: bool = False
-    ) -> None:
-        if done is not None:
-            done()
+    def store_lease_bound(self, bound: object, done: Callable[[], None], *, final: bool = False) -> None:
+        self.store("", b"", done)
+
+    def disk_fault(self) -> str:
+        return ""
 
     def remove(self, name: str) -> None:
         """Do nothing: there is no disk."""

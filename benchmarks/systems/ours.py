@@ -49,9 +49,7 @@ class OurNodes(System):
         self._hosts = list(hosts)
         self._before = before
         specs = _on_hosts(hosts, self.port_offset) if hosts else _on_loopback(self.nodes)
-        self._cluster = make_cluster(
-            specs, tls=self.tls, permit=self.nodes > 1, now_ms=time.time_ns() // 1_000_000
-        )
+        self._cluster = make_cluster(specs, tls=self.tls, now_ms=time.time_ns() // 1_000_000)
         self.processes: dict[str, ServerProcess] = {}
         """By client address."""
 

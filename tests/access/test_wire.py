@@ -3,6 +3,7 @@
 import contextlib
 import io
 import itertools
+import time
 
 import pytest
 
@@ -35,6 +36,7 @@ async def running_node(folder):
         place="node-1",
         places=(NodeSpec("node-1", "127.0.0.1:0", "", ""),),
         standalone=True,
+        permit_made_ms=time.time_ns() // 1_000_000,
         client_tokens=("full",),
         named_tokens=tuple(NAMED.items()),
     )

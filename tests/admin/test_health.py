@@ -42,6 +42,7 @@ def test_the_leader_of_the_newest_domain_and_term_wins(stale):
         (THIRD | expiring_in(29), [("certificate_expiring", "warning")]),
         (THIRD | expiring_in(31), []),
         (THIRD | {"process": {"reload_fault": "no such file"}}, [("reload_failed", "warning")]),
+        (THIRD | {"disk_fault": "cannot write state/leases.json"}, [("disk_failed", "fault")]),
         (THIRD | {"sessions": {"legacy": 1}}, [("legacy_sessions", "notice")]),
         (voter(3, leads=1, size=5, down=(4, 5)), [("size_mismatch", "fault")]),
     ],
@@ -50,6 +51,22 @@ def test_findings_about_one_node(third, expected):
     findings = cluster_health(replies(LEADER, SECOND, third)).findings
     assert [(finding.code, finding.level) for finding in findings] == expected
     assert all("node-3" in finding.message for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("days", "allowed", "expected"),
+    [
+        (0, False, []),
+        (12, False, ["domain_ahead"]),
+        (61, False, ["domain_refused"]),
+        (61, True, ["domain_ahead"]),
+    ],
+)
+def test_tokens_that_are_dated_ahead(days, allowed, expected):
+    leader = LEADER | {"wall_ms": LEADER["wall_ms"] - days * DAY_MS}
+    health = cluster_health(replies(leader, SECOND, THIRD), allow_future_domain=allowed)
+    assert [finding.code for finding in health.findings] == expected
+    assert (bool(health.faults), health.warnings) == (expected == ["domain_refused"], [])
 
 
 def test_cluster_wide_findings():

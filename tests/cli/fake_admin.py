@@ -157,7 +157,7 @@ def node_status(number: int, *, leads: int = 1, **more: Any) -> dict[str, Any]:
         "incarnation": str(100 + number),
         "version": "0.1.0",
         "domain": DOMAIN,
-        "wall_ms": 1_796_000_000_000,
+        "wall_ms": 1_796_051_000_000,
         "role": "leader" if number == leads else "follower",
         "serving": number == leads,
         "stopping": False,

@@ -89,8 +89,8 @@ def test_permit_is_shared_and_optional(tmp_path: Path) -> None:
     assert len(permit["permit"]) == 32
     write_cluster(plan(permit=False), tmp_path / "without")
     write_cluster(plan(1), tmp_path / "standalone")
-    for folder in ("without/node-1/state", "standalone/node-1/state"):
-        assert list((tmp_path / folder).iterdir()) == []
+    assert list((tmp_path / "without/node-1/state").iterdir()) == []
+    assert (tmp_path / "standalone/node-1/state/permit.json").exists()
 
 
 def test_clusters_share_no_secret() -> None:

@@ -101,7 +101,7 @@ def add_token(cluster, name, *options):
 def certificates(home, name="127.0.0.1"):
     """Return a new CA's file, and a certificate and key for 127.0.0.1 and `name`."""
     node = NodeSpec("node-1", "127.0.0.1:5225", "", f"{name}:7225")
-    write_cluster(make_cluster([node], tls=True, permit=False, now_ms=int(time.time() * 1000)), home)
+    write_cluster(make_cluster([node], tls=True, now_ms=int(time.time() * 1000)), home)
     return home / "ca/ca.pem", (home / "node-1/tls/node.pem", home / "node-1/tls/node.key")
 
 

@@ -6,6 +6,7 @@ Tests use this to state a scenario exactly. The simulator in `tests/sim` searche
 from __future__ import annotations
 
 import itertools
+from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 from random import Random
@@ -14,7 +15,7 @@ import msgspec
 
 from tests.node.inspected import InspectedNode
 from ticketing.node.session import ClientSession
-from ticketing.node.settings import Limits, NodeSettings, NodeSpec
+from ticketing.node.settings import NODES, Limits, NodeList, NodeSettings, NodeSpec
 from ticketing.node.shell import Link
 from ticketing.node.state_files import LeaseBound
 from ticketing.protocol import frames
@@ -88,8 +89,10 @@ class Machine:
         self.spec = next(place for place in settings.places if place.name == settings.place)
         self.rng = Random(number)
         self.disk: dict[str, bytes] = {}
-        self.lease_bound: tuple[LeaseBound, int, bytes | None] | None = None
-        """The stored bound, its write time, and the domain record that it belongs to."""
+        self.lease_bound: tuple[LeaseBound, int | None, bytes | None] | None = None
+        """The stored bound, its write time if it is final, and the domain record that it belongs to."""
+        self.disk_fails = False
+        self._writes: deque[tuple[Callable[[], object], Callable[[], None]]] = deque()
         self.wall_offset_ns = 0
         self.paused = False
         self.cut = False
@@ -114,19 +117,8 @@ class Machine:
     def start(self) -> InspectedNode:
         """Start a new process from the state on disk."""
         assert self.node is None
-        record = msgspec.json.decode(self.disk["record.json"]) if "record.json" in self.disk else None
-        floor = msgspec.json.decode(self.disk["floor.json"]) if "floor.json" in self.disk else None
-        if record is not None:
-            self.settings = msgspec.structs.replace(
-                self.settings,
-                earlier_domain=record["domain"],
-                earlier_first_token=int(floor["first_token"]) if floor else 0,
-                earlier_formed_token=int(floor["formed"]) if floor else 0,
-            )
-        bound = None
-        if self.lease_bound is not None and self.lease_bound[2] == self.disk.get("record.json"):
-            bound = self.lease_bound[0].after(self.world.now_ns - self.lease_bound[1])
-        self.settings = msgspec.structs.replace(self.settings, lease_bound=bound)
+        self.settings = self.read_state()
+        self._writes = deque()
         self.stopped = None
         self.paused = False
         self._flush = False
@@ -134,6 +126,22 @@ class Machine:
         self.world.machines[self.spec.peer] = self
         self.call(node.start)
         return node
+
+    def read_state(self) -> NodeSettings:
+        """Return the settings with what is on the disk."""
+        found: dict[str, object] = {"lease_bound": None}
+        if "record.json" in self.disk:
+            floor = msgspec.json.decode(self.disk.get("floor.json", b"{}"))
+            found["earlier_domain"] = msgspec.json.decode(self.disk["record.json"])["domain"]
+            found["earlier_first_token"] = int(floor.get("first_token", 0))
+            found["earlier_formed_token"] = int(floor.get("formed", 0))
+            found["token_mark"] = int(floor.get("mark", 0))
+        if NODES in self.disk:
+            found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
+        if self.lease_bound is not None and self.lease_bound[2] == self.disk.get("record.json"):
+            bound, written_ns, _ = self.lease_bound
+            found["lease_bound"] = bound.after(0 if written_ns is None else self.world.now_ns - written_ns)
+        return msgspec.structs.replace(self.settings, **found)
 
     @property
     def up(self) -> InspectedNode:
@@ -299,21 +307,35 @@ class Machine:
         target.call(down)
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
-        process = self.node
+        self.write_later(lambda: self.disk.update({name: content}), done)
 
-        def written() -> None:
-            if self.node is process:
-                self.disk[name] = content
+    def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
+        def write() -> None:
+            self.lease_bound = (bound, self.world.now_ns if final else None, self.disk.get("record.json"))
+
+        self.write_later(write, done, wait=final)
+
+    def write_later(
+        self, write: Callable[[], object], done: Callable[[], None], *, wait: bool = False
+    ) -> None:
+        """Queue a write. With `wait`, finish all writes now, as a stopping process does."""
+        writes, process = self._writes, self.node
+        writes.append((write, done))
+
+        def finish_one() -> None:
+            if self.node is process and writes and self.disk_fails:
+                self.world.after(100 * MS, finish_one)
+            elif self.node is process and writes:
+                write, done = writes.popleft()
+                write()
                 self.call(done)
 
-        self.world.after(self.stores_after_ns, written)
+        self.world.after(self.stores_after_ns, finish_one)
+        while wait and writes and not self.disk_fails:
+            finish_one()
 
-    def store_lease_bound(
-        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
-    ) -> None:
-        self.lease_bound = (bound, self.world.now_ns, self.disk.get("record.json"))
-        if done is not None:
-            done()
+    def disk_fault(self) -> str:
+        return "cannot write state/leases.json" if self.disk_fails and self._writes else ""
 
     def remove(self, name: str) -> None:
         self.disk.pop(name, None)
@@ -491,6 +513,10 @@ class Cluster:
             )
 
         self.world.until(settled)
+
+    def cover_all_leases(self) -> None:
+        """Do the leader's one write now, so that no request waits for the disk."""
+        self.world.until(lambda: self.leader.up.journal.covers(250))
 
     def connect(self, machine: Machine, source: str = "10.0.0.9") -> Client:
         """Return an authenticated session."""

@@ -101,6 +101,7 @@ def test_stall_in_an_idle_iteration_is_detected() -> None:
 
 def test_unconfirmed_grant_is_never_sent() -> None:
     cluster = formed()
+    cluster.cover_all_leases()
     leader = cluster.leader
     client = cluster.connect(leader)
     client.send(frames.encode_q(0, 1, OWNER + 1, b"k"))
@@ -216,6 +217,7 @@ def test_lock_manager_budget_never_exceeds_rafts():
     """Small entries are the worst case, because the lock manager does not count their overhead."""
     settings = RaftSettings(uncommitted_bytes_max=AMPLE_BYTES + 100_000, uncommitted_bytes_reserved=1_024)
     cluster = formed(raft=settings)
+    cluster.cover_all_leases()
     session, node = cluster.connect(cluster.leader).session, cluster.leader.up
     for n in range(1, 1_000):
         node.session_data(session, frames.encode_q(60, 60, OWNER + n, b"k%d" % n))
@@ -233,6 +235,7 @@ def test_transfer_withdraws_the_budget_at_once():
 @pytest.mark.parametrize("stalled", [0, 1])
 def test_stalled_follower_delays_at_most_one_request(stalled):
     cluster = formed()
+    cluster.cover_all_leases()
     client = cluster.connect(cluster.leader)
 
     def acquire_ns(n):

@@ -55,6 +55,7 @@ def test_standalone_node_defers_requests_until_it_serves() -> None:
 
 def test_large_batch_is_split_into_entries() -> None:
     cluster = formed()
+    cluster.cover_all_leases()
     client = cluster.connect(cluster.leader)
     count = 4_000
     keys = [b"%0100d" % number for number in range(count)]

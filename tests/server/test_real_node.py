@@ -87,10 +87,21 @@ async def running(settings: ServerSettings) -> AsyncIterator[Service]:
         log.close()
 
 
+def write_permit(state: Path) -> None:
+    permit = {"permit": "one permit", "made_ms": time.time_ns() // 1_000_000}
+    (state / "permit.json").write_text(json.dumps(permit))
+
+
 def test_a_standalone_node_grants_and_releases(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         place = NodeSpec("node-1", "127.0.0.1:0", "", "")
-        node = NodeSettings(place="node-1", places=(place,), standalone=True, client_tokens=(TOKEN,))
+        node = NodeSettings(
+            place="node-1",
+            places=(place,),
+            standalone=True,
+            client_tokens=(TOKEN,),
+        )
+        write_permit(tmp_path)
         settings = ServerSettings(node=node, listen_client="127.0.0.1:0", state_dir=tmp_path)
         async with running(settings) as service:
             address = service.spec.client.encode()
@@ -159,8 +170,7 @@ def cluster(folder: Path, authority: Authority) -> list[ServerSettings]:
     for place in places:
         state = folder / place.name
         state.mkdir()
-        permit = {"permit": "one permit", "made_ms": time.time_ns() // 1_000_000}
-        (state / "permit.json").write_text(json.dumps(permit))
+        write_permit(state)
         node = NodeSettings(
             place=place.name,
             places=places,

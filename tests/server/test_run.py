@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -132,7 +133,7 @@ sys.exit(main())
 def test_sighup_during_startup_reloads_afterwards(tmp_path: Path, module: str, words: list[str]) -> None:
     client, admin = free_ports(2)
     spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
-    write_cluster(make_cluster([spec], tls=False, permit=False, now_ms=1), tmp_path / "c")
+    write_cluster(make_cluster([spec], tls=False, now_ms=time.time_ns() // 1_000_000), tmp_path / "c")
     child = subprocess.Popen(
         [sys.executable, "-c", GATE.format(module=module), *words, "--config", str(tmp_path / "c/node-1")],
         stdin=subprocess.PIPE,
@@ -167,7 +168,7 @@ def node_file(tmp_path: Path) -> Path:
     """Return a standalone node's configuration, which names the missing token file `tokens`."""
     client, admin = free_ports(2)
     spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
-    write_cluster(make_cluster([spec], tls=False, permit=False, now_ms=1), tmp_path / "c")
+    write_cluster(make_cluster([spec], tls=False, now_ms=time.time_ns() // 1_000_000), tmp_path / "c")
     file = tmp_path / "c/node-1/node.toml"
     text = re.sub(r"(?m)^client_tokens *=.*$", 'client_tokens_file = "tokens"', file.read_text())
     assert '"tokens"' in text

@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.e2e.waiting import until
 from tests.server.scripted import dial_client, scripted_server
+from ticketing.server import disk
 from ticketing.server.shell import AsyncioShell
 
 Run = Callable[[Any], Any]
@@ -101,17 +104,46 @@ def test_stores_complete_in_order_before_their_callbacks(on_loop: Run, tmp_path:
     on_loop(scenario())
 
 
-def test_failed_store_stops_the_node_without_a_callback(on_loop: Run, tmp_path: Path) -> None:
+def test_failed_store_is_reported_and_repeated_in_order(on_loop: Run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(disk, "RETRY_S", 0.01)
+
     async def scenario() -> None:
         async with scripted_server(tmp_path) as server:
-            completed: list[str] = []
-            server.shell.store("no-such-folder/record.json", b"x", lambda: completed.append("stored"))
-            outcome = await server.shell.outcome
-            assert outcome.status == 1
-            assert "record.json" in outcome.reason
-            assert completed == []
+            shell, completed = server.shell, []
+            shell.store("missing/floor.json", b"x", lambda: completed.append("floor"))
+            shell.store("record.json", b"x", lambda: completed.append("record"))
+            await until(shell.disk_fault, "the fault is known")
+            assert f"{tmp_path}/missing/floor.json: No such file" in shell.disk_fault()
+            assert (completed, shell.outcome.done(), (tmp_path / "record.json").exists()) == (
+                [],
+                False,
+                False,
+            )
+            (tmp_path / "missing").mkdir()
+            await until(lambda: len(completed) == 2, "both writes finish")
+            assert (completed, shell.disk_fault()) == (["floor", "record"], "")
 
     on_loop(scenario())
+
+
+def test_hung_store_is_reported_and_does_not_prevent_the_exit(
+    on_loop: Run, tmp_path: Path, monkeypatch
+) -> None:
+    resume = threading.Event()
+    monkeypatch.setattr(disk, "CHECK_S", 0.01)
+    monkeypatch.setattr("ticketing.server.shell.DISK_CLOSE_S", 0.01)
+    monkeypatch.setattr("ticketing.server.state_dir.write_atomically", lambda *_: resume.wait())
+
+    async def scenario() -> str:
+        async with scripted_server(tmp_path) as server:
+            server.shell.store("floor.json", b"x", lambda: None)
+            await until(server.shell.disk_fault, "the fault is known")
+            return server.shell.disk_fault()
+
+    try:
+        assert "floor.json takes more than" in on_loop(scenario())
+    finally:
+        resume.set()
 
 
 def test_stop_ends_callbacks_and_keeps_the_first_reason(on_loop: Run, tmp_path: Path) -> None:

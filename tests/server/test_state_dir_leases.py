@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.server.file_times import wait_for_a_new_file_time
 from ticketing.node.state_files import LEASES, RECORD, Epoch, LeaseBound
 from ticketing.server import state_dir
 from ticketing.server.boot import boot_identity
@@ -20,7 +21,7 @@ def folder(tmp_path, monkeypatch):
     path = tmp_path / "state"
     path.mkdir()
     (path / RECORD).write_text('{"incarnation": "1"}')
-    LeaseFile(path).prepare(BOUND, 1_000, final=True)()
+    LeaseFile(path).write(BOUND, 1_000, final=True)
     assert LeaseFile(path).read(1_000) == BOUND
     return path
 
@@ -32,13 +33,37 @@ def test_downtime_counts_on_the_same_boot(folder):
 
 @pytest.mark.parametrize(("before", "after", "now_ns"), [("a", "b", 10**12), ("", "", 10**12), ("a", "a", 5)])
 @pytest.mark.parametrize("final", [True, False])
-def test_another_clock_trusts_only_a_final_bound_and_no_downtime(
-    folder, monkeypatch, before, after, now_ns, final
-):
+def test_another_clock_counts_no_downtime(folder, monkeypatch, before, after, now_ns, final):
     monkeypatch.setattr(state_dir, "boot_identity", lambda: before)
-    LeaseFile(folder).prepare(BOUND, 1_000, final=final)()
+    LeaseFile(folder).write(BOUND, 1_000, final=final)
     monkeypatch.setattr(state_dir, "boot_identity", lambda: after)
-    assert LeaseFile(folder).read(now_ns) == (LeaseBound(BOUND.epoch, 1, 1_000_000) if final else None)
+    assert LeaseFile(folder).read(now_ns) == LeaseBound(BOUND.epoch, 1, 1_000_000)
+
+
+def test_running_bound_counts_no_downtime_on_the_same_boot(folder):
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    assert LeaseFile(folder).read(9_000_000).remaining_ns == 1_000_000
+
+
+def test_running_bound_of_6077f92_counts_only_on_the_same_boot(folder, monkeypatch):
+    monkeypatch.setattr(state_dir, "_FROM_EXIT", "")
+    LeaseFile(folder).write(LeaseBound(BOUND.epoch, 1, 998_000, next_token=77), 1_000, final=False)
+    monkeypatch.undo()
+    assert (LeaseFile(folder).read(9_000), LeaseFile(folder).reported_token()) == (None, 77)
+    monkeypatch.setattr(state_dir, "boot_identity", lambda: "boot")
+    assert LeaseFile(folder).read(9_000).remaining_ns == 990_000
+
+
+def test_directory_that_was_set_aside_is_not_trusted(folder):
+    wait_for_a_new_file_time(folder)
+    folder.rename(folder.parent / "aside").rename(folder)
+    assert LeaseFile(folder).read(1_000) is None
+
+
+def test_bound_without_a_record_is_not_trusted(folder):
+    (folder / RECORD).unlink()
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    assert LeaseFile(folder).read(1_000) is None
 
 
 def test_bound_is_stale_after_an_older_version_has_joined_a_domain(folder):
@@ -62,28 +87,6 @@ def test_damaged_file_never_gives_another_bound(folder):
         for damaged in (whole[:at], *(whole[:at] + byte + whole[at + 1 :] for byte in (b"1", b"\xff"))):
             (folder / LEASES).write_bytes(damaged)
             assert LeaseFile(folder).read(1_000) == (BOUND if damaged == whole else None)
-
-
-def test_late_background_write_does_not_replace_a_newer_bound(folder):
-    file = LeaseFile(folder)
-    late = file.prepare(BOUND.after(998_000), 0, final=False)
-    file.prepare(BOUND.after(990_000), 0, final=False)()
-    late()
-    assert file.read(0).remaining_ns == 8_000
-
-
-def test_failed_write_deletes_the_old_bound_or_raises(folder, monkeypatch):
-    def fail(*_args, **_kwargs):
-        raise OSError(28, "No space left on device")
-
-    write = LeaseFile(folder).prepare(BOUND, 0, final=False)
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "open", fail)
-        write()
-        assert not (folder / LEASES).exists()
-        patch.setattr(os, "unlink", fail)
-        with pytest.raises(OSError):
-            write()
 
 
 def test_boot_identity_includes_time_namespace_offsets(tmp_path):

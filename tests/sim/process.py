@@ -418,5 +418,6 @@ class Process:
         if not self.paused:
             self._stalled_since_ns = self.world.now
         self.alive = False
+        self.shell.crash()
         self._inbox.clear()
         self.network.drop_host(self)

@@ -32,7 +32,7 @@ from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
 from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
 from ticketing.node.peers import links as peers
-from ticketing.node.settings import Limits, NodeSettings, NodeSpec, OperatorCommand
+from ticketing.node.settings import NODES, Limits, NodeList, NodeSettings, NodeSpec, OperatorCommand
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
@@ -104,6 +104,8 @@ class Scenario:
         self.history.serving = Serving(self.history.stale_ns)
         self.history.on_cancel_answered = lambda owner, key: self.invariants.cancel_answered(owner, key)
         self.healing = False
+        self.auto_recover = False
+        """The setting for processes that start from now on."""
         places = [
             # A standalone node has no port for peers.
             NodeSpec(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
@@ -283,6 +285,9 @@ class Scenario:
             permit_made_ms=permit["made_ms"],
             earlier_first_token=max(int(floor["first_token"]), int(record["first_token"]) if record else 0),
             earlier_formed_token=int(floor.get("formed", floor["first_token"])),
+            token_mark=int(floor.get("mark", 0)),
+            stored_nodes=msgspec.json.decode(files[NODES], type=NodeList) if NODES in files else None,
+            auto_recover=self.auto_recover,
             earlier_domain=record["domain"] if record else "",
             lease_bound=machine.disk.lease_bound(machine.clock.elapsed_ns()),
             delta_ns=self.swarm.delta_ns,

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -59,9 +61,7 @@ class Disk:
         bound, final, boots, written_ns, record = msgspec.msgpack.decode(self.files[LEASES], type=layout)
         if record != self.files.get(RECORD):
             return None
-        if boots == self.boots:
-            return bound.after(now_ns - written_ns)
-        return bound.on_another_clock() if final else None
+        return bound.after(now_ns - written_ns) if final and boots == self.boots else bound.on_another_clock()
 
     def lose(self, *, but: str = "") -> None:
         """Replace the disk with one that has only the named file. Pending writes go to the old disk."""
@@ -118,8 +118,8 @@ class SimShell:
         """The transfer time of snapshots from this node."""
         self.snapshot_fills = False
         """Whether a slow snapshot fills the buffers on its path, as a large one would."""
-        self._bounds_prepared = self._bound_written = 0
-        self._disk_free_ns = 0
+        self._failed_until_ns = 0
+        self._writes: deque[tuple[Callable[[], object], Callable[[], None]]] = deque()
         """Disk operations run one at a time."""
         self._rng = Random(world.rng.getrandbits(64))
 
@@ -260,47 +260,57 @@ class SimShell:
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
         self.acts += 1
-        process, files = self.process, self.disk.files
         self.on_store(name)
+        self._on_disk(lambda files: files.update({name: content}), done)
 
-        def written() -> None:
-            # A process that was killed meanwhile may or may not have got as far as the rename.
-            if process.alive or self.world.chance(0.5):
-                files[name] = content
-            process.call(done)
+    def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
+        boots, now_ns = self.disk.boots, self.elapsed_ns()
 
-        self._on_disk(written)
+        def write(files: dict[str, bytes]) -> None:
+            files[LEASES] = msgspec.msgpack.encode((bound, final, boots, now_ns, files.get(RECORD)))
 
-    def store_lease_bound(
-        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
-    ) -> None:
-        self._bounds_prepared += 1
-        sequence, files, now_ns = self._bounds_prepared, self.disk.files, self.elapsed_ns()
-
-        def write() -> None:
-            if (self.process.alive or final) and sequence > self._bound_written:
-                self._bound_written = sequence
-                stored = (bound, final, self.disk.boots, now_ns, files.get(RECORD))
-                files[LEASES] = msgspec.msgpack.encode(stored)
-            if done is not None:
-                self.process.call(done)
-
-        if done is None or final:
-            write()
-        else:
-            self._on_disk(write)
+        if not final:
+            self._on_disk(write, done)
+        elif self.world.now >= self._failed_until_ns:
+            self._on_disk(write, done)
+            self._finish_writes(len(self._writes))  # A stopping process waits for its disk.
 
     def remove(self, name: str) -> None:
-        files = self.disk.files
+        self._on_disk(lambda files: files.pop(name, None), lambda: None)
 
-        def removed() -> None:
-            files.pop(name, None)
+    def disk_fault(self) -> str:
+        return "the disk has failed" if self._writes and self.world.now < self._failed_until_ns else ""
 
-        self._on_disk(removed)
+    def fail_disk(self, for_ns: int) -> None:
+        """Let no write finish for a while."""
+        self.world.say(self.process.name, "disk fails", f"{for_ns // MS} ms")
+        self._failed_until_ns = self.world.now + for_ns
 
-    def _on_disk(self, what: Callable[[], None]) -> None:
-        self._disk_free_ns = max(self.world.now, self._disk_free_ns) + self.world.between(*self.disk_ns)
-        self.world.at(self._disk_free_ns, what)
+    def crash(self) -> None:
+        """The write in progress may or may not have reached the disk, and no later one has."""
+        if self._writes and self.world.now >= self._failed_until_ns and self.world.chance(0.5):
+            self._finish_writes(1)
+        self._writes.clear()
+
+    def _on_disk(self, write: Callable[[dict[str, bytes]], object], done: Callable[[], None]) -> None:
+        self._writes.append((partial(write, self.disk.files), done))
+        if len(self._writes) == 1:
+            self.world.after(self.world.between(*self.disk_ns), self._next_write)
+
+    def _next_write(self) -> None:
+        if self._writes and self.world.now >= self._failed_until_ns:
+            self._finish_writes(1)
+        if self._writes:
+            self.world.at(
+                max(self.world.now, self._failed_until_ns) + self.world.between(*self.disk_ns),
+                self._next_write,
+            )
+
+    def _finish_writes(self, count: int) -> None:
+        for _ in range(count):
+            write, done = self._writes.popleft()
+            write()
+            self.process.call(done)
 
     def stop(self, status: int, reason: str) -> None:
         if not self.stopped:

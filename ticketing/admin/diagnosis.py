@@ -112,6 +112,8 @@ def diagnose(statuses: Iterable[NodeStatus], nodes: Iterable[str] = (), *, local
         voters, lost, silent = names, running - member_peers, missing
     if _is_majority(voters - lost, voters):
         return _majority_unreachable(silent - lost, voters, local)
+    if all(membership.auto_recover for membership in memberships) and not local:
+        return _recovering(lost, missing, memberships)
     return _majority_lost(lost, missing, local)
 
 
@@ -207,6 +209,19 @@ def _majority_lost(lost: set[str], missing: set[str], local: bool) -> Diagnosis:
     if local or missing:
         return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"Run {_recovery(local)}.", _start(local)[0])
     return Diagnosis(ClusterState.MAJORITY_LOST, cause, f"First {_FORM_ADVICE}.", FORM)
+
+
+def _recovering(lost: set[str], missing: set[str], memberships: Sequence[MembershipStatus]) -> Diagnosis:
+    cause = f"{_list(lost)} no longer hold the in-memory lock state, and auto_recover is set"
+    if missing:
+        command, start = _start(local=False)
+        advice = f"Run {start}. The nodes recover by themselves once {_list(missing)} can be reached."
+        return Diagnosis(ClusterState.MAJORITY_LOST, cause, advice, command)
+    obstacles = "; ".join(next((each.waiting_for for each in memberships if each.waiting_for), ()))
+    advice = f"Run `{_STATUS}` in 30 seconds. If the nodes have not recovered by then, {_FORM_ADVICE}."
+    return Diagnosis(
+        ClusterState.MAJORITY_LOST, f"{cause} ({obstacles})" if obstacles else cause, advice, _STATUS
+    )
 
 
 def _recovery(local: bool) -> str:

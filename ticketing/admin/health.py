@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Literal
@@ -11,7 +12,9 @@ import msgspec
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
 from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus
+from ticketing.client.domain import AHEAD_MAX_S
 
+AHEAD_NOTICE_S = 120
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 
@@ -97,7 +100,7 @@ class ClockReport(msgspec.Struct, frozen=True):
     faults: list[str]
 
 
-def cluster_health(replies: Sequence[Reply]) -> ClusterHealth:
+def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> ClusterHealth:
     """Summarize the result of `fetch_statuses`, keeping the nodes in configured order."""
     statuses = statuses_of(replies)
     leader = serving_leader(statuses) or NodeStatus()
@@ -105,6 +108,7 @@ def cluster_health(replies: Sequence[Reply]) -> ClusterHealth:
     findings = [
         *(finding for reply in replies if (finding := _role_finding(reply, leader))),
         *_service_findings(leader, diagnosis, len(replies)),
+        *_date_findings(leader, allowed=allow_future_domain),
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses),
         *_credential_findings(statuses),
@@ -230,6 +234,23 @@ def _service_findings(leader: NodeStatus, diagnosis: Diagnosis, size: int) -> It
         yield Finding("no_redundancy", "one more node failure loses the majority and all locks")
 
 
+def _date_findings(leader: NodeStatus, *, allowed: bool) -> Iterator[Finding]:
+    """Report fencing tokens that are ahead of the clock, as after `--first-token` or an earlier release's recovery."""
+    ahead_s = (leader.seniority[0] >> 20) - (leader.wall_ms or math.inf) / 1000
+    if ahead_s < AHEAD_NOTICE_S:
+        return
+    ahead = f"{ahead_s / 86_400:.0f} days" if ahead_s > 2 * 86_400 else f"{ahead_s / 60:.0f} minutes"
+    problem = f"fencing tokens are dated {ahead} ahead of the clock of {leader.place}"
+    if ahead_s > AHEAD_MAX_S and not allowed:
+        advice = "give clients allow_future_domain, and commands --allow-future-domain; `form` does not help"
+        yield Finding("domain_refused", f"{problem}, so clients refuse the cluster; {advice}")
+    else:
+        advice = (
+            "until the clock catches up, only the state directories keep tokens rising, so do not lose them"
+        )
+        yield Finding("domain_ahead", f"{problem}; {advice}", "notice")
+
+
 def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: int) -> Iterator[Finding]:
     voters = len(leader.raft.voters)
     sizes = {"admin.toml": listed} | {
@@ -301,6 +322,12 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
     elif days is not None and days < CERTIFICATE_WARNING_DAYS:
         message = f"the certificate of {name} expires in {int(days)} days; run `ticketing cert rotate`"
         yield Finding("certificate_expiring", message, "warning")
+    if status.disk_fault:
+        message = (
+            f"the disk of {name} has failed ({status.disk_fault}); the node keeps running, but while it leads,"
+            " new locks can get `busy`; repair the disk or replace the node"
+        )
+        yield Finding("disk_failed", message)
     if process.reload_fault:
         yield Finding(
             "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"

@@ -135,6 +135,7 @@ class MembershipStatus(Model, frozen=True):
     lost_voters: tuple[str, ...] = ()
     peers_in_domain: tuple[str, ...] = ()
     form_wait_s: Number | None = None
+    auto_recover: bool = False
     cluster: str | None = None
     """The digest of the configuration that all nodes must share in order to bootstrap."""
     node_list: NodeList = NodeList()
@@ -224,6 +225,7 @@ class NodeStatus(Model, frozen=True):
     leader_serves: bool = False
     stopping: bool = False
     serves_in_s: Number = 0
+    disk_fault: str | None = None
     membership: MembershipStatus = MembershipStatus()
     addresses: Addresses = Addresses()
     sessions: Sessions = Sessions()

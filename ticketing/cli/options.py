@@ -39,6 +39,7 @@ AdminConfig = Annotated[
         "--admin-config", metavar="FILE", help="The cluster's admin.toml. Default: beside client.toml."
     ),
 ]
+AllowFutureDomain = Annotated[bool, _declare(option_table.ALLOW_FUTURE_DOMAIN)]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 Watch = Annotated[bool, typer.Option("--watch", "-w", help="Refresh until Ctrl-C.")]
 Interval = Annotated[str, typer.Option("--interval", metavar="DURATION", help="Time between refreshes.")]

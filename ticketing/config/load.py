@@ -103,6 +103,7 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
         peer_secrets=secrets,
         cluster=cluster_digest(nodes, delta_ms=model.cluster.delta_ms, first_token=model.cluster.first_token),
         first_token_floor=model.cluster.first_token,
+        auto_recover=model.cluster.auto_recover,
         rejoin=model.node.rejoin if rejoin is None else rejoin,
         legacy_resend=model.node.legacy_resend,
         refuse_legacy_clients=model.node.refuse_legacy_clients,

@@ -54,6 +54,8 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     """Largest difference between wall clocks at which locks are granted."""
     first_token: Annotated[int, msgspec.Meta(ge=0, le=FIRST_TOKEN_MAX)] = 0
     """Lowest fencing token of a new domain."""
+    auto_recover: bool = False
+    """After a lost majority, form a new domain without an operator if every node still has its own state."""
 
 
 class NodeTable(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,7 +9,6 @@ import msgspec
 from ticketing.locks.codec import UnknownEntry
 from ticketing.native import mypyc_attr
 from ticketing.node.admin.commands import audit_revocations
-from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.events import EventLog
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.shell import Shell
@@ -26,13 +25,11 @@ class Applier:
         self,
         shell: Shell,
         events: EventLog,
-        journal: LeaseJournal,
         checksums: Checksums,
         on_configuration: Callable[[MemberState, int], None],
     ) -> None:
         self._shell = shell
         self._events = events
-        self._journal = journal
         self._checksums = checksums
         self._on_configuration = on_configuration
 
@@ -54,8 +51,6 @@ class Applier:
                 if table.revocations:
                     audit_revocations(table, self._shell, self._events)
                 if leader is not None:
-                    if table.expiry_high_water_ns > self._journal.renew_above_ns:
-                        self._journal.reserve(member)
                     leader.applied(*applied, now_ns, mine=decoded and entry.term == leader.term)
             else:
                 other = True

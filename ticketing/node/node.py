@@ -14,9 +14,11 @@ from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.queries import Reports
 from ticketing.node.admin.status import StatusReporter
 from ticketing.node.apply import Applier
+from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.bootstrap.driver import BootstrapDriver
+from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
-from ticketing.node.bootstrap.recovery import LeaseJournal, Quarantine
+from ticketing.node.bootstrap.recovery import Quarantine
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.events import EventLog
@@ -37,7 +39,7 @@ from ticketing.node.shell import Link, Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.checksums import Checksums
 from ticketing.node.state.features import new_incarnation
-from ticketing.node.state.initial import InitialState, standalone_initial_state
+from ticketing.node.state.initial import InitialState
 from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo, ReplicatedState, formed_state
@@ -70,31 +72,34 @@ class Node:
         self._discarded: list[LockTable] = []
         """Lock tables that are being freed in slices."""
         self.events = events = EventLog(shell.wall_ns)
-        self.clients = clients = Clients(settings, shell, local.spec.client)
+        self.journal = journal = LeaseJournal(local, shell, self._begin_iteration)
+        self._records = records = DomainRecords(local, shell, self._begin_iteration)
+        self.clients = clients = Clients(settings, shell, local.spec.client, journal)
         self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
         self.clock = clock = ClockHealth(settings.delta_ns)
         self.checksums = Checksums()
         self.snapshots = snapshots = SnapshotManager(
             local, shell, peers, self._install, self._discarded.append
         )
-        self.journal = journal = LeaseJournal(shell, settings.lease_bound)
-        self.quarantine = Quarantine(settings, peers, journal)
+        self._disk_faults = DiskFaults(shell, peers)
+        self.quarantine = Quarantine(local, peers, journal)
         self.addresses = AddressBook(local, shell, peers)
         self.rejoin = RejoinDriver(local, shell, peers, self.addresses)
         stops = PendingStops()
-        self.leadership = leadership = Leadership(local, shell, clients, peers, clock, snapshots, stops)
+        self.leadership = leadership = Leadership(
+            local, shell, clients, peers, clock, snapshots, stops, journal, records
+        )
         self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, leadership.transfer)
-        applier = applier_type(shell, events, journal, self.checksums, self._configuration_applied)
+        applier = applier_type(shell, events, self.checksums, self._configuration_applied)
         self.iteration = iteration = iteration_type(
             local, shell, clients, peers, leadership, snapshots, applier
         )
-        self._records = DomainRecords(local, shell, iteration.begin)
         self.bootstrap = BootstrapDriver(
             local,
             shell,
             peers,
             clock,
-            self._records,
+            records,
             journal,
             on_recording=self._leave_for,
             on_formed=self._formed,
@@ -110,6 +115,7 @@ class Node:
             self.addresses,
             self.bootstrap,
             self.quarantine,
+            self._disk_faults,
             self.rejoin,
             self.shutdown,
             clients.tokens,
@@ -129,14 +135,14 @@ class Node:
         self.iteration.seen_ns = shell.elapsed_ns()
         self.iteration.begin()
         if local.settings.standalone:
-            initial = standalone_initial_state(
-                local.settings, local.incarnation, shell.random_bytes, shell.wall_ns() // MS
-            )
-            self._records.store_initial(initial, partial(self._formed, initial))
+            self.bootstrap.form_standalone()
         elif (reason := start_refusal(local.settings)) is not None:
             shell.stop(2, reason)
         else:
             self.addresses.set_targets()
+
+    def _begin_iteration(self) -> int:
+        return self.iteration.begin()
 
     def flush(self) -> None:
         """End the iteration."""
@@ -186,14 +192,17 @@ class Node:
         self.clients.tick(now_ns)
         if not local.settings.standalone:
             self._maintain_membership(now_ns)
-        elif local.member is not None:
-            self._records.raise_floor(local.member.state.table.next_token)
+        elif local.member is None:
+            self.bootstrap.form_standalone()
         if local.member is not None:
-            self.journal.tick(local.member)
+            self.journal.tick(local.member, now_ns)
+            if local.member.state.applied_index:
+                self._records.reserve_tokens(local.member.state.table.next_token)
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
-            self.leadership.transfer_if_tokens_are_outdated(now_ns)
+            self.leadership.transfer_if_unfit(self._disk_faults, now_ns)
+        self._disk_faults.tick(now_ns)
         self.event_source.poll(self.clients, self.iteration.stalls, now_ns)
         if self.leadership.leader is not None:
             self.leadership.leader.due_ns = 0
@@ -247,8 +256,8 @@ class Node:
         local.member = member = MemberState(raft, state)
         self.router.reset()
         self.clock.delta_ns = state.domain.delta_ns
-        self.quarantine.update(member, now_ns)
         self.journal.joined(member)
+        self.quarantine.update(member, now_ns)
         self.clients.set_domain(state.domain.label)
         self._members_changed(member)
         return member

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 import msgspec
 
 from ticketing.locks.table.restore import BadSnapshot
+from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import Quarantine
@@ -71,6 +72,7 @@ class PeerRouter:
     _addresses: AddressBook
     _bootstrap: BootstrapDriver
     _quarantine: Quarantine
+    _disk_faults: DiskFaults
     _rejoin: RejoinDriver
     _shutdown: Shutdown
     _tokens: TokenSync
@@ -274,6 +276,8 @@ class PeerRouter:
                 self._bootstrap.execute()
             case PeerKind.RECOVERY:
                 self._quarantine.receive(self._local.member, peer, payload, now_ns)
+            case PeerKind.DISK:
+                self._disk_faults.receive(peer.facts.incarnation, now_ns)
             case PeerKind.MEMBERSHIP:
                 self._membership_message(peer, link, decode_membership(payload), now_ns)
             case PeerKind.TOKENS:

@@ -122,6 +122,10 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The greatest first token of any domain recorded in `state/`, 0 for none."""
     earlier_formed_token: int = 0
     """The same, for domains known to have formed. A recorded domain may never have existed."""
+    token_mark: int = 0
+    """The high-water mark of fencing tokens in `state/`, or 0 if an earlier release wrote the files."""
+    reported_token: int = 0
+    """The next fencing token in such a release's `leases.json`, or 0."""
     earlier_domain: str = ""
     """The id of the newest domain recorded in `state/`, or ""."""
     lease_bound: LeaseBound | None = None
@@ -131,6 +135,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     first_token_floor: int = 0
     """The operator's minimum for a new domain's first fencing token."""
     rejoin: bool = True
+    auto_recover: bool = False
+    """Form a new domain without an operator when the state of all members proves that the old one has ended."""
     legacy_resend: bool = False
     refuse_legacy_clients: bool = False
     delta_ns: int = 500 * MS

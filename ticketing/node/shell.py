@@ -1,7 +1,7 @@
 """The interface through which a node does I/O. `ticketing.server` and the simulator each implement it.
 
 The shell calls `Node` directly. All calls between two flushes form one *iteration*. The first of them triggers
-`request_flush`. No shell method blocks, except `store_lease_bound` without a callback.
+`request_flush`. No shell method blocks.
 """
 
 from __future__ import annotations
@@ -86,17 +86,17 @@ class Shell(Protocol):
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
         """Durably replace a file in `state/`, then call `done`.
 
-        A failed write stops the process, because the node must not confirm a record that it cannot keep.
+        All writes happen in the order of the calls. A failed one is repeated until it succeeds.
         """
 
-    def store_lease_bound(
-        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
-    ) -> None:
-        """Replace the lease bound in `state/`. A later call always wins over an earlier one.
+    def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
+        """Like `store`, for the lease bound.
 
-        Without `done`, the bound reaches the operating system before this call returns. With it, the write runs
-        in the background, after earlier `store` calls. Only a `final` bound is synced and valid after a reboot.
+        A `final` bound counts from this call, and any other from the exit of this process.
         """
+
+    def disk_fault(self) -> str:
+        """Return why a write fails or hangs, naming the file, or "" if none does."""
 
     def remove(self, name: str) -> None:
         """Durably delete a file in `state/`, if it exists."""

@@ -7,6 +7,8 @@ from typing import Annotated
 
 import msgspec
 
+from ticketing.units import RATE_PER_MILLE
+
 PERMIT = "permit.json"
 RECORD = "record.json"
 FLOOR = "floor.json"
@@ -34,7 +36,7 @@ class LeaseBound(msgspec.Struct, frozen=True):
     exact_index: int = 0
     """The applied index of an exact bound; 0 for a running bound."""
     next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """The member's next fencing token at the time of the bound."""
+    """The member's next fencing token, for and from releases whose `floor.json` has no mark."""
 
     def after(self, elapsed_ns: int) -> LeaseBound:
         """Return this bound as it stands `elapsed_ns` later on the same clock."""
@@ -53,4 +55,4 @@ def covers_an_epoch(bounds: Sequence[LeaseBound]) -> bool:
 
 def with_rate_margin(duration_ns: int) -> int:
     """Lengthen a duration by the 0.2 % that the rates of two elapsed clocks may differ."""
-    return duration_ns * 1000 // 998
+    return duration_ns * 1000 // RATE_PER_MILLE

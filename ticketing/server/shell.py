@@ -6,7 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,18 +16,20 @@ from ticketing.node.shell import Link
 from ticketing.node.state_files import LEASES, LeaseBound
 from ticketing.server import state_dir
 from ticketing.server.clients import ClientConnection, ClientConnections
+from ticketing.server.disk import DiskWriter
 from ticketing.server.log import Log
 from ticketing.server.loop_stats import LongestIteration
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.peers import PeerLinks
 from ticketing.server.settings import ShellLimits
-from ticketing.units import MS
+from ticketing.units import MS, NEVER_NS
 
 if TYPE_CHECKING:
     from ticketing.node.shell import Shell
 
-NEVER_NS = 1 << 63
+DISK_CLOSE_S = 3.0
+"""How long a stopping node waits for its last writes. Without them, the next domain only waits longer."""
 TIMER_MAX_MS = 60_000
 """Not every event loop supports unlimited timers, and an early tick is harmless."""
 
@@ -61,8 +63,7 @@ class AsyncioShell:
         self._folder = folder
         self._leases = state_dir.LeaseFile(folder)
         self._log = log
-        self._disk = ThreadPoolExecutor(1, "disk")
-        """One thread, so that files change in request order."""
+        self._disk = DiskWriter(loop, log)
         self.iterations = LongestIteration()
         self._flush_requested = False
         self._timer: asyncio.TimerHandle | None = None
@@ -183,38 +184,19 @@ class AsyncioShell:
     # --- disk and process
 
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:  # noqa: D102
-        future = self._disk.submit(state_dir.write_atomically, self._folder / name, content)
-        future.add_done_callback(lambda finished: self._from_disk(finished, name, done))
+        self._write(name, partial(state_dir.write_atomically, self._folder / name, content), done)
 
-    def store_lease_bound(
-        self, bound: LeaseBound, done: Callable[[], None] | None, *, final: bool = False
-    ) -> None:
-        """Write `leases.json`. Stop the node if a bound that is too short would remain there."""
-        write = self._leases.prepare(bound, self.elapsed_ns(), final=final)
-        if done is not None:
-            self._disk.submit(write).add_done_callback(
-                lambda finished: self._from_disk(finished, LEASES, done)
-            )
-            return
-        try:
-            write()
-        except OSError as error:
-            self.stop(1, f"cannot write {self._folder / LEASES}: {error}; check the disk")
-            raise
+    def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:  # noqa: D102
+        self._write(LEASES, partial(self._leases.write, bound, self.elapsed_ns(), final=final), done)
 
     def remove(self, name: str) -> None:  # noqa: D102
-        future = self._disk.submit(state_dir.remove, self._folder, name)
-        future.add_done_callback(lambda finished: self._from_disk(finished, name, None))
+        self._write(name, partial(state_dir.remove, self._folder, name), lambda: None)
 
-    def _from_disk(self, finished: Future[None], name: str, done: Callable[[], None] | None) -> None:
-        self.loop.call_soon_threadsafe(self._disk_done, finished, name, done)
+    def _write(self, name: str, run: Callable[[], None], done: Callable[[], None]) -> None:
+        self._disk.submit(self._folder / name, run, lambda: None if self._stopped else done())
 
-    def _disk_done(self, finished: Future[None], name: str, done: Callable[[], None] | None) -> None:
-        error = finished.exception()
-        if error is not None:
-            self.stop(1, f"cannot write {self._folder / name}: {error}; check the disk")
-        elif done is not None and not self._stopped:
-            done()
+    def disk_fault(self) -> str:  # noqa: D102
+        return self._disk.fault
 
     def stop(self, status: int, reason: str) -> None:  # noqa: D102
         if self._stopped:
@@ -245,7 +227,7 @@ class AsyncioShell:
         self.peers.abort_all()
         while (len(self.clients) or len(self.peers)) and self.loop.time() < until + 1:  # noqa: ASYNC110
             await asyncio.sleep(0)
-        await self.loop.run_in_executor(None, self._disk.shutdown)
+        await self._disk.close(DISK_CLOSE_S)
 
 
 if TYPE_CHECKING:

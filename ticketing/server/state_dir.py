@@ -7,18 +7,16 @@ import errno
 import fcntl
 import os
 import tempfile
-import threading
 import time
 import zlib
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 
 from ticketing.clock import elapsed_ns
-from ticketing.node.settings import NodeSettings, OperatorCommand
+from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD, REPLACE, LeaseBound
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.boot import boot_identity
@@ -71,6 +69,9 @@ class StoredState(NamedTuple):
     earlier_domain: str = ""
     operator_command: OperatorCommand | None = None
     lease_bound: LeaseBound | None = None
+    token_mark: int = 0
+    reported_token: int = 0
+    stored_nodes: NodeList | None = None
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -94,10 +95,11 @@ class _Floor(msgspec.Struct):
     first_token: _FirstToken
     formed: _FirstToken | None = None
     """Older versions omit it, and then every recorded domain counts as formed."""
+    mark: _FirstToken = 0
 
 
-def read_state(folder: Path) -> StoredState:
-    """Read the state files.
+def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredState:
+    """Read the state files. The caller holds the directory's lock, so the previous process has exited.
 
     An unreadable file raises `StateError`. Treating a damaged record as absent could form a second domain beside a
     live one.
@@ -107,6 +109,7 @@ def read_state(folder: Path) -> StoredState:
     floor = _read(folder / FLOOR, _Floor)
     greatest = max((known.first_token for known in (record, floor) if known is not None), default=0)
     formed = floor.formed if floor is not None else None
+    leases = LeaseFile(folder)
     return StoredState(
         permit.permit if permit is not None else "",
         permit.made_ms if permit is not None else 0,
@@ -114,7 +117,10 @@ def read_state(folder: Path) -> StoredState:
         greatest if formed is None else formed,
         record.domain if record is not None else "",
         _read_command(folder / REPLACE),
-        LeaseFile(folder).read(elapsed_ns()),
+        leases.read(clock()),
+        floor.mark if floor is not None else 0,
+        leases.reported_token(),
+        _read(folder / NODES, NodeList),
     )
 
 
@@ -197,67 +203,83 @@ class _Leases(msgspec.Struct):
     content: msgspec.Raw
 
 
-class LeaseFile:
-    """Reads and writes `leases.json`. See docs/internals/recovery.md#stale-evidence.
+_FROM_EXIT = " from exit"
+"""Follows the record's identity in a running bound. Release 6077f92 would count that bound from its write, so it must
+not recognize the record.
+"""
 
-    Writes are in place and not synced, because a grant may be waiting. A missing or damaged file is safe: it only
-    costs the full quarantine.
+
+class LeaseFile:
+    """Reads and writes `leases.json`. See docs/internals/recovery.md#doubtful-state.
+
+    Writes are in place, because a rename would make the file look restored. A torn file only costs the full wait.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._path = folder / LEASES
         self._boot = boot_identity()
-        self._writing = threading.Lock()
-        self._prepared = self._written = 0
 
     def read(self, now_ns: int) -> LeaseBound | None:
         """Return the stored bound as it stands now, or None if it may be stale."""
+        stored = self._decode()
+        try:
+            record, statuses = self._record_identity(), (self._path.stat(), self._folder.stat())
+        except OSError:
+            return None
+        # Only a write sets both times. Restoring, moving and changing the owner set the change time alone.
+        if (
+            stored is None
+            or not record
+            or any(status.st_mtime_ns != status.st_ctime_ns for status in statuses)
+        ):
+            return None
+        if stored.record == record + _FROM_EXIT:
+            return stored.bound.on_another_clock()
+        if stored.record != record:
+            return None
+        if self._boot and stored.boot == self._boot and stored.elapsed_ns <= now_ns:
+            return stored.bound.after(now_ns - stored.elapsed_ns)
+        # Release 6077f92 did not sync its running bounds.
+        return stored.bound.on_another_clock() if stored.final else None
+
+    def reported_token(self) -> int:
+        """Return the next fencing token that release 6077f92 left here, or 0. Even a stale file's was reached."""
+        stored = self._decode()
+        return 0 if stored is None else stored.bound.next_token
+
+    def _decode(self) -> _StoredBound | None:
         try:
             file = _read(self._path, _Leases)
             if file is None or zlib.crc32(file.content) != file.crc32:
                 return None
-            stored = msgspec.json.decode(file.content, type=_StoredBound)
-            status = self._path.stat()
-            if stored.record != self._record_identity() or status.st_mtime_ns != status.st_ctime_ns:
-                return None
-        except (OSError, StateError, msgspec.DecodeError):
+            return msgspec.json.decode(file.content, type=_StoredBound)
+        except (StateError, msgspec.DecodeError):
             return None
-        if self._boot and stored.boot == self._boot and stored.elapsed_ns <= now_ns:
-            return stored.bound.after(now_ns - stored.elapsed_ns)
-        return stored.bound.on_another_clock() if stored.final else None
 
-    def prepare(self, bound: LeaseBound, now_ns: int, *, final: bool) -> Callable[[], None]:
-        """Return a write that any thread may run. It does nothing if a newer write has run before it.
-
-        The write raises `OSError` only if it can neither replace nor delete the old bound.
-        """
-        self._prepared += 1
-        return partial(self._write, self._prepared, _StoredBound(bound, final, self._boot, now_ns, ""))
-
-    def _write(self, sequence: int, stored: _StoredBound) -> None:
-        with self._writing:
-            if sequence < self._written:
-                return
-            self._written = sequence
-            try:
-                stored.record = self._record_identity()
-                content = msgspec.json.encode(stored)
-                data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
-                with os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
-                    # Pad instead of truncating, so that one system call replaces the whole content.
-                    file.write(data.ljust(os.fstat(file.fileno()).st_size))
-                    file.flush()
-                    if stored.final:
-                        os.fsync(file.fileno())
-                        _sync_folder(self._folder)
-            except OSError:
-                self._path.unlink(missing_ok=True)
+    def write(self, bound: LeaseBound, now_ns: int, *, final: bool) -> None:
+        """Replace the bound durably. Blocks on the disk, and raises `OSError` on failure."""
+        record = self._record_identity() + ("" if final else _FROM_EXIT)
+        content = msgspec.json.encode(_StoredBound(bound, final, self._boot, now_ns, record))
+        data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
+        if not os.access(self._path, os.W_OK):
+            remove(self._folder, LEASES)  # It may belong to root.
+        with os.fdopen(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            size = os.fstat(file.fileno()).st_size
+            # Pad instead of truncating, so that one system call replaces the whole content.
+            file.write(data.ljust(size))
+            file.flush()
+            os.fsync(file.fileno())
+        if not size:
+            _sync_folder(self._folder)
 
     def _record_identity(self) -> str:
         record = self._folder / RECORD
-        status = record.stat()
-        return f"{status.st_ino}:{status.st_ctime_ns}:{zlib.crc32(record.read_bytes())}"
+        try:
+            status = record.stat()
+            return f"{status.st_ino}:{status.st_ctime_ns}:{zlib.crc32(record.read_bytes())}"
+        except FileNotFoundError:
+            return ""
 
 
 class StateLock:

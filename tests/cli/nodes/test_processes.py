@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import signal
 import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,7 @@ def test_slow_start_is_not_reported_as_an_exit(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr("ticketing.cli.local.processes.START_S", 0.0)
     client, admin = free_ports(2)
     spec = NodeSpec("node-1", f"127.0.0.1:{client}", "", f"127.0.0.1:{admin}")
-    write_cluster(make_cluster([spec], tls=False, permit=False, now_ms=1), tmp_path / "c")
+    write_cluster(make_cluster([spec], tls=False, now_ms=time.time_ns() // 1_000_000), tmp_path / "c")
     with pytest.raises(CommandFailed, match=r"process \d+") as failed:
         start_detached(tmp_path / "c/node-1")
     pid = int(re.findall(r"process (\d+)", str(failed.value))[0])

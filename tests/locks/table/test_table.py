@@ -388,11 +388,11 @@ def test_keys_are_compared_as_bytes() -> None:
     assert len(table.held) == len(KEYS)
 
 
-def test_release_lowers_the_last_expiry_but_not_the_high_water_mark() -> None:
+def test_release_lowers_the_last_expiry_but_not_the_longest_lease() -> None:
     table = LockTable(1)
-    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (0, 0)
+    assert (table.last_expiry_ns(), table.longest_lease) == (0, 0)
     table.apply([ChangeOwner(b"long", 0, A, 200), ChangeOwner(b"short", 0, B, 5)], SECOND)
     table.apply([Extend(b"long", 1, 1)], 3 * SECOND)
-    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (203 * SECOND, 203 * SECOND)
+    assert (table.last_expiry_ns(), table.longest_lease) == (203 * SECOND, 200)
     table.apply([ChangeOwner(b"long", 1)], 4 * SECOND)
-    assert (table.last_expiry_ns(), table.expiry_high_water_ns) == (6 * SECOND, 203 * SECOND)
+    assert (table.last_expiry_ns(), table.longest_lease) == (6 * SECOND, 200)

@@ -15,6 +15,7 @@ from ticketing.node.bootstrap.state import BootstrapOutput
 from ticketing.node.peers.handshake import LinkIdentity, LinkPeer
 from ticketing.node.peers.rollback_detection import ReportedState
 from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.node.state import features
 from ticketing.node.state.initial import InitialState
 from ticketing.units import MS, SECOND
 
@@ -78,6 +79,9 @@ class Process:
 
     def lease_bound(self) -> None:
         return None
+
+    def token_mark(self) -> int:
+        return 0
 
     def leader_alive(self) -> bool:
         return self.cluster.has_leader(self)
@@ -177,7 +181,7 @@ class Cluster:
         for name in names or list(self.machines):
             machine = self.machines[name]
             assert machine.process is None
-            self.incarnations += 1
+            self.incarnations += 1 << features.CURRENT
             machine.process = Process(self, machine, self.incarnations)
             machine.process.execute()
 

@@ -1,46 +1,71 @@
-"""A new domain starts above all earlier fencing tokens, and only as far above as the evidence requires."""
+"""Fencing tokens rise with a right clock or with intact files. `test_state_sequences.py` mixes the faults."""
 
 import pytest
 
-from tests.node.bootstrap.test_recovery import acquire, end_all, form, kill, rejoin, stop
+from tests.node.bootstrap.test_recovery import acquire, end_all, every_size, form, kill, stop
 from tests.node.fake_shell import formed
-from ticketing.units import SECOND
+from ticketing.node.state.initial import clock_token
+from ticketing.units import MS, SECOND
+
+DAY_NS = 86_400 * SECOND
 
 
 def first_token(cluster):
     return cluster.machines[0].up.state.domain.first_token
 
 
-@pytest.mark.parametrize("size", [3, 5])
-@pytest.mark.parametrize("end", [stop, kill])
-def test_repeated_restarts_keep_the_domain_date_close_to_the_clock(size, end):
-    cluster = formed(size)
-    start = first_token(cluster)
-    for _ in range(7):
-        _, token = acquire(cluster, 1)
-        end_all(cluster, end)
-        cluster.world.run(6 * SECOND)
-        form(cluster)
-        cluster.settle()
-        assert first_token(cluster) > token
-    assert (first_token(cluster) - start) >> 20 < 86_400
+def grant_many(cluster, count):
+    """Advance every table as `count` grants would, at about 100,000 a second."""
+    for _ in range(count >> 14):
+        for machine in cluster.machines:
+            machine.up.state.table.next_token += 1 << 14
+        cluster.world.run(160 * MS)
 
 
-@pytest.mark.parametrize("end", [stop, kill])
-@pytest.mark.parametrize("leader_state", ["kept", "lost", "outdated"])
-def test_tokens_rise_after_a_domain_that_granted_more_than_the_margin(end, leader_state):
-    cluster = formed()
-    leader = cluster.leader
-    outdated = leader.lease_bound
-    if leader_state == "outdated":
-        rejoin(cluster, cluster.followers[0])
+def set_clocks(cluster, offset_ns):
     for machine in cluster.machines:
-        machine.up.state.table.next_token += 1 << 36
+        machine.wall_offset_ns = offset_ns
+
+
+@every_size
+@pytest.mark.parametrize("end", [stop, kill])
+def test_immediate_restarts_never_put_tokens_ahead_of_the_clock(size, end):
+    cluster = formed(size)
+    for _ in range(7):
+        before = first_token(cluster)
+        end_all(cluster, end)
+        form(cluster)
+        assert before < first_token(cluster) <= clock_token(cluster.machines[0].wall_ns() // MS)
+
+
+@pytest.mark.parametrize(("size", "leader_state"), [(1, "kept"), (3, "kept"), (3, "lost")])
+def test_tokens_rise_under_a_clock_that_was_set_back(size, leader_state):
+    cluster = formed(size)
+    leader = cluster.leader
+    grant_many(cluster, 1 << 22)
     _, token = acquire(cluster, 5)
-    # Only the leader's bound knows the recent tokens.
-    for follower in cluster.followers:
-        kill(follower)
-    end(leader)
-    leader.lease_bound = {"kept": leader.lease_bound, "lost": None, "outdated": outdated}[leader_state]
+    end_all(cluster, kill)
+    if leader_state == "lost":
+        leader.disk.clear()
+    set_clocks(cluster, -DAY_NS)
     form(cluster)
-    assert first_token(cluster) > token
+    assert token < first_token(cluster) < token + (1 << 21)
+
+
+def test_an_estimate_for_old_files_ends_when_the_node_has_rejoined():
+    cluster = formed()
+    upgraded = cluster.followers[0]
+    kill(upgraded)
+    upgraded.disk["floor.json"] = b'{"first_token": "%d", "formed": "0"}' % first_token_of(cluster.leader)
+    upgraded.wall_offset_ns = -DAY_NS
+    upgraded.start()
+    assert upgraded.up.bootstrap.token_mark() > first_token_of(cluster.leader) + (1 << 39)
+    upgraded.wall_offset_ns = 0
+    cluster.world.run(6 * SECOND)
+    end_all(cluster, kill)
+    form(cluster)
+    assert first_token(cluster) <= clock_token(upgraded.wall_ns() // MS)
+
+
+def first_token_of(machine):
+    return machine.up.state.domain.first_token

@@ -4,31 +4,48 @@ import pytest
 
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.state.initial import (
+    TOKEN_MARGIN,
     InitialState,
     first_token,
     new_domain_id,
     permit_is_fresh,
     standalone_initial_state,
+    stored_mark,
 )
 
-WALL_MS = 1_800_000_000_999
-OF_TIME = 1_800_000_000 << 20
+WALL_MS = 1_800_000_000_500
+OF_TIME = (1_800_000_000 << 20) + (1 << 19)
 
 
 @pytest.mark.parametrize(
-    ("earlier", "floor", "token"),
+    ("mark", "floor", "token"),
     [
         (0, 0, OF_TIME),
-        (1, 0, OF_TIME),
-        (OF_TIME, 0, OF_TIME + 2**40),
-        (OF_TIME - 2**40, 0, OF_TIME),
-        (OF_TIME - 2**40 + 1, 0, OF_TIME + 1),
+        (OF_TIME - TOKEN_MARGIN, 0, OF_TIME),
+        (OF_TIME - TOKEN_MARGIN + 1, 0, None),
+        (OF_TIME + 2**21, 0, None),
+        (OF_TIME + 2**40, 0, OF_TIME + 2**40 + TOKEN_MARGIN),
         (0, OF_TIME + 7, OF_TIME + 7),
-        (OF_TIME, OF_TIME + 7, OF_TIME + 2**40),
+        (OF_TIME, OF_TIME + 2**30, OF_TIME + 2**30),
     ],
 )
-def test_a_first_token_is_the_greatest_of_three(earlier: int, floor: int, token: int) -> None:
-    assert first_token(WALL_MS, earlier, floor) == token
+def test_a_first_token_is_the_greatest_of_three_and_waits_for_a_clock_that_is_close(mark, floor, token):
+    assert first_token(WALL_MS, mark, floor) == token
+
+
+@pytest.mark.parametrize(
+    ("found", "mark"),
+    [
+        ({}, 0),
+        ({"earlier_first_token": OF_TIME, "token_mark": OF_TIME + 9}, OF_TIME + 9),
+        ({"earlier_first_token": OF_TIME - 9, "reported_token": OF_TIME - 5}, OF_TIME - 5),
+        ({"earlier_first_token": OF_TIME + 1, "reported_token": OF_TIME + 5}, OF_TIME + 5 + 2**32),
+        ({"earlier_first_token": OF_TIME + 1, "reported_token": 5}, OF_TIME + 1 + 2**40),
+        ({"earlier_first_token": OF_TIME + 1, "standalone": True}, OF_TIME + 1),
+    ],
+)
+def test_files_without_a_mark_need_a_step_only_if_they_are_ahead_of_the_clock(found, mark):
+    assert stored_mark(NodeSettings(place="a", places=(), **found), WALL_MS) == mark
 
 
 def test_a_first_token_is_exact_for_json_readers() -> None:
@@ -49,39 +66,32 @@ def test_a_permit_is_fresh_for_an_hour(made_ms: int, fresh: bool) -> None:
     assert permit_is_fresh(made_ms, WALL_MS) is fresh
 
 
-def standalone(wall_ms: int, *, earlier: int = 0, floor: int = 0) -> InitialState:
+def standalone(**found) -> InitialState:
     settings = NodeSettings(
-        place="node-1",
-        places=(NodeSpec("node-1", "h:5225", "", ""),),
-        standalone=True,
-        earlier_first_token=earlier,
-        first_token_floor=floor,
+        place="node-1", places=(NodeSpec("node-1", "h:5225", "", ""),), standalone=True, **found
     )
-    return standalone_initial_state(settings, 77, lambda count: b"\xab" * count, wall_ms)
+    return standalone_initial_state(settings, 77, lambda count: b"\xab" * count, WALL_MS, OF_TIME)
 
 
-def test_standalone_forms_alone_and_serves_at_once() -> None:
-    state = standalone(WALL_MS)
-    assert state.domain_id == "ab" * 8
-    assert [(member.place, member.node_id, member.incarnation) for member in state.members] == [
-        ("node-1", 1, 77)
-    ]
-    assert state.quarantine_s == 0
-    assert state.first_token > OF_TIME
-    assert state.member("node-1").client == "h:5225"
+def test_standalone_forms_alone() -> None:
+    state = standalone()
+    assert state.domain == f"{OF_TIME}.{'ab' * 8}"
+    assert [member[:4] for member in state.members] == [("node-1", 1, 77, "h:5225")]
     with pytest.raises(KeyError):
         state.member("node-2")
 
 
-@pytest.mark.parametrize("wall_ms", [0, WALL_MS - 86_400_000, WALL_MS])
-def test_standalone_tokens_rise_across_restarts_with_any_clock(wall_ms: int) -> None:
-    first = standalone(WALL_MS).first_token
-    second = standalone(wall_ms, earlier=first).first_token
-    assert second > first + 2**20
-
-
-def test_standalone_respects_the_token_floor() -> None:
-    assert standalone(WALL_MS, floor=2**60).first_token == 2**60
+@pytest.mark.parametrize(
+    ("found", "wait_s"),
+    [
+        ({"permit": "p", "permit_made_ms": WALL_MS}, 0),
+        ({"permit": "p", "permit_made_ms": WALL_MS, "earlier_domain": "used"}, 250),
+        ({"permit": "p", "permit_made_ms": 1}, 250),
+        ({}, 250),
+    ],
+)
+def test_standalone_serves_at_once_only_with_an_unused_permit(found, wait_s):
+    assert standalone(**found).quarantine_s == wait_s
 
 
 def test_domain_id_uses_all_random_bytes() -> None:

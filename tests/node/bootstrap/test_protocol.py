@@ -18,7 +18,13 @@ from ticketing.node.bootstrap.messages import (
 )
 from ticketing.node.bootstrap.proposer import REQUEST_NS
 from ticketing.node.bootstrap.state import LEADERLESS_NS, RELEASE_MS
-from ticketing.node.state.initial import FIRST_TOKEN_MAX, QUARANTINE_S, TOKENS_PER_S, InitialState
+from ticketing.node.state.initial import (
+    FIRST_TOKEN_MAX,
+    QUARANTINE_S,
+    TOKENS_PER_S,
+    InitialState,
+    clock_token,
+)
 from ticketing.units import MS, SECOND
 
 
@@ -67,7 +73,7 @@ def test_permits_form_one_domain_without_quarantine(count: int) -> None:
     assert state.quarantine_s == 0
     assert state.permit == "permit"
     assert state.delta_ns == 500 * MS
-    assert state.first_token % TOKENS_PER_S == 0
+    assert state.first_token == clock_token(state.formed_wall_ms)
     assert abs(state.first_token // TOKENS_PER_S - START_WALL_MS // 1000 - 1000) <= 2
     assert len(state.domain_id) == 16
     assert state.domain == f"{state.first_token}.{state.domain_id}"
@@ -541,7 +547,7 @@ def test_first_token_exceeds_every_recorded_one() -> None:
     assert form(cluster) is None
     cluster.run(2)
     after = list(cluster.formed.values())[-1]
-    assert after.first_token == before.first_token + 2**40
+    assert before.first_token < after.first_token == clock_token(after.formed_wall_ms)
     assert after.quarantine_s == QUARANTINE_S
     assert after.permit == ""
 
@@ -678,7 +684,7 @@ def test_form_replaces_a_half_formed_domain() -> None:
     state = only(cluster)
     assert all(process.joined == state.domain_id for process in cluster.processes())
     half = cluster.machines["node-1"].history[0]
-    assert state.first_token == half.first_token + 2**40
+    assert state.first_token > half.first_token
 
 
 def test_stall_does_not_count_as_leaderless_time() -> None:

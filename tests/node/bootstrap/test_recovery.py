@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, formed
-from ticketing.node.bootstrap.recovery import QUARANTINE_NS, Report, required_wait_ns
+from ticketing.node.bootstrap.journal import PERIOD_NS, QUARANTINE_NS, REWRITE_NS
+from ticketing.node.bootstrap.recovery import Report, required_wait_ns
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.state_files import Epoch, LeaseBound
 from ticketing.protocol import frames
@@ -77,26 +78,39 @@ def test_clean_stop_without_locks_serves_at_once(size):
 
 
 @every_size
-@pytest.mark.parametrize(("end", "reserve_s"), [(stop, 0), (kill, 4)])
-def test_new_domain_serves_when_the_old_lease_expires(size, end, reserve_s):
+def test_after_a_clean_stop_the_new_domain_serves_when_the_old_lease_expires(size):
     cluster = formed(size)
     expiry_ns = cluster.world.now_ns + 200 * SECOND
     acquire(cluster, 200)
-    end_all(cluster, end)
+    end_all(cluster, stop)
     cluster.world.run(197 * SECOND)
     assert form(cluster) > 2
     cluster.world.until(cluster.serving)
-    assert 0 <= cluster.world.now_ns - expiry_ns - reserve_s * SECOND < 200 * MS
+    assert 0 <= cluster.world.now_ns - expiry_ns < 200 * MS
 
 
 @every_size
-@pytest.mark.parametrize("end", [stop, kill])
-def test_downtime_longer_than_the_lease_needs_no_wait(size, end):
+def test_after_a_crash_the_wait_counts_from_the_last_start_and_not_from_form(size):
     cluster = formed(size)
+    acquire(cluster, 20)
+    end_all(cluster, kill)
+    cluster.world.run(100 * SECOND)
+    cluster.start()
+    started_ns = cluster.world.now_ns
+    cluster.world.run(15 * SECOND)
+    if size > 1:
+        form(cluster)
+    cluster.world.until(cluster.serving)
+    assert 20 * SECOND <= cluster.world.now_ns - started_ns < 20_300 * MS
+
+
+def test_a_long_lease_stops_counting_once_it_must_have_expired():
+    cluster = formed(1)
     acquire(cluster, 200)
-    end_all(cluster, end)
-    cluster.world.run(205 * SECOND)
-    assert form(cluster) == 0
+    for stored_s in (200, 3):
+        cluster.world.run(PERIOD_NS + REWRITE_NS)
+        acquire(cluster, 3, b"%d" % stored_s)
+        assert cluster.leader.lease_bound[0].remaining_ns == stored_s * SECOND
 
 
 @pytest.mark.parametrize("end", [stop, kill])
@@ -105,35 +119,28 @@ def test_extension_counts(end):
     client, token = acquire(cluster, 5)
     cluster.request(client, frames.encode_extend(token, 100, b"seat"), b"X")
     end_all(cluster, end)
-    assert 99 < form(cluster) < 105
+    assert 97 < form(cluster) < 101
 
 
-def test_grant_does_not_rely_on_an_unfinished_background_write():
+def test_only_a_longer_lease_waits_for_the_disk():
     cluster = formed(1)
-    store = cluster.leader.store_lease_bound
-    cluster.leader.store_lease_bound = lambda bound, done: done or store(bound, None)
-    for lease_s in (10, 13, 16):
-        acquire(cluster, lease_s, b"%d" % lease_s)
+    cluster.world.run(SECOND)
+    cluster.leader.stores_after_ns = 300 * MS
+    for number, (lease_s, waits) in enumerate([(10, True), (10, False), (3, False), (16, True), (13, False)]):
+        began_ns = cluster.world.now_ns
+        acquire(cluster, lease_s, b"%d" % number)
         assert cluster.leader.lease_bound[0].remaining_ns >= lease_s * SECOND
-
-
-def test_steady_load_waits_for_only_the_first_write():
-    cluster = formed(1)
-    store, blocking = cluster.leader.store_lease_bound, []
-    cluster.leader.store_lease_bound = lambda bound, done: (blocking.append(done is None), store(bound, done))
-    for number in range(100):
-        acquire(cluster, 30, b"%d" % number)
-        cluster.world.run(90 * MS)
-    assert blocking == [True, False, False, False, False]
+        assert (cluster.world.now_ns - began_ns >= 300 * MS) == waits
 
 
 @pytest.mark.parametrize("end", [stop, kill])
 def test_restart_during_the_countdown_keeps_the_remainder(end):
     cluster = formed()
     acquire(cluster, 100)
+    expiry_s = cluster.world.now_ns / SECOND + 100
     for _ in range(3):
         end_all(cluster, end)
-        assert 99 < form(cluster) < 105
+        assert 0 < form(cluster) + cluster.world.now_ns / SECOND - expiry_s < 2
 
 
 def test_clean_stop_of_an_outdated_follower_proves_nothing():
@@ -144,7 +151,7 @@ def test_clean_stop_of_an_outdated_follower_proves_nothing():
     acquire(cluster, 100)
     kill(leader)
     stop(late)
-    assert 99 < form(cluster) < 105
+    assert 97 < form(cluster) < 101
 
 
 def test_survivor_reports_from_memory():
@@ -160,10 +167,9 @@ def test_survivor_reports_from_memory():
 def test_lease_from_a_replaced_leader_counts(end):
     cluster = formed()
     acquire(cluster, 100)
-    cluster.world.run(200 * MS)  # The next leader applies the grant as a follower, so it reserves nothing.
     rejoin(cluster, cluster.leader)
     end_all(cluster, end)
-    assert 93 < form(cluster) < 95
+    assert 93 < form(cluster) < 101
 
 
 def test_clean_stop_soon_after_a_rejoin_is_still_exact():
@@ -174,7 +180,7 @@ def test_clean_stop_soon_after_a_rejoin_is_still_exact():
     assert form(cluster) <= 1
 
 
-def test_entry_unapplied_since_a_membership_change_prevents_an_exact_bound():
+def test_entry_unapplied_since_a_membership_change_delays_the_new_epoch():
     cluster = formed()
     acquire(cluster, 1)
     follower = cluster.followers[0]
@@ -183,7 +189,7 @@ def test_entry_unapplied_since_a_membership_change_prevents_an_exact_bound():
     follower.up.journal.members_changed(follower.up.local.member)
     stop(follower)
     bound = follower.lease_bound[0]
-    assert (bound.exact_index, bound.remaining_ns) == (0, QUARANTINE_NS)
+    assert (bound.exact_index, bound.epoch.highest_node_id) == (0, 3)
 
 
 def test_directory_of_a_replaced_node_is_not_trusted():
@@ -242,7 +248,7 @@ def test_learner_and_foreign_report_do_not_end_the_quarantine():
     learner.start()
     cluster.world.run(4 * SECOND)
     assert learner.up.state.applied_index == 0
-    assert min(waits_s(cluster)[:2]) > 95
+    assert min(waits_s(cluster)[:2]) > 90
 
 
 @pytest.mark.parametrize(

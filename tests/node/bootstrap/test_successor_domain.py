@@ -117,11 +117,11 @@ def test_only_the_recorded_domain_completes_bootstrap() -> None:
     assert second.up.state.domain.domain_id == first.up.state.domain.domain_id
 
 
-def test_domain_without_lease_bounds_serves_after_the_longest_lease(monkeypatch) -> None:
-    monkeypatch.setattr("tests.node.fake_shell.Machine.store_lease_bound", lambda *_, **__: None)
+def test_domain_without_lease_bounds_serves_after_the_longest_lease() -> None:
     cluster = formed()
     for machine in cluster.machines:
         machine.kill()
+        machine.lease_bound = None
     cluster.world.run(SECOND)
     for machine in cluster.machines:
         machine.start()

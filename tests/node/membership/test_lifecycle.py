@@ -191,6 +191,7 @@ def test_second_signal_stops_at_once() -> None:
 
 def test_unconfirmed_leader_sends_no_grant_when_it_stops() -> None:
     cluster = formed()
+    cluster.cover_all_leases()
     leader = cluster.leader
     client = cluster.connect(leader)
     client.send(frames.encode_q(0, 100, OWNER + 1, b"k"))

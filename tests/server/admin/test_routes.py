@@ -9,6 +9,7 @@ import json
 import ssl
 import string
 import struct
+import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -63,7 +64,12 @@ async def standalone(
 ) -> AsyncIterator[Standalone]:
     place = NodeSpec("node-1", "127.0.0.1:0", "", "127.0.0.1:0")
     node = NodeSettings(
-        place="node-1", places=(place,), standalone=True, client_tokens=(CLIENT_TOKEN,), version="1.2"
+        place="node-1",
+        places=(place,),
+        standalone=True,
+        permit_made_ms=time.time_ns() // 1_000_000,
+        client_tokens=(CLIENT_TOKEN,),
+        version="1.2",
     )
     settings = ServerSettings(
         node=node,

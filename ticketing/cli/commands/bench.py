@@ -12,8 +12,7 @@ from ticketing.cli.arguments import client_access, seconds, wants_json, whole_nu
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.local.bench_load import Load, Result, report, run_load
 from ticketing.cli.locking.connection import open_broker, wait_for_leader
-from ticketing.cli.option_table import ALLOW_FUTURE_DOMAIN
-from ticketing.cli.options import Addr, Config, Output, Tls, TokenFile, example, new_app
+from ticketing.cli.options import Addr, AllowFutureDomain, Config, Output, Tls, TokenFile, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.client_file import Access, ConnectionFlags, read_client_file
 from ticketing.protocol.fields import LEASE_MAX
@@ -39,9 +38,7 @@ def bench(
     addr: Addr = None,
     token_file: TokenFile = None,
     tls: Tls = None,
-    allow_future_domain: Annotated[
-        bool, typer.Option(ALLOW_FUTURE_DOMAIN.flags, help=ALLOW_FUTURE_DOMAIN.help)
-    ] = False,
+    allow_future_domain: AllowFutureDomain = False,
     output: Output = "text",
 ) -> int:
     """Measure lock throughput and latency.

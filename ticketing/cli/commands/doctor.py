@@ -15,7 +15,7 @@ from ticketing.cli.diagnostics import checks
 from ticketing.cli.diagnostics.checks import FAIL, OK, WARN, Finding
 from ticketing.cli.diagnostics.replicas import replicas
 from ticketing.cli.errors import ExitCode, say
-from ticketing.cli.options import AdminConfig, Config, Output, example, new_app
+from ticketing.cli.options import AdminConfig, AllowFutureDomain, Config, Output, example, new_app
 from ticketing.cli.output import write_json, write_line, write_table
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
@@ -30,6 +30,7 @@ app = new_app()
 @app.command(epilog=example("ticketing doctor --config ticketing-cluster"))
 def doctor(
     show_all: Annotated[bool, typer.Option("--all", help="Also show checks that passed.")] = False,
+    allow_future_domain: AllowFutureDomain = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
@@ -47,10 +48,12 @@ def doctor(
         node = _local_node() if flags == ConnectionFlags() else None
         if node is None:
             raise
-        found = examine(*_access_from_node(node), [], node.file.absolute().parent)
+        found = examine(
+            *_access_from_node(node), [], node.file.absolute().parent, allow_future_domain=allow_future_domain
+        )
     else:
         folder = None if access.file is None else access.file.absolute().parent
-        found = examine(access, *_admin(flags), folder)
+        found = examine(access, *_admin(flags), folder, allow_future_domain=allow_future_domain)
     verdicts = [finding.verdict for finding in found]
     if as_json:
         write_json({"ok": FAIL not in verdicts, "findings": [finding._asdict() for finding in found]})
@@ -60,7 +63,12 @@ def doctor(
 
 
 def examine(
-    access: Access, admin: AdminSettings | None, problems: list[Finding], folder: Path | None
+    access: Access,
+    admin: AdminSettings | None,
+    problems: list[Finding],
+    folder: Path | None,
+    *,
+    allow_future_domain: bool = False,
 ) -> list[Finding]:
     """Run all checks on the files in `folder` and on the running nodes."""
     found = list(problems)
@@ -81,7 +89,7 @@ def examine(
     replies = fetch_statuses(api)
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
-    found += checks.statuses(replies)
+    found += checks.statuses(replies, allow_future_domain=allow_future_domain)
     return found + replicas(api, replies)
 
 

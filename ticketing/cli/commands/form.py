@@ -63,23 +63,18 @@ def form(
     as_json = wants_json(output)
     floor = parse_first_token(first_token)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    replies = require_any(fetch_statuses(access))
+    access, replies = _with_newest_nodes(access)
     statuses, diagnosis = statuses_of(replies), diagnose_replies(replies)
-    body = {"first": first, "first_token": str(floor), "id": new_id()}
     if diagnosis.state is not ClusterState.WAITING_FOR_LEASES:
         _check_can_form(replies)
         confirm(_question(statuses, first=first), yes=yes)
-        # Only the first configured node proposes.
-        call(access, replies[0].address, "POST", "/v1/form", body)
-        say(f"{replies[0].name} is proposing a new domain")
-        old_domains = {status.domain for status in statuses}
-        leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
+        leader = form_domain(access, replies, first=first, floor=floor)
     elif first:
         confirm(
             f"Old leases may be valid for another {math.ceil(diagnosis.remaining_s)} s. {_SKIP_WAIT}", yes=yes
         )
         address = next(reply.address for reply in replies if reply.status and reply.status.serves_in_s)
-        call(access, address, "POST", "/v1/form", body)
+        _request(access, address, first=first, floor=floor)
         leader = _wait_for_leader(access, lambda status: status.serving)
     else:
         raise CommandFailed(f"the domain is already formed: {diagnosis.cause}", hint=diagnosis.advice)
@@ -91,6 +86,37 @@ def form(
         when = f"in {math.ceil(wait_s)} s, when the old leases have expired" if wait_s else "now"
         write_line(f"formed domain {leader.domain}; it serves {when}")
     return ExitCode.DONE
+
+
+def form_domain(
+    access: AdminAccess, replies: Sequence[Reply], *, first: bool = False, floor: int = 0
+) -> NodeStatus:
+    """Request a new domain without asking, and return its leader's status. The leader may still wait for leases."""
+    proposer = replies[0]  # Only the first node proposes.
+    _request(access, proposer.address, first=first, floor=floor)
+    say(f"{proposer.name} is proposing a new domain")
+    old_domains = {status.domain for status in statuses_of(replies)}
+    return _wait_for_leader(access, lambda status: status.domain not in old_domains)
+
+
+def _request(access: AdminAccess, address: str, *, first: bool, floor: int) -> None:
+    call(access, address, "POST", "/v1/form", {"first": first, "first_token": str(floor), "id": new_id()})
+
+
+def _with_newest_nodes(access: AdminAccess) -> tuple[AdminAccess, Sequence[Reply]]:
+    """Fetch the statuses. A crash during a resize or replacement can leave admin.toml behind the nodes' own list."""
+    replies = require_any(fetch_statuses(access))
+    lists = (status.membership.node_list for status in statuses_of(replies))
+    newest = max(lists, key=lambda known: known.generation)
+    nodes = tuple((node.place, node.admin or "") for node in newest.nodes)
+    if (
+        not newest.generation
+        or nodes == tuple(access.nodes)
+        or not all(access.trusts(admin) for _, admin in nodes)
+    ):
+        return access, replies
+    access = access._replace(nodes=nodes)
+    return access, require_any(fetch_statuses(access))
 
 
 def _check_can_form(replies: Sequence[Reply]) -> None:

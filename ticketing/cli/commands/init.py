@@ -59,6 +59,12 @@ def init(
             help="Let the nodes bootstrap by themselves once. Disable this on ephemeral disks.",
         ),
     ] = True,
+    auto_recover: Annotated[
+        bool,
+        typer.Option(
+            "--auto-recover", help="Recover from a power cut without `ticketing form`. The locks are lost."
+        ),
+    ] = False,
     auth: Annotated[
         bool,
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
@@ -85,7 +91,7 @@ def init(
     )
     if ssh_user and not (host and re.fullmatch(r"\w[\w.-]*", ssh_user)):
         raise usage_error("--ssh-user takes a login name, such as root, and needs --host")
-    cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user)
+    cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user, auto_recover=auto_recover)
     write_cluster(cluster, folder)
     if as_json:
         write_json(_summary(cluster, folder))
@@ -137,7 +143,7 @@ def _explain(cluster: Cluster, folder: Path) -> None:
         write_line(f"Next: {enter}ticketing node start --all")
     else:
         write_line("Next: copy each node's directory to its host and run `ticketing node start` in it.")
-    if not cluster.permit and len(cluster.places) > 1:
+    if not cluster.permit:
         say("There is no bootstrap permit. When all nodes are running, run `ticketing form --first`.")
         say("Omit --first if this cluster replaces one whose leases may still be running.")
     elif cluster.permit and not _local(cluster):

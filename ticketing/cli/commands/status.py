@@ -12,7 +12,15 @@ from ticketing.admin.models import LockStats, parse
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import cell, failures_left, measurement, text
 from ticketing.cli.errors import ExitCode, say, warn
-from ticketing.cli.options import AdminConfig, Config, Output, admin_access, example, new_app
+from ticketing.cli.options import (
+    AdminConfig,
+    AllowFutureDomain,
+    Config,
+    Output,
+    admin_access,
+    example,
+    new_app,
+)
 from ticketing.cli.output import write_line, write_table
 from ticketing.cli.watch import report
 from ticketing.inputs.client_file import ConnectionFlags
@@ -23,6 +31,7 @@ app = new_app()
 @app.command(epilog=example("ticketing status --check -o json"))
 def status(
     check: Annotated[bool, typer.Option("--check", help="Exit with 9 if there is any warning.")] = False,
+    allow_future_domain: AllowFutureDomain = False,
     config: Config = None,
     admin_config: AdminConfig = None,
     output: Output = "text",
@@ -33,7 +42,11 @@ def status(
     """
     as_json = wants_json(output)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    health = report(lambda: cluster_health(require_any(fetch_statuses(access))), _show, as_json=as_json)
+    health = report(
+        lambda: cluster_health(require_any(fetch_statuses(access)), allow_future_domain=allow_future_domain),
+        _show,
+        as_json=as_json,
+    )
     if not health.served:
         return ExitCode.UNREACHABLE
     return ExitCode.UNHEALTHY if check and (health.faults or health.warnings) else ExitCode.DONE

@@ -215,14 +215,14 @@ def exports(folder: Path, node: LoadedNode) -> Iterator[Finding]:
             yield Finding("tokens", token.name, WARN, f"cannot check the exported files: {error}", error.hint)
 
 
-def statuses(replies: Sequence[Reply]) -> Iterator[Finding]:
+def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> Iterator[Finding]:
     """Report each node's own status, then the health and diagnosis of the cluster."""
     for reply in replies:
         if reply.status is not None:
             yield from _node_status(reply.name, reply.status)
         elif reply.error is not None:
             yield Finding("nodes", reply.name, FAIL, f"does not respond ({reply.error})", reply.error.hint)
-    health = cluster_health(replies)
+    health = cluster_health(replies, allow_future_domain=allow_future_domain)
     if health.served:
         yield Finding("nodes", "cluster", OK, f"{health.leader} leads domain {health.domain}")
     for finding in health.findings:

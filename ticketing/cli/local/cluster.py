@@ -136,7 +136,7 @@ def _plan(client_ports: Sequence[int], *, auth: bool) -> Cluster:
                 admin=f"{HOST}:{admin}",
             )
         )
-    return make_cluster(specs, tls=False, permit=not standalone, auth=auth, now_ms=time.time_ns() // MS)
+    return make_cluster(specs, tls=False, auth=auth, now_ms=time.time_ns() // MS)
 
 
 def free_ports(count: int, avoid: Sequence[int] = ()) -> Iterator[int]:

@@ -52,6 +52,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     client_token: str
     peer_secret: str
     admin_token: str
+    auto_recover: bool = False
     ssh_user: str = ""
     """If set, `admin.toml` gets an SSH target for each node."""
 
@@ -70,7 +71,7 @@ def plan_cluster(
     """Choose addresses and secrets for a new cluster, or raise `ConfigError` with every invalid option.
 
     With `hosts`, all nodes use the same ports. Otherwise they use consecutive ports on loopback. TLS defaults
-    to on unless the nodes are on loopback. A standalone node needs no permit.
+    to on unless the nodes are on loopback.
     """
     problems: list[Problem] = []
     if error := size_error(nodes):
@@ -103,7 +104,7 @@ def plan_cluster(
         places,
         tls=any(not is_loopback(host) for host in names) if tls is None else tls,
         first_token=first_token,
-        permit=permit and nodes > 1,
+        permit=permit,
         auth=auth,
         now_ms=now_ms,
     )
@@ -237,6 +238,7 @@ def _node_file(cluster: Cluster, node: NodeSpec) -> str:
         peer_secret=cluster.peer_secret,
         admin_token=cluster.admin_token,
         first_token=cluster.first_token,
+        auto_recover=cluster.auto_recover,
         tls=cluster.tls,
         insecure=exposed and not cluster.tls,
     )

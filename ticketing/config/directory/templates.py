@@ -19,6 +19,7 @@ def node_toml(
     peer_secret: str,
     admin_token: str,
     first_token: int,
+    auto_recover: bool,
     tls: bool,
     insecure: bool,
 ) -> str:
@@ -60,6 +61,10 @@ state = "state"
 # The lowest fencing token of a new domain (one cluster lifetime). Set it only if a database already holds
 # tokens above Unix seconds x 2^20. Clients refuse a value that is more than 60 days ahead.
 {"" if first_token else "# "}{_keys(first_token=first_token)}
+
+# After a power cut or another loss of the majority, form a new domain without an operator, provided that every
+# node is back with its own state directory. The locks are lost all the same.
+{"auto_recover = true" if auto_recover else "# auto_recover = false"}
 {entries}
 # Listen addresses, if they differ from this node's addresses above. Wildcards are allowed only here.
 [listen]

@@ -60,8 +60,8 @@ class LockTable:
         """The sentinel of one expiry list per lease length. Invariant: timestamps never decrease along a list."""
         assert 0 < next_token < TOKEN_LIMIT, next_token
         self.next_token = next_token
-        self.expiry_high_water_ns = 0
-        """The latest expiry of any lease that this table has ever held. It never decreases."""
+        self.longest_lease = 0
+        """The longest lease granted, extended or restored since the node last reset this. It is not replicated."""
         self.cancelled = CancelledOwners()
         self.admin_ids: dict[str, None] = {}
         """The ids of the last 1,024 admin commands, oldest first."""
@@ -227,6 +227,8 @@ class LockTable:
 
         A timestamp earlier than its predecessor's is raised to match, since expiring late is safe.
         """
+        if held.lease > self.longest_lease:
+            self.longest_lease = held.lease
         end = self.due[held.lease]
         after = end if before is None else before
         last = after.due_prev
@@ -239,8 +241,6 @@ class LockTable:
         due_ns = held.stamp_ns + held.lease * SECOND
         if due_ns < self.due_floor_ns:
             self.due_floor_ns = due_ns
-        if due_ns > self.expiry_high_water_ns:
-            self.expiry_high_water_ns = due_ns
 
     def _unlink_due(self, held: LockRecord) -> None:
         before, after = held.due_prev, held.due_next

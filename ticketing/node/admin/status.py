@@ -15,8 +15,8 @@ from ticketing.admin import models
 from ticketing.locks.manager.stats import BOUNDS_S
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.preconditions import contact
+from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.participant import Bootstrap
-from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.clock.view import ClockView
@@ -76,6 +76,7 @@ class StatusReporter:
             "standalone": settings.standalone,
             "incarnation": str(local.incarnation),
             "wall_ms": self._shell.wall_ns() // MS,
+            "disk_fault": self._shell.disk_fault() or None,
             "role": self.role(),
             "serving": serving,
             "leader": self.leader(),
@@ -140,7 +141,8 @@ class StatusReporter:
             forming=bootstrap.in_progress,
             lost_voters=tuple(record.place for record in local.member_records if record.member in lost),
             peers_in_domain=tuple(peer.place for peer in peers if peer.domain),
-            form_wait_s=_seconds(journal.expected_wait_ns(local.member, now_ns)),
+            form_wait_s=_seconds(journal.expected_wait_ns(now_ns)),
+            auto_recover=local.settings.auto_recover,
             cluster=local.settings.cluster,
             node_list=describe_nodes(local.settings.node_list),
         )

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import msgspec
+
 from ticketing.node.bootstrap.messages import (
     REASON_MAX,
     BootstrapMessage,
     Decline,
     Formed,
     Promise,
+    PromiseToRecover,
     PromiseWithBound,
     Propose,
+    ProposeRecovery,
     Record,
     Recorded,
 )
 from ticketing.node.bootstrap.state import (
     RESEND_NS,
     BootstrapState,
+    Cause,
 )
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.state import features
@@ -25,10 +30,10 @@ from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
     InitialState,
-    first_token,
     initial_members,
     permit_is_fresh,
 )
+from ticketing.node.state_files import Epoch
 from ticketing.units import MS
 
 
@@ -37,7 +42,9 @@ class _Promised(NamedTuple):
 
     proposer: int
     domain_id: str
-    operator: bool
+    cause: Cause
+    epoch: Epoch | None
+    """The membership that the promise reported."""
 
 
 class Acceptor:
@@ -49,6 +56,10 @@ class Acceptor:
         self._promised: _Promised | None = None
         self._reminded_ns = now_ns
 
+    def nodes_changed(self) -> None:
+        """Void the promise, which was for another node list."""
+        self._promised = None
+
     def link_down(self, name: str) -> None:
         """Void the promise if the link to the proposer closed."""
         if name == self._proposer:
@@ -59,8 +70,8 @@ class Acceptor:
         process = self._process
         if process.member:
             return [f"{self._proposer}: has not confirmed the new domain yet"] if process.half_formed else []
-        operator = self._promised is not None and self._promised.operator
-        return process.obstacles(operator=operator) or [f"{self._proposer}: has not proposed a domain yet"]
+        cause = process.own_cause if self._promised is None else self._promised.cause
+        return process.obstacles(cause) or [f"{self._proposer}: has not proposed a domain yet"]
 
     def receive(self, peer: LinkPeer, message: BootstrapMessage, _now_ns: int) -> None:
         """Handle a message. Only the proposer's messages count."""
@@ -105,8 +116,11 @@ class Acceptor:
     def _on_propose(self, peer: LinkPeer, proposal: Propose) -> None:
         process, settings = self._process, self._process.settings
         self._promised = None
-        reasons = process.own_obstacles(operator=proposal.operator) + process.peer_obstacles()
-        if not proposal.operator and process.permit and proposal.permit != process.permit:
+        cause = Cause.OPERATOR if proposal.operator else Cause.PERMIT
+        if isinstance(proposal, ProposeRecovery):
+            cause = Cause.RECOVERY
+        reasons = process.own_obstacles(cause) + process.peer_obstacles(cause)
+        if cause is Cause.PERMIT and process.permit and proposal.permit != process.permit:
             reasons.append(f"has a different permit from {self._proposer}")
         if proposal.cluster != settings.cluster:
             reasons.append(f"has a different configuration from {self._proposer}")
@@ -118,13 +132,19 @@ class Acceptor:
             self._decline(peer, proposal.domain_id, reasons)
             return
         incarnation = peer.facts.incarnation
-        self._promised = _Promised(incarnation, proposal.domain_id, proposal.operator)
+        bound = process.host.lease_bound()
+        self._promised = _Promised(incarnation, proposal.domain_id, cause, self._epoch())
         fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
-        fields = (proposal.domain_id, incarnation, process.earlier, fresh)
-        bound = (
-            process.earlier_bound() if features.supports(incarnation, features.PROMISE_WITH_BOUND) else None
-        )
-        process.send(peer, Promise(*fields) if bound is None else PromiseWithBound(*fields, bound))
+        fields = (proposal.domain_id, incarnation, process.mark, fresh)
+        if bound is None or not features.supports(incarnation, features.PROMISE_WITH_BOUND):
+            process.send(peer, Promise(*fields))
+        elif cause is Cause.RECOVERY:
+            process.send(peer, PromiseToRecover(*fields, bound, bool(process.host.domain())))
+        else:
+            # An older proposer looks for the mark in the bound.
+            process.send(
+                peer, PromiseWithBound(*fields, msgspec.structs.replace(bound, next_token=process.mark))
+            )
 
     def _on_record(self, peer: LinkPeer, state: InitialState) -> None:
         promised, self._promised = self._promised, None
@@ -132,7 +152,9 @@ class Acceptor:
         if promised is None or (promised.proposer, promised.domain_id) != (incarnation, state.domain_id):
             self._decline(peer, state.domain_id, ["its promise has expired"])
             return
-        reasons = self._process.own_obstacles(operator=promised.operator)
+        reasons = self._process.own_obstacles(promised.cause)
+        if promised.cause is Cause.RECOVERY and self._epoch() != promised.epoch:
+            reasons.append("its membership has changed since its promise")
         defect = self._defect(state, incarnation)
         if defect:
             reasons.append(defect)
@@ -140,6 +162,10 @@ class Acceptor:
             self._decline(peer, state.domain_id, reasons)
             return
         self._process.record(state)
+
+    def _epoch(self) -> Epoch | None:
+        bound = self._process.host.lease_bound()
+        return None if bound is None else bound.epoch
 
     def _defect(self, state: InitialState, proposer: int) -> str:
         """Return why an initial state is invalid, or "". Any defect is the proposer's error."""
@@ -155,9 +181,7 @@ class Acceptor:
             return "the initial state has a different configuration"
         if state.quarantine_s not in (0, QUARANTINE_S):
             return f"the initial state has an invalid lease wait of {state.quarantine_s} s"
-        bound = process.earlier_bound()
-        lowest = max(first_token(0, process.earlier, 0), 1) if bound is None else bound.next_token + 1
-        if not lowest <= state.first_token <= FIRST_TOKEN_MAX:
+        if not process.mark < state.first_token <= FIRST_TOKEN_MAX:
             return "the first token does not rise above an earlier one, or is out of range"
         return ""
 

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
+from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.messages import encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import DomainRecords
-from ticketing.node.bootstrap.recovery import LeaseJournal
 from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
-from ticketing.node.state.initial import InitialState
+from ticketing.node.state.initial import InitialState, first_token, standalone_initial_state
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state_files import LeaseBound
 from ticketing.units import MS
@@ -42,6 +43,7 @@ class BootstrapDriver:
         self._journal = journal
         self._on_recording = on_recording
         self._on_formed = on_formed
+        self._standalone_recorded = False
         self.protocol = Bootstrap(local.settings, local.incarnation, self, shell.elapsed_ns())
 
     def random_bytes(self, count: int) -> bytes:
@@ -66,7 +68,29 @@ class BootstrapDriver:
 
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
-        return self._journal.latest(self._local.member, self._shell.elapsed_ns())
+        return self._journal.latest(self._shell.elapsed_ns())
+
+    def token_mark(self) -> int:
+        """Return the value that a new domain's fencing tokens must exceed."""
+        return self._records.mark
+
+    def form_standalone(self) -> None:
+        """Record a standalone node's domain as soon as the clock allows it. Later calls do nothing."""
+        local, wall_ms = self._local, self._shell.wall_ns() // MS
+        if self._standalone_recorded:
+            return
+        token = first_token(wall_ms, self._records.mark, local.settings.first_token_floor)
+        if token is not None:
+            self._standalone_recorded = True
+            initial = standalone_initial_state(
+                local.settings, local.incarnation, self.random_bytes, wall_ms, token
+            )
+            self._records.store_initial(initial, partial(self._on_formed, initial))
+
+    def nodes_changed(self, now_ns: int) -> None:
+        """Follow a new node list in the process's settings."""
+        self.protocol.nodes_changed(self._local.settings, now_ns)
+        self.execute()
 
     def tick(self, now_ns: int) -> None:
         """Run the protocol's timers. A non-member polls on every tick, because clock samples raise no event."""

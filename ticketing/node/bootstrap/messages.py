@@ -34,6 +34,10 @@ class Propose(msgspec.Struct, frozen=True, array_like=True, tag=1):
     delta_ns: U63
 
 
+class ProposeRecovery(Propose, frozen=True, tag=8):
+    """A proposal under `auto_recover`, which has neither an operator nor a permit."""
+
+
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The node is ready. The promise is valid for this proposer process, until their link closes."""
 
@@ -41,7 +45,7 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, tag=2):
     proposer: U63
     """The proposer's incarnation."""
     earlier_first_token: U63
-    """The highest first token in the sender's `state/`, or 0."""
+    """The sender's fencing token mark, or 0. Below `features.TOKEN_MARK`, its highest first token."""
     permit_fresh: bool
     """Whether the permit is fresh by the sender's wall clock."""
 
@@ -50,6 +54,13 @@ class PromiseWithBound(Promise, frozen=True, tag=7):
     """A promise with the sender's bound for its previous domain. Older proposers cannot read it."""
 
     bound: LeaseBound
+
+
+class PromiseToRecover(PromiseWithBound, frozen=True, tag=9):
+    """The response to `ProposeRecovery`."""
+
+    survivor: bool
+    """Whether the sender still has the previous domain's state in memory."""
 
 
 class Decline(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -77,7 +88,17 @@ class Formed(msgspec.Struct, frozen=True, array_like=True, tag=6):
     domain_id: DomainId
 
 
-BootstrapMessage = Propose | Promise | PromiseWithBound | Decline | Record | Recorded | Formed
+BootstrapMessage = (
+    Propose
+    | ProposeRecovery
+    | Promise
+    | PromiseWithBound
+    | PromiseToRecover
+    | Decline
+    | Record
+    | Recorded
+    | Formed
+)
 
 encode_bootstrap = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(BootstrapMessage)

@@ -1,8 +1,8 @@
 """The bootstrap protocol, which creates a domain. See docs/internals/specification.md#cluster.
 
-Missing state never starts a bootstrap: that takes a permit or the operator's `form`. Only the first configured node
-proposes. In round one all nodes promise. In round two all record the initial state durably, the proposer first. No
-node campaigns until all have recorded it.
+A bootstrap takes a permit, the operator's `form`, or with `auto_recover` the intact state of all members. Only the
+first configured node proposes. In round one all nodes promise. In round two all record the initial state durably, the
+proposer first. No node campaigns until all have recorded it.
 
 Three rules keep domains apart:
 - A domain exists only after one proposer process has heard `Recorded` from every node, and that process runs one
@@ -11,7 +11,7 @@ Three rules keep domains apart:
 - A node records only under a promise to the same proposer process, over an unbroken link.
 
 A recorded proposal survives broken links. It fails if a node restarts before recording it, and then only `form`
-starts another.
+or `auto_recover` starts another.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from ticketing.node.bootstrap.state import (
     BootstrapHost,
     BootstrapOutput,
     BootstrapState,
+    Cause,
 )
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
@@ -44,8 +45,15 @@ class Bootstrap:
 
     def __init__(self, settings: NodeSettings, incarnation: int, host: BootstrapHost, now_ns: int) -> None:
         self._process = BootstrapState(settings, incarnation, host, now_ns)
-        proposes = settings.place == settings.names[0]
-        self._role = Proposer(self._process) if proposes else Acceptor(self._process, now_ns)
+        self._role = self._new_role(now_ns)
+
+    def _new_role(self, now_ns: int) -> Proposer | Acceptor:
+        settings = self._process.settings
+        return (
+            Proposer(self._process)
+            if settings.place == settings.names[0]
+            else Acceptor(self._process, now_ns)
+        )
 
     # --- state
 
@@ -120,11 +128,22 @@ class Bootstrap:
             return f"recorded domain {process.recorded.domain}; waiting for the other nodes"
         if isinstance(self._role, Proposer) and self._role.request is not None:
             return "forming a domain at the operator's request"
+        if process.own_cause is Cause.RECOVERY:
+            return "waiting to join a running cluster, or to recover with all other nodes"
         if not process.permit:
             return "waiting to join a running cluster, or for the operator's `ticketing form`"
         return "has a permit; waiting for the other nodes to form a domain"
 
     # --- inputs
+
+    def nodes_changed(self, settings: NodeSettings, now_ns: int) -> None:
+        """Use another node list. A pending `form` stays valid if this node still proposes."""
+        proposer, self._process.settings = self._process.settings.names[0], settings
+        if settings.names[0] == proposer:
+            self._role.nodes_changed()
+        else:
+            self._role = self._new_role(now_ns)
+        self._step(now_ns)
 
     def peer_up(self, peer: LinkPeer, now_ns: int) -> None:
         """Handle a peer that is now up."""

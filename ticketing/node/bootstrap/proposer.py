@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -11,23 +10,27 @@ from ticketing.node.bootstrap.messages import (
     Decline,
     Formed,
     Promise,
+    PromiseToRecover,
     PromiseWithBound,
     Propose,
+    ProposeRecovery,
     Record,
     Recorded,
 )
-from ticketing.node.bootstrap.state import RESEND_NS, BootstrapState
+from ticketing.node.bootstrap.state import RESEND_NS, BootstrapState, Cause
 from ticketing.node.peers.handshake import LinkPeer
+from ticketing.node.state import features
 from ticketing.node.state.initial import (
     FIRST_TOKEN_MAX,
     QUARANTINE_S,
     InitialState,
+    estimated_mark,
     first_token,
     initial_members,
     new_domain_id,
     permit_is_fresh,
 )
-from ticketing.node.state_files import LeaseBound, covers_an_epoch
+from ticketing.node.state_files import covers_an_epoch
 from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
@@ -45,11 +48,11 @@ class Stage(IntEnum):
 class Attempt:
     """One proposal. Its `state` is fixed once all nodes have promised."""
 
-    __slots__ = ("declined", "domain_id", "operator", "promises", "sent", "stages", "state", "until_ns")
+    __slots__ = ("cause", "declined", "domain_id", "promises", "sent", "stages", "state", "until_ns")
 
-    def __init__(self, domain_id: str, places: list[str], *, operator: bool) -> None:
+    def __init__(self, domain_id: str, places: list[str], cause: Cause) -> None:
         self.domain_id = domain_id
-        self.operator = operator
+        self.cause = cause
         self.state: InitialState | None = None
         self.until_ns: int | None = None
         """When the operator's request expires."""
@@ -77,12 +80,12 @@ class FormRequest(NamedTuple):
     since_ns: int
 
 
-def _reported_token(own: LeaseBound | None, promises: Collection[Promise]) -> int:
-    """Return the previous domain's highest next fencing token, or 0 unless all its members reported theirs."""
-    others = [promise.bound for promise in promises if isinstance(promise, PromiseWithBound)]
-    if own is None or len(others) < len(promises) or not covers_an_epoch([own, *others]):
-        return 0
-    return max(bound.next_token for bound in (own, *others))
+def _mark_in(promise: Promise, incarnation: int) -> int:
+    """Return the fencing token mark of the process that made a promise."""
+    if features.supports(incarnation, features.TOKEN_MARK):
+        return promise.earlier_first_token
+    reported = promise.bound.next_token if isinstance(promise, PromiseWithBound) else 0
+    return estimated_mark(promise.earlier_first_token, reported)
 
 
 class Proposer:
@@ -93,10 +96,19 @@ class Proposer:
         self.attempt: Attempt | None = None
         self.request: FormRequest | None = None
 
+    @property
+    def _cause(self) -> Cause:
+        return self._process.own_cause if self.request is None else Cause.OPERATOR
+
+    def nodes_changed(self) -> None:
+        """Abandon an attempt for another node list, unless its initial state is fixed."""
+        if self.attempt is not None and self.attempt.state is None:
+            self.attempt = None
+
     def link_down(self, name: str) -> None:
         """Void a node's promise. A record stays valid."""
         attempt = self.attempt
-        if attempt is not None and attempt.stages[name] != Stage.RECORDED:
+        if attempt is not None and attempt.stages.get(name, Stage.RECORDED) != Stage.RECORDED:
             attempt.move(name, Stage.ASKED)
             attempt.declined.pop(name, None)
 
@@ -123,10 +135,12 @@ class Proposer:
                 for name, stage in attempt.stages.items()
                 if stage != Stage.RECORDED
             ]
-        operator = self.request is not None
-        if process.member and not operator:
+        cause = self._cause
+        if process.member and (
+            cause is Cause.PERMIT or (cause is Cause.RECOVERY and process.host.leader_alive())
+        ):
             return []
-        missing = process.obstacles(operator=operator)
+        missing = process.obstacles(cause)
         if attempt is not None:
             missing += [f"{name}: {reason}" for name, reason in attempt.declined.items()]
         return missing
@@ -137,7 +151,7 @@ class Proposer:
         name = peer.place
         if isinstance(message, Propose | Record | Formed):
             return  # Only the proposer sends these.
-        if attempt is None or message.domain_id != attempt.domain_id:
+        if attempt is None or message.domain_id != attempt.domain_id or name not in attempt.stages:
             recorded = process.recorded
             if (
                 isinstance(message, Recorded)
@@ -163,8 +177,7 @@ class Proposer:
     def step(self, now_ns: int) -> None:
         """Start, continue or abandon an attempt."""
         self._expire_request(now_ns)
-        operator = self.request is not None
-        attempt = self.attempt
+        cause, attempt = self._cause, self.attempt
         if attempt is not None and attempt.until_ns is not None and now_ns > attempt.until_ns:
             attempt = None
             self._process.note(
@@ -173,14 +186,14 @@ class Proposer:
         if (
             attempt is not None
             and attempt.state is None
-            and (attempt.operator != operator or self._process.obstacles(operator=operator))
+            and (attempt.cause is not cause or self._process.obstacles(cause))
         ):
             attempt = None
         # An operator's request replaces a half-formed domain only when it can start.
-        replaceable = attempt is None or (attempt.state is not None and operator)
-        if replaceable and not self._process.obstacles(operator=operator):
+        replaceable = attempt is None or (attempt.state is not None and cause is Cause.OPERATOR)
+        if replaceable and not self._process.obstacles(cause):
             domain_id = new_domain_id(self._process.host.random_bytes)
-            attempt = Attempt(domain_id, self._process.others, operator=operator)
+            attempt = Attempt(domain_id, self._process.others, cause)
         self.attempt = attempt
         if attempt is not None:
             self._drive(attempt, now_ns)
@@ -213,7 +226,15 @@ class Proposer:
                 return
             self._send_next(attempt, peer, stage, now_ns)
         if state is None:
-            if attempt.all_at(Stage.PROMISED):
+            if not attempt.all_at(Stage.PROMISED):
+                return
+            if attempt.cause is Cause.RECOVERY and (doubt := self._doubt(attempt)):
+                for name in attempt.stages:
+                    attempt.move(name, Stage.ASKED)
+                    attempt.sent[name] = now_ns
+                attempt.declined["all nodes"] = doubt
+            else:
+                attempt.declined.clear()
                 self._record_initial_state(attempt)
         elif not process.storing and attempt.all_at(Stage.RECORDED):
             self.attempt = None
@@ -222,6 +243,18 @@ class Proposer:
             for peer in process.peers():
                 process.send(peer, Formed(state.domain_id))
 
+    def _doubt(self, attempt: Attempt) -> str:
+        """Return why the promises do not prove that the previous domain has ended, or "" if they do."""
+        host = self._process.host
+        promises = [promise for promise in attempt.promises.values() if isinstance(promise, PromiseToRecover)]
+        bounds = [bound for bound in (host.lease_bound(), *(promise.bound for promise in promises)) if bound]
+        if len(bounds) <= len(attempt.stages) or not covers_an_epoch(bounds):
+            return (
+                "their state directories do not show one complete membership, so recovery needs an operator"
+            )
+        survivors = bool(host.domain()) + sum(promise.survivor for promise in promises)
+        return "a majority still has the locks and can elect a leader" if 2 * survivors > len(bounds) else ""
+
     def _send_next(self, attempt: Attempt, peer: LinkPeer, stage: Stage, now_ns: int) -> None:
         """Send the message for a node's stage, unless it was sent recently."""
         sent_ns = attempt.sent.get(peer.place)
@@ -229,9 +262,14 @@ class Proposer:
             return
         if stage == Stage.ASKED:
             settings = self._process.settings
-            permit = "" if attempt.operator else settings.permit
-            message: BootstrapMessage = Propose(
-                attempt.domain_id, attempt.operator, permit, settings.cluster, settings.delta_ns
+            permit = settings.permit if attempt.cause is Cause.PERMIT else ""
+            kind = ProposeRecovery if attempt.cause is Cause.RECOVERY else Propose
+            message: BootstrapMessage = kind(
+                attempt.domain_id,
+                attempt.cause is Cause.OPERATOR,
+                permit,
+                settings.cluster,
+                settings.delta_ns,
             )
         elif attempt.state is not None and not self._process.storing:
             message = Record(attempt.state)
@@ -243,12 +281,14 @@ class Proposer:
     def _record_initial_state(self, attempt: Attempt) -> None:
         """Build the initial state, and record it here before any other node does."""
         process, settings, request = self._process, self._process.settings, self.request
-        assert (request is not None) == attempt.operator
-        promises = attempt.promises.values()
-        earlier = max(process.earlier, *(promise.earlier_first_token for promise in promises))
+        assert (request is not None) == (attempt.cause is Cause.OPERATOR)
+        incarnations = {peer.place: peer.facts.incarnation for peer in process.peers()}
+        incarnations[settings.place] = process.incarnation
+        marks = (_mark_in(promise, incarnations[name]) for name, promise in attempt.promises.items())
         floor = max(settings.first_token_floor, request.first_token if request is not None else 0)
-        reported = _reported_token(process.earlier_bound(), promises)
-        token = first_token(process.wall_ms, earlier, floor, reported)
+        token = first_token(process.wall_ms, max(process.mark, *marks), floor)
+        if token is None:
+            return
         if token > FIRST_TOKEN_MAX:
             self.attempt = None
             self.request = None
@@ -256,18 +296,21 @@ class Proposer:
             return
         if request is not None:
             serves_at_once = request.first
+        elif attempt.cause is Cause.RECOVERY:
+            serves_at_once = False
+            process.note(
+                "recovering automatically: every member's state proves that the old domain has ended"
+            )
         else:
             fresh = permit_is_fresh(settings.permit_made_ms, process.wall_ms)
-            serves_at_once = fresh and all(promise.permit_fresh for promise in promises)
-        incarnations = {peer.place: peer.facts.incarnation for peer in process.peers()}
-        incarnations[settings.place] = process.incarnation
+            serves_at_once = fresh and all(promise.permit_fresh for promise in attempt.promises.values())
         attempt.state = InitialState(
             domain_id=attempt.domain_id,
             first_token=token,
             members=initial_members(settings, incarnations),
             delta_ns=settings.delta_ns,
             quarantine_s=0 if serves_at_once else QUARANTINE_S,
-            permit="" if attempt.operator else settings.permit,
+            permit=settings.permit if attempt.cause is Cause.PERMIT else "",
             cluster=settings.cluster,
             formed_wall_ms=process.wall_ms,
         )

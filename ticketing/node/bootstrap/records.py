@@ -1,4 +1,7 @@
-"""Write `record.json` and `floor.json`. See docs/reference/state-files.md."""
+"""Write `record.json` and `floor.json`. See docs/reference/state-files.md.
+
+Invariant: a leader starts a grant only while its next fencing token is below the mark in its `floor.json`.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,18 @@ from collections.abc import Callable
 import msgspec
 
 from ticketing.node.shell import Shell
-from ticketing.node.state.initial import TOKENS_PER_S, InitialState
+from ticketing.node.state.initial import InitialState, stored_mark
 from ticketing.node.state.local import LocalProcess
 from ticketing.node.state.replicated import DomainInfo
 from ticketing.node.state_files import FLOOR, RECORD
+from ticketing.units import MS
+
+TOKENS_RESERVED = 1 << 19
+"""How far the mark runs ahead of the next fencing token. It is raised again when half of that is used."""
 
 
 class DomainRecords:
-    """Records which domain this node takes part in, and the fencing token floor for later domains."""
+    """Records which domain this node takes part in, and the high-water mark of its fencing tokens."""
 
     def __init__(self, local: LocalProcess, shell: Shell, begin_iteration: Callable[[], int]) -> None:
         self._local = local
@@ -22,6 +29,15 @@ class DomainRecords:
         self._begin_iteration = begin_iteration
         self._highest_recorded = local.settings.earlier_first_token
         self._highest_formed = local.settings.earlier_formed_token
+        self._mark = stored_mark(local.settings, shell.wall_ns() // MS)
+        self._writes = 0
+        self.stored_mark = 0
+        """The mark that this process has synced."""
+
+    @property
+    def mark(self) -> int:
+        """The value that the fencing tokens of a later domain must exceed."""
+        return max(self._mark, self._highest_recorded)
 
     def store_initial(self, initial: InitialState, done: Callable[[int], None]) -> None:
         """Durably record a proposed domain, then call `done` with the time."""
@@ -38,13 +54,15 @@ class DomainRecords:
         self._highest_formed = max(self._highest_formed, first_token)
         self._store_floor(lambda: None)
 
-    def raise_floor(self, next_token: int) -> None:
-        """Keep a standalone node's floor close to its fencing tokens.
+    def reserve_tokens(self, next_token: int) -> None:
+        """Keep the mark just ahead of a member's table. Followers do so too, in case the leader's disk is lost.
 
-        If the wall clock is set back, the next start begins only `TOKENS_PER_S` above the floor.
+        The mark can fall here: the table is above every earlier token, so it replaces an estimate.
         """
-        if next_token - self._highest_recorded > TOKENS_PER_S // 2:
-            self._highest_recorded = next_token
+        if not self._writes and not TOKENS_RESERVED // 2 <= self._mark - next_token <= TOKENS_RESERVED:
+            self._mark = next_token + TOKENS_RESERVED
+            # Releases without a mark start above this field, which keeps tokens rising through a rollback.
+            self._highest_recorded = max(self._highest_recorded, next_token)
             self._store_floor(lambda: None)
 
     def _store(
@@ -61,9 +79,23 @@ class DomainRecords:
         }
         content = msgspec.json.encode(record)
         self._highest_recorded = max(self._highest_recorded, domain.first_token)
+        self._mark = max(self._mark, domain.first_token + TOKENS_RESERVED)
         # Write the floor first: a floor without a record is harmless, but a record needs its floor.
         self._store_floor(lambda: self._shell.store(RECORD, content, lambda: done(self._begin_iteration())))
 
     def _store_floor(self, done: Callable[[], None]) -> None:
-        floor = {"first_token": str(self._highest_recorded), "formed": str(self._highest_formed)}
-        self._shell.store(FLOOR, msgspec.json.encode(floor), done)
+        mark = self._mark
+        floor = {
+            "first_token": str(self._highest_recorded),
+            "formed": str(self._highest_formed),
+            "mark": str(mark),
+        }
+
+        def stored() -> None:
+            self._writes -= 1
+            self.stored_mark = min(mark, self._mark)
+            done()
+
+        self._writes += 1
+        self.stored_mark = min(self.stored_mark, mark)
+        self._shell.store(FLOOR, msgspec.json.encode(floor), stored)

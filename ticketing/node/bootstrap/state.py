@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Protocol
 
 from ticketing.node.bootstrap.messages import BootstrapMessage
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.settings import NodeSettings
+from ticketing.node.state import features
 from ticketing.node.state.initial import InitialState
 from ticketing.node.state_files import LeaseBound
 from ticketing.units import MS, SECOND
@@ -19,6 +21,15 @@ RESEND_NS = 500 * MS
 
 LEADERLESS_NS = 30 * SECOND
 """A member that has had no leader for this long may leave its domain for a new one."""
+
+
+class Cause(Enum):
+    """What entitles the nodes to form a domain."""
+
+    PERMIT = "permit"
+    OPERATOR = "operator"
+    RECOVERY = "recovery"
+    """`auto_recover`, with proof that the previous domain has ended."""
 
 
 class BootstrapHost(Protocol):
@@ -38,6 +49,9 @@ class BootstrapHost(Protocol):
 
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
+
+    def token_mark(self) -> int:
+        """Return the value that a new domain's fencing tokens must exceed."""
 
 
 @dataclass
@@ -66,8 +80,6 @@ class BootstrapState:
         self.settings = settings
         self.incarnation = incarnation
         self.host = host
-        self.others = [name for name in settings.names if name != settings.place]
-        assert len(self.others) == len(settings.places) - 1, settings.place
         self.wall_ms = 0
         """The latest wall clock reading."""
         self.earlier = settings.earlier_first_token
@@ -82,36 +94,42 @@ class BootstrapState:
         """All nodes are known to have recorded `recorded`."""
         self.leaderless_ns = 0
         """How long this member has had no leader."""
-        self._up: dict[str, dict[int, LinkPeer]] = {name: {} for name in self.others}
+        self._up: dict[str, dict[int, LinkPeer]] = {}
         """The linked processes of each node, by incarnation. More than one blocks bootstrap."""
         self.observed_ns = now_ns
         self.output = BootstrapOutput()
 
-    def earlier_bound(self) -> LeaseBound | None:
-        """Return this node's lease bound, unless it has recorded a higher domain than the bound's."""
-        bound = self.host.lease_bound()
-        return bound if bound is not None and bound.next_token >= self.earlier else None
+    @property
+    def others(self) -> list[str]:
+        """The names of the other nodes, in configuration order."""
+        return [name for name in self.settings.names if name != self.settings.place]
+
+    @property
+    def mark(self) -> int:
+        """The value that a new domain's fencing tokens must exceed, as far as this node knows."""
+        return max(self.earlier, self.host.token_mark())
 
     # --- peers
 
     def link_up(self, peer: LinkPeer) -> None:
-        """Add a linked peer."""
-        if peer.place in self._up:
-            self._up[peer.place][peer.facts.incarnation] = peer
+        """Add a linked peer. Its name may enter the node list later."""
+        self._up.setdefault(peer.place, {})[peer.facts.incarnation] = peer
 
     def link_down(self, peer: LinkPeer) -> None:
         """Remove a linked peer."""
-        if peer.place in self._up:
-            self._up[peer.place].pop(peer.facts.incarnation, None)
+        up = self._up.get(peer.place, {})
+        up.pop(peer.facts.incarnation, None)
+        if not up:
+            self._up.pop(peer.place, None)
 
     def peer(self, name: str) -> LinkPeer | None:
         """Return a node's process, if exactly one is up."""
-        up = self._up[name]
+        up = self._up.get(name, {})
         return next(iter(up.values())) if len(up) == 1 else None
 
     def peers(self) -> list[LinkPeer]:
         """Return all linked peers in configuration order."""
-        return [peer for up in self._up.values() for peer in up.values()]
+        return [peer for name in self.others for peer in self._up.get(name, {}).values()]
 
     # --- obstacles
 
@@ -130,19 +148,26 @@ class BootstrapState:
         """This process's valid permit, or empty; see `Bootstrap.permit`."""
         return "" if self.spent else self.settings.permit
 
-    def obstacles(self, *, operator: bool) -> list[str]:
-        """Return everything that prevents a bootstrap, each as `node: reason`."""
-        own = [f"{self.settings.place}: {reason}" for reason in self.own_obstacles(operator=operator)]
-        return own + self.peer_obstacles() + ([] if operator else self.permit_obstacles())
+    @property
+    def own_cause(self) -> Cause:
+        """What this process relies on unless an operator asks."""
+        return Cause.RECOVERY if self.settings.auto_recover and not self.permit else Cause.PERMIT
 
-    def own_obstacles(self, *, operator: bool) -> list[str]:
-        """Return why this process cannot take part. `operator` selects `form` rather than a permit."""
+    def obstacles(self, cause: Cause) -> list[str]:
+        """Return everything that prevents a bootstrap, each as `node: reason`."""
+        own = [f"{self.settings.place}: {reason}" for reason in self.own_obstacles(cause)]
+        return own + self.peer_obstacles(cause) + (self.permit_obstacles() if cause is Cause.PERMIT else [])
+
+    def own_obstacles(self, cause: Cause) -> list[str]:
+        """Return why this process cannot take part."""
         found = []
         if self.wall_ms < RELEASE_MS:
             found.append("its clock shows a date before 2026")
         if self.storing:
             found.append("is writing the initial state")
-        if operator:
+        if cause is Cause.RECOVERY and not self.settings.auto_recover:
+            found.append("does not have auto_recover set")
+        if cause is not Cause.PERMIT:
             if self.host.leader_alive():
                 found.append("has a live leader")
             elif self.member and self.leaderless_ns < LEADERLESS_NS:
@@ -150,17 +175,22 @@ class BootstrapState:
                     f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s; "
                     "it takes part after that time"
                 )
+            elif cause is Cause.RECOVERY and self.host.lease_bound() is None:
+                found.append(
+                    "its state directory is missing, copied or outdated, so recovery needs an operator"
+                )
         elif self.member:
             found.append("is a member of a domain")
         elif not self.permit:
             found.append("has no valid permit")
         return found
 
-    def peer_obstacles(self) -> list[str]:
+    def peer_obstacles(self, cause: Cause) -> list[str]:
         """Return the peers' link, configuration and clock problems, each as `node: reason`."""
         found = []
         own = self.settings.place
-        for name, up in self._up.items():
+        for name in self.others:
+            up = self._up.get(name, {})
             if len(up) != 1:
                 found.append(
                     f"{name}: more than one process is up" if up else f"{name}: is not connected to {own}"
@@ -169,6 +199,8 @@ class BootstrapState:
             (peer,) = up.values()
             if peer.facts.cluster != self.settings.cluster:
                 found.append(f"{name}: has a different configuration from {own}")
+            if cause is Cause.RECOVERY and not features.supports(peer.facts.incarnation, features.TOKEN_MARK):
+                found.append(f"{name}: runs a version without auto_recover")
             within = self.host.clock_within(name)
             if within is None:
                 found.append(f"{name}: its clock is not yet compared with that of {own}")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from ticketing.node.clients.access import SessionAccess
 from ticketing.node.clients.background import BackgroundWork
 from ticketing.node.clients.output import SessionOutput
-from ticketing.node.clients.requests import Requests, State
+from ticketing.node.clients.requests import LeaseCover, Requests, State
 from ticketing.node.clients.sessions import SessionTable
 from ticketing.node.clients.token_sync import TokenSync
 from ticketing.node.session import ClientSession
@@ -33,7 +33,7 @@ _SERVING = State.SERVING  # A module global is faster to look up than an enum me
 class Clients:
     """The sessions of one node, authenticated or not."""
 
-    def __init__(self, settings: NodeSettings, shell: Shell, address: str) -> None:
+    def __init__(self, settings: NodeSettings, shell: Shell, address: str, leases: LeaseCover) -> None:
         self._shell = shell
         self._settings = settings
         self._address = address
@@ -50,6 +50,7 @@ class Clients:
             "auth_failed": 0,
             "not_leading": 0,
             "held_back_full": 0,
+            "busy_disk": 0,
             "moved": 0,
             "bad_frame": 0,
             "too_many_sessions": 0,
@@ -61,7 +62,7 @@ class Clients:
         self.output = output = SessionOutput(shell, self.counters)
         self.sessions = sessions = SessionTable(shell, output)
         self.sliced = BackgroundWork(shell, sessions, output)
-        self.requests = Requests(settings, shell, sessions, output, access, self.counters)
+        self.requests = Requests(settings, shell, sessions, output, access, self.counters, leases)
         self.tokens = TokenSync(settings, shell, access, self.sliced)
         if settings.standalone:
             self.requests.leader_address = address

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
+from typing import Protocol
 
 from ticketing.node.clients.access import SessionAccess
 from ticketing.node.clients.output import SessionOutput
@@ -31,12 +32,25 @@ class State(Enum):
     DEFERRING = "deferring"
     """It leads but may not respond yet, so it defers the request."""
     DRAINING = "draining"
-    """It may respond, but defers the request behind those that it deferred earlier."""
+    """It may respond, but defers the request behind earlier ones, of which the first may wait for the disk."""
     SERVING = "serving"
     """It passes the request to the lock manager."""
 
 
 _DEFERS = (State.DEFERRING, State.DRAINING)
+
+
+class LeaseCover(Protocol):
+    """Which lease lengths the disk covers. See `LeaseJournal`."""
+
+    covered_s: int
+
+    def covers(self, lease_s: int) -> bool:
+        """Return whether a request for this lease may be handled."""
+
+    @property
+    def growing(self) -> bool:
+        """Whether a working disk is about to cover a longer lease."""
 
 
 class Requests:
@@ -50,7 +64,9 @@ class Requests:
         output: SessionOutput,
         access: SessionAccess,
         counters: dict[str, int],
+        leases: LeaseCover,
     ) -> None:
+        self._leases = leases
         self._shell = shell
         self._sessions = sessions
         self._output = output
@@ -92,6 +108,8 @@ class Requests:
             return False
         deferred, draining = self.deferred, self.state is State.DRAINING
         for _ in range(min(DEFERRED_SLICE, len(deferred))):
+            if draining and self._leases.growing:
+                return False
             session, request, read_ns = deferred.popleft()
             if session.ended and request[0] not in _FREEING_OPS:
                 continue
@@ -120,13 +138,21 @@ class Requests:
             return
         manager = self._sessions.term_manager
         assert manager is not None
-        scope = session.rights.prefixes
-        for request in requests:
+        scope, leases = session.rights.prefixes, self._leases
+        remaining = iter(requests)
+        for request in remaining:
             if scope and (denial := self._access.denial(session, request)):
                 self._deny(session, denial)
                 continue
             op, wait, lease, ident, key = request
-            if op == frames.RELEASE:
+            if lease > leases.covered_s and not leases.covers(lease):
+                if leases.growing:
+                    self._wait_for_disk(session, [request, *remaining], now_ns)
+                    return
+                self._refuse_uncovered(session, request)
+                if session.ended:
+                    return
+            elif op == frames.RELEASE:
                 manager.release(session, ident, key, now_ns)
             elif not ident and op == frames.W:
                 _sample_clock(session, key, now_ns)
@@ -138,6 +164,28 @@ class Requests:
                 manager.extend(session, ident, lease, key, now_ns)
             else:
                 session.name = _display_name(key)
+
+    def _wait_for_disk(self, session: ClientSession, requests: list[Request], read_ns: int) -> None:
+        """Defer these requests until one write has finished. Later acquires wait too, which keeps their order."""
+        self.deferred.extendleft((session, request, read_ns) for request in reversed(requests))
+        self.state = State.DRAINING
+
+    def _refuse_uncovered(self, session: ClientSession, request: Request) -> None:
+        """Refuse a lease that the failed disk does not cover. An extension has no refusal, so its client retries."""
+        op, _wait, _lease, ident, key = request
+        self._counters["busy_disk"] += 1
+        if op == frames.EXTEND:
+            self.move(session)
+        else:
+            self._output.append(session, frames.encode_busy(ident, frames.reply_key(op, key)))
+
+    def _passes_the_disk(self, request: Request) -> bool:
+        """Return whether a request may overtake those that wait for the disk, so that a slow one costs no lock."""
+        if self.state is not State.DRAINING or not self._leases.growing:
+            return False
+        return request[0] == frames.RELEASE or (
+            request[0] == frames.EXTEND and self._leases.covers(request[2])
+        )
 
     def _deny(self, session: ClientSession, reply: bytes) -> None:
         """Send a denial. Log a session's first one, because an older client cannot show the reason."""
@@ -169,6 +217,8 @@ class Requests:
                     remote=session.remote,
                 )
                 self._sessions.end(session, frames.encode_error("not_active"))
+            elif self._passes_the_disk(request):
+                self.dispatch(session, [request], now_ns)
             elif not (self.state in _DEFERS and self._defer(session, request, now_ns)):
                 self._reject(session, request)
 

@@ -11,6 +11,7 @@ from ticketing.locks.manager.admission import ManagerLimits
 from ticketing.locks.manager.keystate import NEVER_NS
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import LockStats
+from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clock.gate import ClockHealth
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.local import MemberState
@@ -43,8 +44,10 @@ class ServingLeader:
         "_clock",
         "_entries",
         "_gate_open",
+        "_records",
         "_slack",
         "_standalone",
+        "_table",
         "due_ns",
         "lock_manager",
         "raft",
@@ -56,6 +59,7 @@ class ServingLeader:
         self,
         member: MemberState,
         clock: ClockHealth,
+        records: DomainRecords,
         settings: NodeSettings,
         stats: LockStats,
         dirty: list[Any],
@@ -64,6 +68,7 @@ class ServingLeader:
         self.raft = member.raft
         self.term = member.raft.term
         self._clock = clock
+        self._records, self._table = records, member.state.table
         self._standalone = settings.standalone
         self.due_ns = 0
         """When `run_due` has work. Housekeeping resets it, because the clock checks change by themselves."""
@@ -96,11 +101,13 @@ class ServingLeader:
         self.update_budget()
 
     def begin_iteration(self, now_ns: int, wall_ns: int) -> None:
-        """Set the proposal budget and the clock gate for this iteration."""
+        """Set the proposal budget and the gate for this iteration. Grants need agreeing clocks and reserved tokens."""
         if self._slack <= 0:
             self.update_budget()
         self.lock_manager.proposals.wall_ms = wall_ns // MS
         is_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
+        if self._table.next_token >= self._records.stored_mark:
+            is_open = False
         if is_open is not self._gate_open:
             self.lock_manager.gate_open = self._gate_open = is_open
 

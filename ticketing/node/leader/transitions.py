@@ -5,6 +5,9 @@ from __future__ import annotations
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
+from ticketing.node.bootstrap.disk_faults import DiskFaults
+from ticketing.node.bootstrap.journal import LeaseJournal
+from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.leader.state import ServingLeader
@@ -22,8 +25,7 @@ from ticketing.units import SECOND
 
 _LEADER = Role.LEADER
 
-CLOCK_TRANSFER_RETRY_NS = 2 * SECOND
-TOKEN_TRANSFER_RETRY_NS = 2 * SECOND
+TRANSFER_RETRY_NS = 2 * SECOND
 STEP_DOWN_SLICE = 2_000
 """Keys and waiters handled in the iteration that ends a leader's term. The rest follow in slices."""
 
@@ -40,6 +42,8 @@ class Leadership:
         clock: ClockHealth,
         snapshots: SnapshotManager,
         stops: PendingStops,
+        journal: LeaseJournal,
+        records: DomainRecords,
     ) -> None:
         self._local, self._shell = local, shell
         self._clients = clients
@@ -47,6 +51,8 @@ class Leadership:
         self._clock = clock
         self._snapshots = snapshots
         self._stops = stops
+        self._journal = journal
+        self._records = records
         self.leader: ServingLeader | None = None
         self.coordinator: Coordinator | None = None
         """Set together with `leader`, except on a standalone node."""
@@ -54,8 +60,7 @@ class Leadership:
         """Accumulated over all terms in which this process was leader."""
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
         """Lock managers of past terms that are still refusing their waiters, each with sessions to close then."""
-        self._clock_transfer_ns = shell.elapsed_ns()
-        self._token_transfer_ns = shell.elapsed_ns()
+        self._next_transfer_ns = shell.elapsed_ns()
         self.synced_term = -1
         """The applied term at the last `sync`, or -1 during a transition, which needs a `sync` in every iteration.
 
@@ -110,7 +115,9 @@ class Leadership:
 
     def _begin_term(self, member: MemberState, now_ns: int) -> None:
         settings, clients = self._local.settings, self._clients
-        self.leader = ServingLeader(member, self._clock, settings, self.stats, clients.output.dirty)
+        self.leader = ServingLeader(
+            member, self._clock, self._records, settings, self.stats, clients.output.dirty
+        )
         clients.sessions.term_manager = self.leader.lock_manager
         clients.requests.defer()
         groups = self.leader.lock_manager.groups
@@ -175,7 +182,7 @@ class Leadership:
         """Advance membership changes if this node leads."""
         if self.leader is None or self.coordinator is None:
             return
-        transfer = self.coordinator.step(now_ns)
+        transfer = self.coordinator.step(now_ns, may_promote=self._journal.members_are_stored())
         # The step may have added an older member, so decide this before any further request is handled.
         self.leader.lock_manager.groups.level = self.coordinator.level_allowed(now_ns)
         if transfer is not None:
@@ -183,7 +190,7 @@ class Leadership:
 
     def transfer_if_clock_is_wrong(self, raft: Raft, now_ns: int) -> None:
         """Transfer leadership if this leader's wall clock disagrees with the majority."""
-        if self.serving is None or self.serving.lock_manager.gate_open or now_ns < self._clock_transfer_ns:
+        if self.serving is None or self.serving.lock_manager.gate_open or now_ns < self._next_transfer_ns:
             return
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         configuration = raft.configuration
@@ -192,7 +199,7 @@ class Leadership:
         )
         for target in healthy:
             if self.coordinator is not None and target in self.coordinator.view().successors(now_ns):
-                self._clock_transfer_ns = now_ns + CLOCK_TRANSFER_RETRY_NS
+                self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
                 refused = self.transfer_to(target, now_ns)
                 message = "This node's clock disagrees with the majority. Transferring leadership."
                 self._shell.log(
@@ -200,23 +207,30 @@ class Leadership:
                 )
                 return
 
-    def transfer_if_tokens_are_outdated(self, now_ns: int) -> None:
-        """Transfer leadership to a node with the current tokens, if this one has missed a change."""
+    def transfer_if_unfit(self, disks: DiskFaults, now_ns: int) -> None:
+        """Transfer leadership if this node has missed a change of tokens, or cannot write to `state/`.
+
+        The successor must be fit in every respect, or it would hand leadership back.
+        """
         tokens = self._clients.tokens
-        if not tokens.overdue or self.coordinator is None or now_ns < self._token_transfer_ns:
+        unfit = tokens.overdue or self._shell.disk_fault()
+        if not unfit or self.coordinator is None or now_ns < self._next_transfer_ns:
             return
         view = self.coordinator.view()
         clocks = self._clock.verdicts(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
         for target in view.successors(now_ns):
-            # A node whose clock gate is closed would hand leadership back.
-            clock = clocks.get(target.incarnation)
-            if tokens.is_current(view.name_of(target)) and clock is not None and clock.reports_inside:
+            name, clock = view.name_of(target), clocks.get(target.incarnation)
+            inside = clock is not None and clock.reports_inside
+            if inside and tokens.is_current(name) and not disks.failed(target.incarnation, now_ns):
                 if self.transfer_to(target, now_ns) is None:
-                    self._token_transfer_ns = now_ns + TOKEN_TRANSFER_RETRY_NS
-                    message = "This node has missed a change of tokens. Transferring leadership."
-                    self._shell.log(
-                        "audit", "transferring leadership", message=message, to=view.name_of(target)
+                    self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
+                    why = (
+                        "has missed a change of tokens"
+                        if tokens.overdue
+                        else "cannot write its state directory"
                     )
+                    message = f"This node {why}. Transferring leadership."
+                    self._shell.log("audit", "transferring leadership", message=message, to=name)
                 return
 
     def transfer(self, now_ns: int, name: str | None = None) -> str | None:

@@ -133,14 +133,17 @@ class Coordinator:
             can_lead=self._peers.is_up(member.incarnation) and not progress.rolled_back,
         )
 
-    def step(self, now_ns: int) -> Transfer | None:
-        """Advance the current replacement. Return a leadership transfer for the caller to start."""
+    def step(self, now_ns: int, *, may_promote: bool) -> Transfer | None:
+        """Advance the current replacement. Return a leadership transfer for the caller to start.
+
+        `may_promote` says that this leader's disk names the learners, so no recovery can overlook a new voter.
+        """
         raft, newest_swap = self._raft, self._state.members.newest_swap
         if self.replacement.step_idle(raft.configuration, newest_swap, raft.commit_index, now_ns):
             return None
         action = self.replacement.step(self.view(), now_ns)
         match action:
-            case ProposeChange():
+            case ProposeChange() if may_promote or not action.change.configuration.joint:
                 self.propose(action, now_ns)
             case SendAccepted():
                 self._peers.send(action.incarnation, PeerKind.MEMBERSHIP, encode(action.message))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ticketing.node.bootstrap.recovery import LeaseJournal
+from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.clients import Clients
 from ticketing.node.membership.messages import StopMessage, StopRequest, encode
 from ticketing.node.membership.rejoin import FAILED, REMOVED, START_AGAIN, removed

@@ -37,6 +37,7 @@ class PeerKind(IntEnum):
     LEAVE = 6
     RECOVERY = 7
     TOKENS = 8
+    DISK = 12
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

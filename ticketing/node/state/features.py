@@ -15,6 +15,8 @@ RESIZE = 2
 """Versioned node lists, and changes between three and five voters."""
 READERS = 2
 """Shared locks, and semaphores whose holders have different limits."""
+TOKEN_MARK = 2
+"""Bootstrap promises that carry a fencing token mark, and proposals to recover automatically."""
 CURRENT = 2
 
 

@@ -10,16 +10,13 @@ import msgspec
 from ticketing.node.settings import NodeSettings
 
 TOKENS_PER_S = 1 << 20
-"""First tokens are Unix seconds times this."""
+"""The wall clock's value as a fencing token is Unix seconds times this. No cluster grants that fast."""
 
-EARLIER_DISTANCE = 1 << 40
-"""The step above an earlier domain's first token if its last one is unknown: about 12 days of `TOKENS_PER_S`."""
+TOKEN_MARGIN = 1 << 20
+"""Covers the grants that a leader had started when it reached its mark: 16 MiB of uncommitted commands."""
 
-REPORTED_DISTANCE = 1 << 32
-"""The step above the tokens that all earlier members report: 68 minutes of `TOKENS_PER_S`.
-
-A leader rewrites its report at least every 254 s while it grants. See docs/internals/recovery.md#fencing-tokens.
-"""
+CLOCK_WAIT_MAX = 4 * TOKENS_PER_S
+"""Bootstrap waits for a wall clock that is at most this far behind the first token."""
 
 FIRST_TOKEN_MAX = 1 << 61
 """Fencing tokens stay below 2^62, so this leaves enough for any domain."""
@@ -78,17 +75,40 @@ class InitialState(msgspec.Struct, frozen=True, kw_only=True):
         raise KeyError(name)
 
 
-def first_token(wall_ms: int, earlier: int, floor: int, reported: int = 0) -> int:
-    """Return a cluster domain's first fencing token. See docs/internals/specification.md#fields.
+def clock_token(wall_ms: int) -> int:
+    """Return the wall clock's value as a fencing token."""
+    return wall_ms * TOKENS_PER_S // 1000
 
-    `earlier` is the highest first token that any node has recorded, or 0. `floor` is the operator's minimum.
-    `reported` is the highest next token of all the previous domain's members, or 0 if any is unknown.
+
+def first_token(wall_ms: int, mark: int, floor: int) -> int | None:
+    """Return a new domain's first fencing token, or None if the caller should ask again in a moment.
+
+    `mark` is the highest mark of all nodes, or 0. `floor` is the operator's minimum. The wait keeps a quick restart
+    from putting tokens ahead of the clock, which alone protects them if the files are lost.
     """
-    if reported:
-        above_earlier = reported + REPORTED_DISTANCE
-    else:
-        above_earlier = earlier + EARLIER_DISTANCE if earlier else 0
-    return max(wall_ms // 1000 * TOKENS_PER_S, above_earlier, floor)
+    clock, above_mark = clock_token(wall_ms), mark + TOKEN_MARGIN if mark else 0
+    if max(clock, floor) < above_mark <= clock + CLOCK_WAIT_MAX:
+        return None
+    return max(clock, above_mark, floor, 1)
+
+
+def estimated_mark(earlier_first_token: int, reported: int) -> int:
+    """Return the mark of a node whose release keeps none. These are the steps that those releases take and demand.
+
+    `reported` is the next token in the node's lease bound, or 0.
+    """
+    if not earlier_first_token:
+        return 0
+    return reported + (1 << 32) if reported >= earlier_first_token else earlier_first_token + (1 << 40)
+
+
+def stored_mark(settings: NodeSettings, wall_ms: int) -> int:
+    """Return the mark in `state/`. For the files of an earlier release, estimate one unless the clock is enough."""
+    known = max(settings.token_mark, settings.earlier_first_token, settings.reported_token)
+    # A standalone node has always kept `earlier_first_token` within the margin of its tokens.
+    if settings.token_mark or settings.standalone or known < clock_token(wall_ms):
+        return known
+    return estimated_mark(settings.earlier_first_token, settings.reported_token)
 
 
 def permit_is_fresh(made_ms: int, wall_ms: int) -> bool:
@@ -112,23 +132,19 @@ def new_domain_id(random_bytes: Callable[[int], bytes]) -> str:
 
 
 def standalone_initial_state(
-    settings: NodeSettings, incarnation: int, random_bytes: Callable[[int], bytes], wall_ms: int
+    settings: NodeSettings, incarnation: int, random_bytes: Callable[[int], bytes], wall_ms: int, token: int
 ) -> InitialState:
-    """Return a standalone node's new domain. The caller must store it before serving.
-
-    The first token also exceeds the recorded floor, so fencing tokens rise across quick restarts and after the wall
-    clock was set back.
-    """
+    """Return a standalone node's new domain, with this first token. The caller must store it before serving."""
     assert settings.standalone, settings.place
     assert len(settings.places) == 1, settings.places
-    risen = max(wall_ms // 1000 * TOKENS_PER_S, settings.earlier_first_token + TOKENS_PER_S) + 1
+    first_start = not settings.earlier_domain and permit_is_fresh(settings.permit_made_ms, wall_ms)
     return InitialState(
         domain_id=new_domain_id(random_bytes),
-        first_token=max(risen, settings.first_token_floor),
+        first_token=token,
         members=initial_members(settings, {settings.place: incarnation}),
         delta_ns=settings.delta_ns,
-        quarantine_s=QUARANTINE_S if settings.earlier_domain else 0,
-        permit="",
+        quarantine_s=0 if first_start else QUARANTINE_S,
+        permit=settings.permit if first_start else "",
         cluster=settings.cluster,
         formed_wall_ms=wall_ms,
     )

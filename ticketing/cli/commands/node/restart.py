@@ -125,7 +125,9 @@ def _require_healthy(access: AdminAccess) -> ClusterHealth:
         raise CommandFailed("a standalone node loses its locks when it restarts", hint=hint)
     # A restart is one way to make a node load new credentials.
     if faults := [
-        found.message for found in health.findings if not found.warning and found.code != "credentials_differ"
+        found.message
+        for found in health.findings
+        if not found.warning and found.code not in ("credentials_differ", "domain_refused")
     ]:
         message = f"cannot restart nodes while the cluster is unhealthy: {'; '.join(faults)}"
         raise CommandFailed(message, ExitCode.UNHEALTHY, hint="run `ticketing doctor`")

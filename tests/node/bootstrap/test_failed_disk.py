@@ -1,0 +1,112 @@
+"""A failed disk costs at most new grants. It never ends a node, a lock or the bounds that recovery relies on."""
+
+import pytest
+
+from tests.node.bootstrap.test_fencing_tokens import grant_many
+from tests.node.bootstrap.test_recovery import acquire, end_all, every_size, form, kill, stop
+from tests.node.fake_shell import OWNER, formed
+from ticketing.node.bootstrap.journal import REWRITE_NS
+from ticketing.protocol import frames
+from ticketing.units import MS, SECOND
+
+
+def fail(*machines, fails=True):
+    for machine in machines:
+        machine.disk_fails = fails
+
+
+def try_acquire(cluster, lease_s, key):
+    return chr(
+        cluster.request(cluster.connect(cluster.leader), frames.encode_q(0, lease_s, OWNER, key), b"GB")[0]
+    )
+
+
+@every_size
+def test_with_every_disk_failed_only_longer_leases_are_refused_until_one_works(size):
+    cluster = formed(size)
+    _, token = acquire(cluster, 100)
+    cluster.world.run(SECOND)
+    fail(*cluster.machines)
+    cluster.world.run(2 * REWRITE_NS)
+    term = cluster.leader.up.raft.term
+    cluster.world.run(REWRITE_NS)
+    assert cluster.leader.up.raft.term == term
+    assert all("leases.json" in machine.up.status()["disk_fault"] for machine in cluster.machines)
+    assert [try_acquire(cluster, lease_s, b"%d" % lease_s) for lease_s in (101, 100)] == ["B", "G"]
+    cluster.request(cluster.connect(cluster.leader), frames.encode_extend(token, 100, b"seat"), b"X")
+
+    repaired = [cluster.leader, *cluster.followers][-1]
+    fail(repaired, fails=False)
+    cluster.world.run(6 * SECOND)
+    assert (cluster.leader, repaired.up.status()["disk_fault"]) == (repaired, None)
+    assert try_acquire(cluster, 101, b"101") == "G"
+
+
+def test_the_request_that_finds_the_failed_disk_is_sent_to_the_next_leader():
+    cluster = formed()
+    cluster.world.run(2 * SECOND)
+    failed = cluster.leader
+    fail(failed)
+    reply = cluster.request(cluster.connect(failed), frames.encode_q(0, 5, OWNER, b"seat"), b"GBV")
+    cluster.settle()
+    assert (chr(reply[0]), try_acquire(cluster, 5, b"seat")) == ("V", "G")
+    assert cluster.leader is not failed
+
+
+def test_a_longer_extension_is_not_confirmed_and_does_not_end_the_lock():
+    cluster = formed(1)
+    client, token = acquire(cluster, 10)
+    fail(cluster.leader)
+    client.send(frames.encode_extend(token, 100, b"seat"))
+    cluster.world.until(lambda: client.closed)
+    assert not {"X", "N"} & set(client.opcodes())
+    assert cluster.leader.up.state.table.held.find(b"seat", token).lease == 10
+
+
+def test_releases_and_extensions_pass_acquires_that_wait_for_a_slow_disk():
+    cluster = formed()
+    client, token = acquire(cluster, 10)
+    cluster.leader.stores_after_ns = SECOND
+    client.send(frames.encode_q(5, 20, OWNER + 1, b"next") + frames.encode_q(5, 5, OWNER + 2, b"next"))
+    cluster.world.run(10 * MS)
+    client.send(frames.encode_extend(token, 10, b"seat") + frames.encode_release(token, b"seat"))
+    cluster.world.run(100 * MS)
+    assert client.opcodes().endswith("GXR")
+    cluster.world.run(SECOND)
+    assert client.replies_with(frames.GRANTED_WAITED)[-1][2] == OWNER + 1
+
+
+def test_grants_stop_at_the_stored_token_mark():
+    cluster = formed(1)
+    acquire(cluster, 100)
+    fail(cluster.leader)
+    grant_many(cluster, 1 << 19)
+    assert try_acquire(cluster, 5, b"next") == "B"
+    fail(cluster.leader, fails=False)
+    cluster.world.run(SECOND)
+    assert try_acquire(cluster, 5, b"next") == "G"
+
+
+@pytest.mark.parametrize("end", [stop, kill])
+def test_a_bound_that_could_not_be_rewritten_still_covers_later_grants(end):
+    cluster = formed()
+    acquire(cluster, 20)
+    fail(*cluster.machines)
+    cluster.world.run(25 * SECOND)
+    acquire(cluster, 20, b"later")
+    end_all(cluster, end)
+    fail(*cluster.machines, fails=False)
+    assert 19 < form(cluster) < 21
+
+
+def test_a_learner_is_promoted_only_when_a_leader_has_stored_the_membership():
+    cluster = formed()
+    restarted, other = cluster.followers
+    fail(cluster.leader, other)
+    restarted.kill()
+    restarted.start()
+    cluster.world.run(8 * SECOND)
+    assert restarted.up.status()["role"] == "learner"
+    fail(other, fails=False)
+    cluster.world.run(8 * SECOND)
+    assert restarted.up.status()["role"] != "learner"

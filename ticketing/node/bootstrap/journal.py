@@ -1,0 +1,183 @@
+"""Keep a bound on this node's leases in `state/`, so that the next domain need not wait for the longest possible one.
+
+Invariant: a leader accepts a request for a lease only if its synced bound covers that length.
+docs/internals/recovery.md has the safety argument.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ticketing.node.shell import Shell
+from ticketing.node.state.initial import QUARANTINE_S
+from ticketing.node.state.local import LocalProcess, MemberState
+from ticketing.node.state.replicated import ReplicatedState
+from ticketing.node.state_files import Epoch, LeaseBound
+from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
+from ticketing.units import SECOND
+
+QUARANTINE_NS = QUARANTINE_S * SECOND
+PERIOD_NS = (WAIT_MAX + LEASE_MAX) * SECOND
+"""A lease length counts for this period and the next. By then the request has been granted and has expired."""
+REWRITE_NS = 10 * SECOND
+"""The interval of writes that nothing waits for. They lower the bound, and find a failed disk before a client does."""
+TRANSFER_NS = SECOND // 2
+"""Requests wait for this long after the disk has failed, so that another leader can take them."""
+
+
+def _epoch(state: ReplicatedState) -> Epoch:
+    node_ids = tuple(record.node_id for record in state.members.records)
+    return Epoch(state.domain.domain_id, node_ids, state.members.highest)
+
+
+class LeaseJournal:
+    """Writes this node's lease bound, one write at a time and never on the event loop."""
+
+    def __init__(self, local: LocalProcess, shell: Shell, begin_iteration: Callable[[], int]) -> None:
+        self._local, self._shell = local, shell
+        self._begin_iteration = begin_iteration
+        self._previous = local.settings.lease_bound
+        self._previous_at_ns = self._period_began_ns = self._written_ns = shell.elapsed_ns()
+        self._epoch = self._stored_epoch = self._applied_epoch = Epoch("", (), 0)
+        """The epoch to report, the one on disk, and the newest. Each follows the next."""
+        self._removed_members_index = 0
+        """The last log index that may have come from a removed member, whose messages are dropped from then on."""
+        self._longest_s = self._longest_before_s = 0
+        """The longest lease requested or applied here in this period, and in the one before."""
+        self._stored_s = 0
+        """The lease length that the disk certainly covers."""
+        self._disk_worked_ns = self._written_ns
+        self._writing = self._closed = self._refusing = False
+        self.covered_s = 0
+        """A request for a lease up to this length needs no call to `covers`."""
+
+    # --- the leader's checks
+
+    def covers(self, lease_s: int) -> bool:
+        """Return whether a request for this lease may be handled. If not, start a write that covers it."""
+        if lease_s > LEASE_MAX:
+            return True  # The lock manager refuses it.
+        if lease_s > self._stored_s and self._refusing:
+            return False
+        self._longest_s = max(self._longest_s, lease_s)
+        self.covered_s = min(self._longest_s, self._stored_s)
+        self._write_if_short()
+        return lease_s <= self._stored_s
+
+    @property
+    def growing(self) -> bool:
+        """Whether requests should wait, because a write that covers a longer lease may finish soon."""
+        return self._writing and self._longest_s > self._stored_s and not self._refusing
+
+    def members_are_stored(self) -> bool:
+        """Return whether the disk names the applied members. A leader promotes a learner only then."""
+        return self._stored_epoch == self._applied_epoch
+
+    # --- while this process is a member
+
+    def joined(self, member: MemberState) -> None:
+        """Start the journal for a domain. Its new record has voided the stored bound."""
+        self._epoch = self._applied_epoch = _epoch(member.state)
+        self._removed_members_index = self._longest_s = self._longest_before_s = 0
+        self._stored_s = self.covered_s = 0
+        if not member.state.applied_index:
+            self._previous = None  # A learner learns the quarantine from its snapshot.
+        self.rewrite()
+
+    def members_changed(self, member: MemberState) -> None:
+        """Note a new epoch. It is reported once the table has all leases from the removed members."""
+        epoch = _epoch(member.state)
+        if epoch != self._applied_epoch:
+            self._applied_epoch = epoch
+            self._removed_members_index = member.raft.last_index
+            self._observe(member)
+
+    def tick(self, member: MemberState, now_ns: int) -> None:
+        """Follow the applied leases and members, and forget old lease lengths."""
+        self._observe(member)
+        if not self._shell.disk_fault():
+            self._disk_worked_ns = now_ns
+        self._refusing = now_ns - self._disk_worked_ns >= TRANSFER_NS
+        if now_ns - self._period_began_ns >= PERIOD_NS:
+            self._period_began_ns = now_ns
+            self._longest_before_s = self._longest_s
+            self._longest_s = self.covered_s = member.state.table.longest_lease = 0
+        if now_ns - self._written_ns >= REWRITE_NS:
+            self._write()
+
+    def rewrite(self) -> None:
+        """Write the bound now, or after the write in progress."""
+        self._written_ns = self._shell.elapsed_ns() - REWRITE_NS
+        self._write()
+
+    def _observe(self, member: MemberState) -> None:
+        self._longest_s = max(self._longest_s, member.state.table.longest_lease)
+        # A new leader may have replaced uncommitted entries by fewer.
+        if member.state.applied_index >= min(self._removed_members_index, member.raft.last_index):
+            self._epoch = self._applied_epoch
+        self._write_if_short()
+
+    def _write_if_short(self) -> None:
+        if self._longest_s > self._stored_s or self._epoch != self._stored_epoch:
+            self._write()
+
+    def _write(self) -> None:
+        member = self._local.member
+        if member is None or self._writing or self._closed:
+            return
+        self._written_ns = self._shell.elapsed_ns()
+        bound, lease_s = self._running_bound(member, self._written_ns), self._lease_s(member)
+
+        def stored() -> None:
+            self._writing = self._refusing = False
+            self._stored_s, self._stored_epoch = lease_s, bound.epoch
+            self._begin_iteration()  # Deferred requests may be covered now.
+            self._write_if_short()
+
+        self._writing = True
+        self._stored_s = min(self._stored_s, lease_s)
+        self._shell.store_lease_bound(bound, stored)
+
+    def _lease_s(self, member: MemberState) -> int:
+        return max(self._longest_s, self._longest_before_s, member.state.table.longest_lease)
+
+    def _running_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
+        remaining_ns = max(member.state.quarantine_left_ns(now_ns), self._lease_s(member) * SECOND)
+        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns)
+
+    def _final_bound(self, member: MemberState, now_ns: int) -> LeaseBound:
+        state = member.state
+        if self._epoch != self._applied_epoch:
+            return self._running_bound(member, now_ns)
+        remaining_ns = max(state.quarantine_left_ns(now_ns), state.table.last_expiry_ns() - now_ns)
+        return LeaseBound(self._epoch, member.raft.me.node_id, remaining_ns, state.applied_index)
+
+    # --- for the next domain
+
+    def previous(self, now_ns: int) -> LeaseBound | None:
+        """Return the bound for the previous domain, if this node has one."""
+        return None if self._previous is None else self._previous.after(now_ns - self._previous_at_ns)
+
+    def latest(self, now_ns: int) -> LeaseBound | None:
+        """Return the bound that this node would bring to a domain formed now."""
+        member = self._local.member
+        return self.previous(now_ns) if member is None else self._final_bound(member, now_ns)
+
+    def expected_wait_ns(self, now_ns: int) -> int:
+        """Estimate the quarantine of a domain formed now, from this node's bound alone."""
+        bound = self.latest(now_ns)
+        return QUARANTINE_NS if bound is None else min(bound.remaining_ns, QUARANTINE_NS)
+
+    def left(self, member: MemberState) -> None:
+        """Fix the bound for a domain in which this process will never respond again."""
+        self._previous_at_ns = self._shell.elapsed_ns()
+        self._previous = self._final_bound(member, self._previous_at_ns)
+
+    def close(self, member: MemberState | None) -> None:
+        """Write the final bound. All client sessions must be closed already."""
+        if member is not None:
+            self.left(member)
+        self._closed = True
+        bound = self.previous(self._shell.elapsed_ns())
+        if bound is not None:
+            self._shell.store_lease_bound(bound, lambda: None, final=True)

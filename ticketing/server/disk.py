@@ -1,0 +1,101 @@
+"""Run a node's writes to `state/` on one thread, in order, so that a failed or hung disk cannot stall the node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import queue
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from ticketing.server.log import Log
+
+RETRY_S = 1.0
+HUNG_CHECKS = 4
+CHECK_S = 0.5
+"""A write hangs after `HUNG_CHECKS` checks. Counting checks keeps a paused process from blaming its disk."""
+
+
+class _Write(NamedTuple):
+    path: Path
+    run: Callable[[], None]
+    done: Callable[[], None]
+
+
+class DiskWriter:
+    """Repeats a failed write until it succeeds. Later writes wait, and each caller has only a few outstanding."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
+        self._loop = loop
+        self._log = log
+        self._queue: queue.SimpleQueue[_Write | None] = queue.SimpleQueue()
+        self._pending: list[Path] = []
+        self._closing = threading.Event()
+        self._check: asyncio.TimerHandle | None = None
+        # A daemon, because the process must be able to exit while a write hangs.
+        self._thread = threading.Thread(target=self._run, name="disk", daemon=True)
+        self.fault = ""
+        """Why the oldest write has not finished, or ""."""
+
+    def submit(self, path: Path, run: Callable[[], None], done: Callable[[], None]) -> None:
+        """Call `run` on the thread, and `done` on the event loop once `run` has not raised `OSError`."""
+        if self._thread.ident is None:
+            self._thread.start()
+        self._pending.append(path)
+        if len(self._pending) == 1:
+            self._watch(HUNG_CHECKS)
+        self._queue.put(_Write(path, run, done))
+
+    async def close(self, within_s: float) -> None:
+        """Try each remaining write once, and wait for at most `within_s` seconds."""
+        self._closing.set()
+        self._queue.put(None)
+        if self._thread.is_alive():
+            await asyncio.to_thread(self._thread.join, within_s)
+        if self._check is not None:
+            self._check.cancel()
+
+    def _run(self) -> None:
+        while write := self._queue.get():
+            while True:
+                try:
+                    write.run()
+                except OSError as error:
+                    self._on_loop(self._failed, f"cannot write {write.path}: {error.strerror or error}")
+                    if self._closing.is_set():
+                        return  # A later write may depend on this one.
+                    self._closing.wait(RETRY_S)
+                else:
+                    self._on_loop(self._finished, write.done)
+                    break
+
+    def _on_loop(self, function: Callable[..., None], argument: object) -> None:
+        with contextlib.suppress(RuntimeError):  # A hung write can outlast the event loop.
+            self._loop.call_soon_threadsafe(function, argument)
+
+    def _watch(self, checks_left: int) -> None:
+        if checks_left:
+            self._check = self._loop.call_later(CHECK_S, self._watch, checks_left - 1)
+        elif not self.fault:
+            self._failed(f"writing {self._pending[0]} takes more than {HUNG_CHECKS * CHECK_S:g} s")
+
+    def _failed(self, fault: str) -> None:
+        if fault != self.fault:
+            self.fault = fault
+            message = (
+                "This node cannot write its state directory. It keeps running and retries. Check the disk."
+            )
+            self._log("error", "disk failed", message=message, reason=fault)
+
+    def _finished(self, done: Callable[[], None]) -> None:
+        del self._pending[0]
+        if self._check is not None:
+            self._check.cancel()
+        if self._pending and not self._closing.is_set():
+            self._watch(HUNG_CHECKS)
+        if self.fault:
+            self.fault = ""
+            self._log("info", "disk recovered", message="This node can write its state directory again.")
+        done()
