@@ -10,7 +10,6 @@ import asyncio
 import select
 import socket
 import ssl
-from collections import OrderedDict
 from collections.abc import Callable
 
 from aiohttp import web
@@ -18,6 +17,7 @@ from aiohttp import web
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.gateway.settings import REQUEST_BYTES_MAX, Limits
 from ticketing.server.log import Log
+from ticketing.server.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.net.connection import OPEN, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.http import HttpConnection, PlainTransport
@@ -29,6 +29,8 @@ WRITE_BUFFER = 64 * 1024
 PROBE_S = 10
 USER_TIMEOUT_MS = 30_000
 """With TCP keep-alive probes, this ends the wait of a caller whose host has disappeared."""
+UNAUTHENTICATED, IDLE = "unauthenticated", "idle"
+"""The groups for eviction, so that neither can crowd out the other. Behind a balancer, sources mean nothing."""
 _HEADERS_TOO_LARGE = ProblemError(
     Problem.INVALID_INPUT, f"the headers are too large; send at most {REQUEST_BYTES_MAX} bytes per request"
 ).last_response()
@@ -61,11 +63,11 @@ class Caller(HttpConnection, asyncio.Protocol):
 
     def __exit__(self, *_: object) -> None:
         self._budget, self._head_end = REQUEST_BYTES_MAX, b""
-        self._pool.set_deadline(self, self._pool.idle)
+        self._pool.set_deadline(self, IDLE)
 
     def extend_deadline(self) -> None:
         """Allow time for the next step of a request that is not authenticated yet."""
-        self._pool.set_deadline(self, self._pool.unauthenticated)
+        self._pool.set_deadline(self, UNAUTHENTICATED)
 
     def has_left(self) -> bool:
         """Return whether the caller has closed its side, even if the event loop has not noticed yet."""
@@ -109,14 +111,6 @@ class Caller(HttpConnection, asyncio.Protocol):
             self._http = None
 
 
-class Deadlines(OrderedDict[Caller, float]):
-    """Connections with the same timeout and their deadlines, earliest first."""
-
-    def __init__(self, timeout_s: float) -> None:
-        super().__init__()
-        self.timeout_s = timeout_s
-
-
 class Connections:
     """All open connections. At the limit, a new one evicts one that has no authenticated request in progress."""
 
@@ -133,16 +127,16 @@ class Connections:
         self.protocol = protocol
         self.log = log
         self.handshakes = Handshakes(self.loop)
-        self.unauthenticated = Deadlines(limits.headers_s)
-        self.idle = Deadlines(limits.idle_s)
+        self._evictable = AdmissionPool()
+        self._timeouts_s = {UNAUTHENTICATED: limits.headers_s, IDLE: limits.idle_s}
         self._tls = tls
         self._maximum = limits.connections
-        self._open: set[Caller] = set()
+        self._open: dict[Caller, PendingConnection] = {}
         self._attaching: set[asyncio.Task[None]] = set()
 
     def capacity(self) -> int:
         """Return how many connections can be accepted, counting evictions."""
-        return self._maximum - len(self._open) + len(self.unauthenticated) + len(self.idle)
+        return self._maximum - len(self._open) + len(self._evictable)
 
     def accept(self, sock: socket.socket, source: str, _remote: str) -> None:
         """Take over an accepted socket."""
@@ -156,34 +150,37 @@ class Connections:
             sock.close()
             return
         if len(self._open) >= self._maximum:
-            # Take from the larger group, so that neither can crowd out the other.
-            group = max(self.unauthenticated, self.idle, key=len)
-            self._drop(next(iter(group)))
+            victim = self._evictable.victim(UNAUTHENTICATED, self.loop.time())
+            assert victim is not None, "`capacity` was positive"
+            self._drop(victim.owner)
             self.log("warning", "connection evicted", limit=self._maximum)
         caller = Caller(self, sock.fileno(), network_of(source), self._tls())
-        self._open.add(caller)
+        self._open[caller] = PendingConnection(source, caller)
         caller.extend_deadline()
         task = self.loop.create_task(caller.attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
-    def set_deadline(self, caller: Caller, group: Deadlines | None) -> None:
-        """Start a group's timeout for a connection, or clear its deadline."""
-        self.unauthenticated.pop(caller, None)
-        self.idle.pop(caller, None)
-        if group is not None and caller in self._open:
-            group[caller] = self.loop.time() + group.timeout_s
+    def set_deadline(self, caller: Caller, group: str | None) -> None:
+        """Start a group's timeout for a connection, or clear its deadline and protect it from eviction."""
+        if (entry := self._open.get(caller)) is not None:
+            self._evictable.leave(entry)
+            if group is not None:
+                entry.group = group
+                self._evictable.enter(entry, self.loop.time())
 
     def close_overdue(self) -> None:
         """Close the connections whose deadline has passed."""
-        for group in (self.unauthenticated, self.idle):
-            while group and next(iter(group.values())) <= self.loop.time():
-                self._drop(next(iter(group)))
+        for group, timeout_s in self._timeouts_s.items():
+            while (
+                entry := self._evictable.first(group)
+            ) and entry.progress_s + timeout_s <= self.loop.time():
+                self._drop(entry.owner)
 
     def remove(self, caller: Caller) -> None:
         """Forget a closed connection."""
-        self._open.discard(caller)
         self.set_deadline(caller, None)
+        self._open.pop(caller, None)
         self.handshakes.drop(caller)
 
     async def close(self) -> None:

@@ -8,15 +8,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-import time
 from collections.abc import Callable
 from typing import Final
 
 from ticketing.node.session import ClientSession
 from ticketing.server.log import Log
-from ticketing.server.net.admission import Admission, PendingConnection
+from ticketing.server.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.net.connection import OPEN, Connection, State, is_timeout, prepare_socket
-from ticketing.server.net.handshakes import ITERATION_CPU_S
+from ticketing.server.net.handshakes import Handshakes, Slots
 from ticketing.server.net.listener import Acceptor
 from ticketing.server.net.poller import AVAILABLE, Poller, peer_closed
 from ticketing.server.net.read_budget import ReadBudget
@@ -24,12 +23,8 @@ from ticketing.server.net.tls import TlsStream, describe_not_tls, first_record_c
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ShellLimits
 
-STARTS_PER_ITERATION = 16
-"""The most TLS handshakes started per loop iteration. `ITERATION_CPU_S` also applies."""
 LOOP_CONNECTIONS: Final = 128
 """The most authenticated connections that the loop reads itself. The others go through the `Poller`."""
-RETRY_S = 0.25
-"""How often stalled handshakes are checked for eviction while others wait."""
 
 
 class ClientConnection(Connection, asyncio.BufferedProtocol):
@@ -192,24 +187,21 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
             self.abort()
         elif first_record_complete(self._first_record):
             self.clients.note_progress(self)
-            self.transport.pause_reading()
-            self.clients.handshake_ready(self)
+            # Only now does it need a slot, so a client that sends half a record blocks no other handshake.
+            first, self._first_record = bytes(self._first_record), None
+            self.clients.handshakes.add(self, first)
 
-    def begin_handshake(self) -> None:
-        """Start the TLS handshake with the buffered first record."""
+    def resume_handshake(self, data: bytes) -> None:
+        """Start the TLS handshake with its first record."""
         if self.state is not State.HANDSHAKING:
             return
-        assert self._first_record is not None
-        assert self.transport is not None
         self.clients.note_progress(self)  # Time spent in our queue is not the client's silence.
-        first, self._first_record = self._first_record, None
-        reason = describe_not_tls(first)
+        reason = describe_not_tls(data)
         if reason is not None:
             self.clients.log("warning", "not a TLS client", remote=self.remote, reason=reason)
             self.abort()
             return
-        self.transport.resume_reading()
-        self.advance(bytes(first))
+        super().resume_handshake(data)
 
     def tls_failed(self, error: ssl.SSLError) -> None:  # noqa: D102
         self.clients.log(
@@ -223,7 +215,7 @@ class ClientConnection(Connection, asyncio.BufferedProtocol):
     def opened(self) -> None:  # noqa: D102
         clients = self.clients
         clients.note_progress(self)
-        clients.handshake_done(self)
+        clients.handshakes.drop(self)
         clients.opening = self
         session = self.node.session_opened(self.pool_entry.source, self.remote)
         clients.opening = None
@@ -426,7 +418,14 @@ class ClientConnections:
         self.node = node
         self.limits = limits
         self.log = log
-        self.admission = Admission(limits)
+        self.admission = AdmissionPool(
+            total=limits.unauthenticated,
+            per_group=limits.unauthenticated_per_source,
+            stalled_s=limits.silent_s,
+        )
+        self.handshakes = Handshakes(
+            loop, slots=Slots(limits.tls_handshakes, limits.silent_s, self._evict, self._set_congested)
+        )
         self.read_budget = ReadBudget(limits.iteration_bytes, limits.deferred_bytes)
         self.poller: Poller | None = None
         self.loop_connections = LOOP_CONNECTIONS
@@ -441,8 +440,6 @@ class ClientConnections:
         """The descriptors left after the reserve for peers and files."""
         self._attaching: set[asyncio.Task[None]] = set()
         self._acceptor: Acceptor | None = None
-        self._starting = False
-        self._retry: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._connections)
@@ -465,9 +462,6 @@ class ClientConnections:
         if self._acceptor is not None:
             self._acceptor.close()
             self._acceptor = None
-        if self._retry is not None:
-            self._retry.cancel()
-            self._retry = None
 
     def finish_all(self) -> None:
         """Close all connections gracefully, after their buffered output."""
@@ -489,7 +483,7 @@ class ClientConnections:
         pool_entry = PendingConnection(source)
         accepted, victim = self.admission.arrive(pool_entry, self.loop.time())
         if victim is not None:
-            self._evict(victim)
+            self._evict(victim.owner)
         if not accepted:
             sock.close()
             self._note_rejected("too many unauthenticated connections", remote=remote)
@@ -510,8 +504,9 @@ class ClientConnections:
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
-    def _evict(self, pool_entry: PendingConnection) -> None:
-        connection: ClientConnection = pool_entry.owner
+    def _evict(self, connection: Connection) -> None:
+        assert isinstance(connection, ClientConnection)
+        self.admission.leave(connection.pool_entry)
         self._note_rejected("evicted an idle unauthenticated connection", remote=connection.remote)
         connection.abort()
 
@@ -535,50 +530,12 @@ class ClientConnections:
         self.refusals.pop(connection, None)
         self._connections.pop(connection, None)
         connection.pool_entry.owner = None
-        self._schedule_handshakes()
+        self.handshakes.drop(connection)
 
-    # --- TLS handshakes
-
-    def handshake_ready(self, connection: ClientConnection) -> None:
-        """Queue a connection's TLS handshake."""
-        if connection.pool_entry.in_pool:
-            self.admission.handshake_ready(connection.pool_entry)
-            if self.admission.congested and self._acceptor is not None:
-                self._acceptor.hold()
-            self._schedule_handshakes()
-
-    def handshake_done(self, connection: ClientConnection) -> None:
-        """Free a connection's handshake slot."""
-        self.admission.handshake_done(connection.pool_entry)
-        self._schedule_handshakes()
-
-    def _schedule_handshakes(self) -> None:
-        if not self._starting and self.admission.waiting_count:
-            self._starting = True
-            self.loop.call_soon(self._start_handshakes)
-
-    def _start_handshakes(self) -> None:
-        self._starting = False
-        admission = self.admission
-        until_s = time.thread_time() + ITERATION_CPU_S
-        for _ in range(STARTS_PER_ITERATION):
-            pool_entry, victim = admission.next_handshake(self.loop.time())
-            if victim is not None:
-                self._evict(victim)
-            if pool_entry is None:
-                # A running handshake may stall and become evictable, so check again later.
-                if admission.waiting_count and self._retry is None:
-                    self._retry = self.loop.call_later(RETRY_S, self._retry_handshakes)
-                break
-            pool_entry.owner.begin_handshake()
-            if time.thread_time() >= until_s:
-                self._schedule_handshakes()
-                break
+    def _set_congested(self, congested: bool) -> None:
+        if self._acceptor is None:
+            return
+        if congested:
+            self._acceptor.hold()
         else:
-            self._schedule_handshakes()
-        if not admission.congested and self._acceptor is not None:
             self._acceptor.resume()
-
-    def _retry_handshakes(self) -> None:
-        self._retry = None
-        self._schedule_handshakes()

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from ticketing.server.net.connection import Connection
-from ticketing.server.net.handshakes import ITERATION_CPU_S, Handshakes
+from ticketing.server.net.handshakes import ITERATION_CPU_S, Handshakes, Slots
 from ticketing.server.net.tls import TlsContexts, TlsStream
 
 
@@ -34,10 +34,10 @@ class FakeHandshake(Connection):
 
 
 class Port:
-    def __init__(self) -> None:
+    def __init__(self, slots: Slots | None = None) -> None:
         self.used_s = 0.0
         self.steps: list[bytes] = []
-        self.handshakes = Handshakes(asyncio.get_running_loop(), lambda: self.used_s)
+        self.handshakes = Handshakes(asyncio.get_running_loop(), lambda: self.used_s, slots)
 
     def receive(self, data: bytes, takes_s: float) -> FakeHandshake:
         connection = FakeHandshake(self, takes_s)
@@ -64,6 +64,28 @@ async def test_long_step_runs_alone_in_its_iteration() -> None:
     assert port.steps == [b"1"]
     await asyncio.sleep(0)
     assert port.steps == [b"1", b"2"]
+
+
+async def test_excess_handshakes_wait_in_order_and_hold_the_listener() -> None:
+    congested = []
+    port = Port(Slots(2, 600, pytest.fail, congested.append))
+    first, _, closed, _, _ = (port.receive(data, 0) for data in (b"1", b"2", b"3", b"4", b"5"))
+    await asyncio.sleep(0)
+    assert (port.steps, congested[-1]) == ([b"1", b"2"], True)
+    port.handshakes.drop(closed)
+    port.handshakes.drop(first)
+    await asyncio.sleep(0)
+    assert (port.steps, congested[-1]) == ([b"1", b"2", b"4"], False)
+
+
+async def test_stalled_handshake_is_evicted_only_for_a_waiting_one() -> None:
+    evicted = asyncio.Queue()
+    port = Port(Slots(1, 0.01, evicted.put_nowait, lambda _: None))
+    first, _ = port.receive(b"1", 0), port.receive(b"2", 0)
+    assert await asyncio.wait_for(evicted.get(), 30) is first
+    await asyncio.sleep(0.03)
+    assert port.steps == [b"1", b"2"]
+    assert evicted.empty()
 
 
 @pytest.mark.parametrize("inbound", [True, False])

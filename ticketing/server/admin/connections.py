@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections import Counter
 from collections.abc import Callable
 from typing import cast
 
@@ -17,10 +16,11 @@ from aiohttp import web
 
 from ticketing.server.admin.access import Caller
 from ticketing.server.log import Log
+from ticketing.server.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.net.connection import State, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.http import HttpConnection, PlainTransport
-from ticketing.server.net.listener import Acceptor, network_of
+from ticketing.server.net.listener import Acceptor
 from ticketing.server.net.tls import TlsStream, reason_of
 
 CONNECTIONS_MAX = 64
@@ -80,7 +80,9 @@ class AdminConnection(HttpConnection, asyncio.BufferedProtocol):
 
     def request_started(self, caller: Caller | None) -> None:
         """Record that a request's headers have arrived."""
-        self.caller = caller or self.caller
+        if caller is not None:
+            self.caller = caller
+            self.connections.authorized(self, read_only=caller.read_only)
         self._fed_bytes = 0
         self._cancel_timer()
         if self._backlog:
@@ -197,8 +199,10 @@ class AdminConnections:
         """Creates aiohttp's protocol object for a connection."""
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         """Shared by all connections. Each read is copied out before the next one."""
-        self._connections: dict[AdminConnection, str] = {}
-        """Each connection's source network, in order of arrival."""
+        self._connections: dict[AdminConnection, PendingConnection] = {}
+        self._evictable = AdmissionPool()
+        self._readers: set[AdminConnection] = set()
+        """The protected read-only connections."""
         self._attaching: set[asyncio.Task[None]] = set()
         self.handshakes = Handshakes(self.loop)
         self._tls: Callable[[], ssl.SSLContext | None] = lambda: None
@@ -242,13 +246,14 @@ class AdminConnections:
         return len(selected)
 
     def _accepted(self, sock: socket.socket, source: str, remote: str) -> None:
-        network = network_of(source)
+        entry = PendingConnection(source)
         if len(self._connections) >= CONNECTIONS_MAX:
-            evicted = self._eviction_candidate(network)
-            if evicted is None:
+            victim = self._evictable.victim(entry.group, self.loop.time())
+            if victim is None:
                 sock.close()
                 self._log_rejection("too many authenticated connections", remote=remote)
                 return
+            evicted: AdminConnection = victim.owner
             reason = "too many read-only connections" if evicted.caller else "evicted before it authenticated"
             self._log_rejection(reason, remote=evicted.remote)
             self.remove(evicted)
@@ -258,33 +263,33 @@ class AdminConnections:
         except OSError:  # The peer has already reset it.
             sock.close()
             return
-        connection = AdminConnection(self, remote, self._tls())
-        self._connections[connection] = network
+        entry.owner = connection = AdminConnection(self, remote, self._tls())
+        self._connections[connection] = entry
+        self._evictable.enter(entry, self.loop.time())
         task = self.loop.create_task(connection.attach(sock))
         self._attaching.add(task)
         task.add_done_callback(self._attaching.discard)
 
-    def _eviction_candidate(self, network: str) -> AdminConnection | None:
-        """Return the oldest unprotected connection of the network that has the most, counting the new one.
-
-        Idle connections therefore cannot lock an operator out, and a flood evicts only its own connections.
-        """
-        readers = [each for each in self._connections if each.caller and each.caller.read_only]
-        excess = readers[READ_ONLY_PROTECTED_MAX:]
-        candidates = {
-            each: source
-            for each, source in self._connections.items()
-            if each.caller is None or each in excess
-        }
-        counts = Counter((network, *candidates.values()))
-        return max(candidates, key=lambda each: counts[candidates[each]], default=None)
+    def authorized(self, connection: AdminConnection, *, read_only: bool) -> None:
+        """Protect a connection from eviction, unless too many read-only ones are protected."""
+        self._readers.discard(connection)
+        if connection not in self._connections:
+            return
+        if read_only and len(self._readers) >= READ_ONLY_PROTECTED_MAX:
+            self._evictable.enter(self._connections[connection], self.loop.time())
+            return
+        self._evictable.leave(self._connections[connection])
+        if read_only:
+            self._readers.add(connection)
 
     def _log_rejection(self, reason: str, *, remote: str = "") -> None:
         self.log("warning", "admin connection turned away", reason=reason, remote=remote)
 
     def remove(self, connection: AdminConnection) -> None:
         """Forget a closed connection."""
-        self._connections.pop(connection, None)
+        if (entry := self._connections.pop(connection, None)) is not None:
+            self._evictable.leave(entry)
+        self._readers.discard(connection)
         self.handshakes.drop(connection)
 
 

@@ -1,14 +1,12 @@
-"""Admission control: the bounded pool of unauthenticated connections.
+"""Admission control: the connections that a port may evict, and the rule for choosing one.
 
-The pool only decides which connection to evict and which TLS handshake may start; the caller does the I/O. Times
-are seconds on any monotonic clock.
-
-A TLS handshake counts as running only once its first record is complete. A client that merely connects, or sends
-half a record, therefore blocks no other handshake.
+The pool only decides; the caller does the I/O. Times are seconds on any monotonic clock.
 """
 
 from __future__ import annotations
 
+import math
+from collections import OrderedDict
 from typing import Any
 
 from ticketing.server.net.listener import network_of
@@ -16,121 +14,98 @@ from ticketing.server.settings import ShellLimits
 
 
 class PendingConnection:
-    """One unauthenticated connection."""
+    """A connection's entry in the pool."""
 
-    __slots__ = ("in_pool", "network", "owner", "progress_s", "source")
+    __slots__ = ("group", "in_pool", "owner", "progress_s", "source")
 
-    def __init__(self, source: str) -> None:
+    def __init__(self, source: str, owner: Any = None) -> None:
         self.source = source
         """The remote address without its port."""
-        self.network = network_of(source)
-        """The key for the per-source limit."""
-        self.owner: Any = None
+        self.group = network_of(source)
+        """Connections of one group evict each other first. Change it only outside the pool."""
+        self.owner = owner
         """The connection or link to close on eviction."""
         self.progress_s = 0.0
-        """When it arrived or last completed a handshake step. Partial input does not count."""
+        """When it entered or last completed a handshake step. Partial input does not count."""
         self.in_pool = False
 
 
-class Admission:
-    """The pool of unauthenticated connections.
+class AdmissionPool:
+    """The connections of one port that are not protected, such as the unauthenticated ones.
 
-    Invariants: it holds at most `unauthenticated` connections, at most `unauthenticated_per_source` from one
-    source, and runs at most `tls_handshakes` handshakes. Every running or waiting handshake is in the pool.
+    The victim is the oldest stalled connection of the largest group, so a flood evicts its own connections.
     """
 
-    def __init__(self, limits: ShellLimits) -> None:
-        self._limits = limits
-        self._by_network: dict[str, dict[PendingConnection, None]] = {}
-        self._pool: dict[PendingConnection, None] = {}
-        """In order of arrival."""
-        self._running: dict[PendingConnection, None] = {}
-        """Running TLS handshakes, oldest first."""
-        self._waiting: dict[PendingConnection, None] = {}
-        """TLS handshakes that are ready to start, oldest first."""
+    def __init__(
+        self, *, total: float = math.inf, per_group: float = math.inf, stalled_s: float = 0.0
+    ) -> None:
+        """`arrive` enforces `total` and `per_group`. A connection has stalled after `stalled_s` without progress."""
+        self._total = total
+        self._per_group = per_group
+        self._stalled_s = stalled_s
+        self._groups: dict[str, OrderedDict[PendingConnection, None]] = {}
+        """Each group in order of entry."""
+        self._count = 0
 
     def __len__(self) -> int:
-        return len(self._pool)
+        return self._count
 
-    @property
-    def congested(self) -> bool:
-        """Whether so many handshakes are waiting that new connections should stay in the kernel's backlog."""
-        return len(self._waiting) >= self._limits.tls_handshakes
-
-    @property
-    def waiting_count(self) -> int:
-        """The number of TLS handshakes that are ready to start."""
-        return len(self._waiting)
-
-    def arrive(self, pool_entry: PendingConnection, now: float) -> tuple[bool, PendingConnection | None]:
+    def arrive(self, entry: PendingConnection, now: float) -> tuple[bool, PendingConnection | None]:
         """Return whether the connection is accepted, and an evicted connection that the caller must close."""
-        limits = self._limits
-        of_source = self._by_network.get(pool_entry.network)
-        victim: PendingConnection | None = None
-        if of_source is not None and len(of_source) >= limits.unauthenticated_per_source:
-            victim = self._oldest_silent(of_source, now)
-        elif len(self._pool) >= limits.unauthenticated:
-            victim = self._oldest_silent(self._pool, now)
-        else:
-            self._enter(pool_entry, now)
-            return True, None
-        if victim is None:
-            return False, None
-        self.leave(victim)
-        self._enter(pool_entry, now)
+        victim = None
+        own_full = len(self._groups.get(entry.group, ())) >= self._per_group
+        if own_full or self._count >= self._total:
+            victim = (
+                self.oldest(entry.group, now - self._stalled_s) if own_full else self.victim(entry.group, now)
+            )
+            if victim is None:
+                return False, None
+            self.leave(victim)
+        self.enter(entry, now)
         return True, victim
 
-    def note_progress(self, pool_entry: PendingConnection, now: float) -> None:
-        """Record progress: the first TLS record is complete, or the handshake has started or finished."""
-        pool_entry.progress_s = now
+    def enter(self, entry: PendingConnection, now: float) -> None:
+        """Add a connection without checking the limits. One that is in the pool keeps its position."""
+        if not entry.in_pool:
+            entry.in_pool, entry.progress_s = True, now
+            if entry.group not in self._groups:
+                self._groups[entry.group] = OrderedDict()
+            self._groups[entry.group][entry] = None
+            self._count += 1
 
-    def leave(self, pool_entry: PendingConnection) -> None:
+    def leave(self, entry: PendingConnection) -> None:
         """Remove a connection that has authenticated, was refused or has closed. Idempotent."""
-        if not pool_entry.in_pool:
-            return
-        pool_entry.in_pool = False
-        del self._pool[pool_entry]
-        of_source = self._by_network[pool_entry.network]
-        del of_source[pool_entry]
-        if not of_source:
-            del self._by_network[pool_entry.network]
-        self._waiting.pop(pool_entry, None)
-        self._running.pop(pool_entry, None)
+        if entry.in_pool:
+            entry.in_pool = False
+            del self._groups[entry.group][entry]
+            if not self._groups[entry.group]:
+                del self._groups[entry.group]
+            self._count -= 1
 
-    def handshake_ready(self, pool_entry: PendingConnection) -> None:
-        """Queue the connection's TLS handshake."""
-        assert pool_entry.in_pool
-        assert pool_entry not in self._running
-        self._waiting[pool_entry] = None
+    def note_progress(self, entry: PendingConnection, now: float) -> None:
+        """Record progress: the first TLS record is complete, or the handshake has started or finished."""
+        entry.progress_s = now
 
-    def next_handshake(self, now: float) -> tuple[PendingConnection | None, PendingConnection | None]:
-        """Return the handshake that may start now, and a stalled one that the caller must close to allow it."""
-        if not self._waiting:
-            return None, None
-        victim: PendingConnection | None = None
-        if len(self._running) >= self._limits.tls_handshakes:
-            victim = self._oldest_silent(self._running, now)
-            if victim is None:
-                return None, None
-            self.leave(victim)
-        pool_entry = next(iter(self._waiting))
-        del self._waiting[pool_entry]
-        self._running[pool_entry] = None
-        return pool_entry, victim
+    def victim(self, group: str, now: float) -> PendingConnection | None:
+        """Return the connection that must give way to a new one of `group`, if any has stalled."""
+        stalled = filter(None, (self.oldest(each, now - self._stalled_s) for each in self._groups))
+        return max(
+            stalled,
+            key=lambda entry: (len(self._groups[entry.group]) + (entry.group == group), -entry.progress_s),
+            default=None,
+        )
 
-    def handshake_done(self, pool_entry: PendingConnection) -> None:
-        """Free the connection's handshake slot, whatever the outcome."""
-        self._running.pop(pool_entry, None)
+    def oldest(self, group: str, until_s: float) -> PendingConnection | None:
+        """Return a group's oldest connection that has made no progress after `until_s`."""
+        return next((entry for entry in self._groups.get(group, ()) if entry.progress_s <= until_s), None)
 
-    def _enter(self, pool_entry: PendingConnection, now: float) -> None:
-        pool_entry.progress_s = now
-        pool_entry.in_pool = True
-        self._pool[pool_entry] = None
-        self._by_network.setdefault(pool_entry.network, {})[pool_entry] = None
+    def first(self, group: str) -> PendingConnection | None:
+        """Return the connection that entered a group first."""
+        return self.oldest(group, math.inf)
 
-    def _oldest_silent(self, among: dict[PendingConnection, None], now: float) -> PendingConnection | None:
-        latest = now - self._limits.silent_s
-        for pool_entry in among:
-            if pool_entry.progress_s < latest:
-                return pool_entry
-        return None
+
+def Admission(limits: ShellLimits) -> AdmissionPool:  # noqa: N802
+    """Build a pool under its former name, which `server.peers` still uses."""
+    return AdmissionPool(
+        total=limits.unauthenticated, per_group=limits.unauthenticated_per_source, stalled_s=limits.silent_s
+    )
