@@ -9,8 +9,7 @@ import typer
 
 from ticketing.cli.arguments import client_access, wants_json, whole_number
 from ticketing.cli.errors import CommandFailed, ExitCode, usage_error, warn
-from ticketing.cli.option_table import ALLOW_FUTURE_DOMAIN
-from ticketing.cli.options import Addr, Config, Output, Tls, example, new_app
+from ticketing.cli.options import Addr, AllowFutureDomain, Config, Output, Tls, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.gateway.settings import GatewaySettings, Limits
 from ticketing.inputs.client_file import ConnectionFlags
@@ -41,9 +40,7 @@ def gateway(
     config: Config = None,
     addr: Addr = None,
     tls: Tls = None,
-    allow_future_domain: Annotated[
-        bool, typer.Option(ALLOW_FUTURE_DOMAIN.flags, help=ALLOW_FUTURE_DOMAIN.help)
-    ] = False,
+    allow_future_domain: AllowFutureDomain = False,
     output: Output = "text",
 ) -> int:
     """Serve locks over HTTP.
