@@ -1,9 +1,10 @@
-"""The last phase of some runs: change the leader under a queue, and check that the order survives."""
+"""The last phase of some runs: change the leader under some queues, and check that their order survives."""
 
 from __future__ import annotations
 
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
+from ticketing.protocol.fields import SHARED
 
 KEY = b"queue"
 
@@ -27,6 +28,7 @@ def change_leader_under_a_queue(scenario) -> None:
     for _ in range(8):
         waiters.append(rng.choice(clients).start(call()))
         world.run(world.now + 20 * MS)
+    outer, blocked = _queue_on_a_key_with_room(scenario, clients)
     old = scenario.leader()
     how = rng.choice(("transfer", "stop", "kill", "partition"))
     world.say(old.name, "leader change", how)
@@ -44,14 +46,47 @@ def change_leader_under_a_queue(scenario) -> None:
     while world.now < deadline_ns and not _serves_instead(scenario.leader(), old):
         world.run(world.now + MS)
     # The release and a newcomer race with the returning waiters.
+    nested = _nest(scenario, clients, outer, blocked[0])
     clients[0].release(holder)
     waiters.append(clients[0].start(call()))
     world.after(S, lambda: clients[0].release(holder))  # The first release may have gone to the old leader.
-    scenario.until(lambda: all(waiter.outcome for waiter in waiters), 15 * S)
-    tokens = [one.token for one in (holder, *waiters)]
-    if 0 in tokens or tokens != sorted(tokens):
-        order = [(one.outcome, one.token and one.token - holder.token) for one in (holder, *waiters)]
-        raise Violation("queue order across leaders", f"{how}: {order}")
+    scenario.until(lambda: nested.outcome, 5 * S)
+    if not nested.token:
+        raise Violation(
+            "a holder passes the waiter that waits for it", f"{how}: {nested} behind {blocked[0]}"
+        )
+    clients[0].release(outer)
+    scenario.until(lambda: all(one.outcome for one in (*waiters, *blocked)), 15 * S)
+    for calls in (holder, *waiters), (outer, nested, *blocked):
+        tokens = [one.token for one in calls]
+        if 0 in tokens or tokens != sorted(tokens):
+            order = [(one.outcome, one.token and one.token - tokens[0]) for one in calls]
+            raise Violation("queue order across leaders", f"{how}: {order}")
+
+
+def _queue_on_a_key_with_room(scenario, clients) -> tuple[Call, list[Call]]:
+    """Return a holder, and in order the calls that wait for it although all but the first would fit."""
+    world, rng = scenario.world, scenario.world.rng
+    shared = rng.choice((0, SHARED))
+    outer = clients[0].start(Call((b"order",), shared, lease=30, hold_ns=None))
+    unrelated = clients[1].start(Call((b"unrelated",), lease=30, hold_ns=None))
+    scenario.until(lambda: outer.token and unrelated.token, 5 * S)
+    blocked = [Call((b"order",) if shared else (b"order", b"stock"), lease=30)]
+    blocked += [
+        Call(blocked[0].keys[-1:], shared, lease=30, holds=holds) for holds in ((), (unrelated.token,))
+    ]
+    for call in blocked:
+        rng.choice(clients).start(call)
+        world.run(world.now + 20 * MS)
+    world.run(world.now + 120 * MS)  # A younger call counts as a new request at the next leader.
+    return outer, blocked
+
+
+def _nest(scenario, clients, outer: Call, first: Call) -> Call:
+    """Start a call of the holder `outer` on the key that `first` keeps from everybody else."""
+    nested = Call(first.keys[-1:], outer.limit, lease=30, holds=(outer.token,))
+    scenario.world.after(scenario.world.rng.choice((0, 500 * MS)), lambda: clients[0].start(nested))
+    return nested
 
 
 def _all_nodes_vote(scenario) -> bool:

@@ -134,7 +134,7 @@ class Swarm:
         self.asks = choice((0.0, 0.5)) if self.stops or self.spared else 0.0
         """The share of stops that are operator requests rather than signals."""
         self.lock_clients = 0 if self.tiny else choice((0, 1, 2))
-        """Clients that use `lock()`, key sets and semaphores."""
+        """Clients that use `lock()`, key sets, semaphores, readers and nested calls."""
         self.older_versions = choice((0.0, 0.0, 0.4)) if self.lock_clients and not self.standalone else 0.0
         """The probability that a process restarted in the fault phase poses as a version without them."""
         self.scoped_clients = choice((0, 0, 2)) if self.lock_clients else 0

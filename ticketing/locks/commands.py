@@ -13,6 +13,10 @@ FORMAT = 1
 
 ANY_RENEWAL = -1
 
+# The feature levels that a node needs for each kind of grant.
+GRANT_LEVEL = 1
+ANY_LIMIT_LEVEL = 2
+
 
 class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Atomically ends the current grant of a key and makes the next one.
@@ -70,4 +74,12 @@ class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     name: str
 
 
-LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant
+class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):
+    """A `Grant` to a reader, or of a permit whose holders have other limits.
+
+    It has its own tag so that an older node stops on it. A `Grant` would have no effect there, and the tables
+    would diverge.
+    """
+
+
+LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit

@@ -77,8 +77,9 @@ def key_problem(key: bytes) -> str | None:
 
 
 def is_valid_group(keys: Sequence[bytes], limit: int) -> bool:
-    """Return whether these are distinct keys within the size of a set, or one name with a semaphore's limit."""
-    return 0 <= limit <= PERMITS_MAX and 0 < len(set(keys)) == len(keys) <= (1 if limit else SET_KEYS_MAX)
+    """Return whether these are distinct keys within the size of a set, or one key with a valid limit."""
+    valid_limit = 0 <= limit <= PERMITS_MAX or limit == SHARED
+    return valid_limit and 0 < len(set(keys)) == len(keys) <= (1 if limit else SET_KEYS_MAX)
 
 
 def hello_text(text: str) -> bytes:

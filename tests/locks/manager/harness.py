@@ -23,6 +23,7 @@ NAMES = {
     frames.GRANTED_WAITED: "G",
     frames.PERMIT: "P",
     frames.CONFLICT: "K",
+    frames.CONFLICT_LIMIT: "J",
     frames.UNSUPPORTED: "U",
     frames.TIMEOUT: "T",
     frames.BUSY: "B",
@@ -64,6 +65,7 @@ class Harness:
         gate: bool = True,
         new_term: bool = False,
         now: int = 100 * S,
+        heard_ns: int = 0,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
         self.stats = LockStats()
@@ -75,8 +77,8 @@ class Harness:
         self.log: list[list[LockCommand]] = []
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
-        self.lock_manager.open(self.now if new_term else 0)
-        self.lock_manager.groups.enabled = True
+        self.lock_manager.open(self.now if new_term else 0, heard_ns)
+        self.lock_manager.groups.level = 2
         self.budget = budget
         self.reserve = budget
         self.lock_manager.gate_open = gate
@@ -123,10 +125,16 @@ class Harness:
         lease: int = 20,
         age_ms: int = 0,
         delay_ms: int = 0,
+        other_limits: bool = False,
+        holds: Sequence[int] | None = None,
     ) -> None:
         """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
         now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
-        tail = frames.W_OPTIONS.pack(limit, now_us - age_ms * 1000, now_us) + keys
+        options = (
+            frames.Options(other_limits, tuple(holds or ())) if other_limits or holds is not None else None
+        )
+        frame = frames.encode_w(0, 0, 0, keys.split(), limit, now_us - age_ms * 1000, now_us, options)
+        tail = frame[frames.ACQUIRE_HEADER.size : -1]
         self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)
 
     def release(self, client: Client, token: int, key: bytes = b"k") -> None:

@@ -10,7 +10,7 @@ from tests.locks.inspection import is_starved
 from tests.locks.manager.harness import BUDGET, FIRST_TOKEN, OWNER, Client, Harness, clients
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands
 from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Revoke
-from ticketing.locks.manager import cancellations, expiry, manager, scheduler
+from ticketing.locks.manager import cancellations, expiry, fronts, manager
 from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.locks.manager.proposals import CANCELS_PER_BATCH
 from ticketing.protocol import frames
@@ -311,7 +311,7 @@ def test_release_waits_for_the_head_behind_many_dead_waiters() -> None:
     harness = Harness()
     a, b, c = clients("abc")
     token = harness.hold(a, 1)
-    for number in range(manager.DROPS_PER_SLICE + scheduler.SKIPS_PER_SLICE + 500):
+    for number in range(manager.DROPS_PER_SLICE + fronts.SKIPS_PER_SLICE + 500):
         harness.acquire(b, 10 + number)
     harness.acquire(c, 2)
     harness.end(b)
@@ -345,7 +345,7 @@ def test_skipping_dead_waiters_shares_one_slice_across_keys() -> None:
     """All waits and all leases run out at the same moment."""
     harness = Harness()
     a, b = clients("ab")
-    keys, each = 8, scheduler.SKIPS_PER_SLICE
+    keys, each = 8, fronts.SKIPS_PER_SLICE
     for number in range(keys):
         harness.acquire(a, 1 + number, b"k%d" % number, lease=1)
     harness.drain()
@@ -353,7 +353,7 @@ def test_skipping_dead_waiters_shares_one_slice_across_keys() -> None:
         harness.acquire(b, 100 + number, b"k%d" % (number % keys), wait=1)
     harness.wait(1)
     harness.lock_manager.run_due(harness.now)
-    at_most = manager.TIMEOUTS_PER_SLICE + scheduler.SKIPS_PER_SLICE
+    at_most = manager.TIMEOUTS_PER_SLICE + fronts.SKIPS_PER_SLICE
     assert 0 < len(harness.take_replies(b)) <= at_most
     for _ in range(2 * keys):
         harness.drain()
@@ -366,7 +366,7 @@ def test_live_head_is_found_after_other_keys_used_up_the_skips() -> None:
     harness = Harness()
     a, b, c = clients("abc")
     first, second = harness.hold(a, 1, b"one"), harness.hold(a, 2, b"two")
-    for number in range(manager.DROPS_PER_SLICE + scheduler.SKIPS_PER_SLICE + 1):
+    for number in range(manager.DROPS_PER_SLICE + fronts.SKIPS_PER_SLICE + 1):
         harness.acquire(b, 10 + number, b"one")
     harness.acquire(c, 3, b"two")
     harness.end(b)

@@ -6,7 +6,7 @@ from tests.locks.manager.harness import FIRST_TOKEN, OWNER, Client, Harness
 from tests.locks.manager.test_scheduling import replies
 from tests.locks.table.test_snapshot import load, read_all
 from ticketing.locks.commands import ChangeOwner, Revoke
-from ticketing.locks.manager.scheduler import SKIPS_PER_SLICE
+from ticketing.locks.manager.fronts import SKIPS_PER_SLICE
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol.rights import Rights

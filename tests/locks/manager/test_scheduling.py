@@ -262,7 +262,7 @@ def test_groups_drain_while_a_member_is_too_old(harness, client):
     harness.want(client, 1, limit=1)
     harness.want(client, 2, limit=1)
     assert replies(harness, client) == ["P1"]
-    harness.lock_manager.groups.enabled = False
+    harness.lock_manager.groups.level = 0
     harness.want(client, 3, b"a b")
     harness.want(client, 4, b"a")
     harness.release(client, FIRST_TOKEN)

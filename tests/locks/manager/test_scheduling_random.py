@@ -1,4 +1,4 @@
-"""Random mixes of locks, key sets, permits and returning waiters, against docs/internals/scheduling.md."""
+"""Random mixes of every kind of request and fault, against docs/internals/scheduling.md."""
 
 from random import Random
 
@@ -11,6 +11,7 @@ from ticketing.locks.commands import ChangeOwner, Grant, Revoke
 from ticketing.locks.manager.wait_queue import queue_from
 from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
+from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
 
 NAMES = [b"a", b"b", b"c", b"s"]
@@ -43,6 +44,7 @@ class Run:
         self.harness = Harness(legacy=self.legacy)
         self.clients = [self.connect() for _ in range(3)]
         self.requests = {}
+        self.nested = set()
         self.answered = set()
         self.cancelled = set()
         self.allowed = BUDGET, BUDGET
@@ -77,26 +79,29 @@ class Run:
                     assert run.manager.gate_open
                     for key in keys:
                         assert key not in run.manager.keys.paused
-                        assert all(run.requests[other.owner][3] >= order for other in run.queue(key)), (
-                            "overtaken"
-                        )
+                        in_order = all(run.requests[other.owner][3] >= order for other in run.queue(key))
+                        assert in_order or change.owner in run.nested, "overtaken"
                 super().append(command)
 
         self.manager.proposals._pending = Checked()
 
     def acquire(self):
         rng, number = self.rng, len(self.requests) + 1
-        limit = rng.choice((0, 0, 0, 0, 0, 2, 2, 3))
+        limit = rng.choice((0, 0, 0, 0, 0, 2, 2, 3, SHARED, SHARED, SHARED))
         keys = (
-            [rng.choice((b"s", b"s", b"s", b"a"))]
+            [rng.choice(NAMES if limit == SHARED else (b"s", b"s", b"s", b"a"))]
             if limit
             else rng.sample(NAMES[: rng.choice((3, 3, 4))], rng.randint(1, 3))
         )
         wait, client = rng.choice((0, 1, 3, 255)), rng.choice(self.clients)
         age_ms = rng.choice((0, 0, 500, 4_000)) if wait else 0
         self.requests[OWNER + number] = client, keys, limit, (self.harness.now - age_ms * 10**6, number)
+        holds = [held.token for held in self.harness.table.held.values() if rng.random() < 0.15]
+        if holds:
+            self.nested.add(OWNER + number)
+        options = {"age_ms": age_ms, "holds": holds[:32] or None, "other_limits": rng.random() < 0.5}
         self.harness.want(
-            client, number, b" ".join(keys), limit=limit, wait=wait, lease=rng.choice((2, 250)), age_ms=age_ms
+            client, number, b" ".join(keys), limit=limit, wait=wait, lease=rng.choice((2, 250)), **options
         )
 
     def end_grant(self):
@@ -149,7 +154,7 @@ class Run:
                     self.answered.add(owner)
                     _, keys, limit, _ = self.requests[owner]
                     assert key == keys[0]
-                    assert not token or (op == frames.PERMIT) == bool(limit)
+                    assert not token or (op == frames.PERMIT) == (0 < limit < SHARED)
                 elif token > OWNER and client.rights == self.requests[token][0].rights:
                     self.cancelled.add(token)
             client.replies.clear()
@@ -198,7 +203,7 @@ class Run:
             assert list(names_of(held)) == keys
             for key in keys:
                 limits = [self.requests[other.owner][2] for other in records if key in names_of(other)]
-                assert set(limits) == {limit}
+                assert set(limits) == {limit} or set(limits) == {2, 3}
                 assert len(limits) <= max(1, limit)
             assert not limit or held.slot < limit
         for rights in self.tokens[1:]:
@@ -235,6 +240,9 @@ def test_invariants_hold_and_nothing_is_left(seed):
     run.read()
     run.assert_all_answered()
     manager, held = run.manager, run.harness.table.held
+    waiters = manager._waiters
+    assert not any((waiters.by_held_token, waiters.nested_on, waiters.passed, manager._passing.rechecks))
+    assert not any((held.level, held.readers, held.shared_keys, manager.groups.level_in_flight()))
     assert not any((held.count, held.groups, held.permits, held.aliases, held.semaphores, held.by_token_name))
     assert not any(
         (

@@ -8,6 +8,7 @@ from tests.sim.clients.session import SECRET, TOP_BIT, Session
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 from ticketing.protocol import frames
+from ticketing.protocol.fields import SHARED
 from ticketing.protocol.handshake import READY
 from ticketing.protocol.rights import FULL_RIGHTS
 
@@ -41,6 +42,8 @@ class LockClient:
         self._sessions: dict[str, Session] = {}
         self._leader = None
         self._releases: list[Call] = []
+        self._outer: dict[Call, Call] = {}
+        """For each nested call that has not ended: the call whose grant it keeps."""
         self._maintain()
 
     def start(self, call: Call) -> Call:
@@ -54,26 +57,49 @@ class LockClient:
         """Release through any key of the grant. If the request is lost, the lease ends it."""
         call.until_ns = min(call.until_ns, self.world.now)
         self._releases.append(call)
+        self._end_outer(call)
         self._send_pending()
 
+    def _end_outer(self, call: Call) -> None:
+        if call in self._outer:
+            self.release(self._outer.pop(call))
+
+    def _finish(self, call: Call) -> None:
+        if call.then is None:
+            self.release(call)
+        else:
+            call.then.holds, self._outer[call.then] = (*call.holds, call.token), call
+            self.start(call.then)
+
     def generate(self) -> None:
-        """Start random calls while `generating`: overlapping sets, single keys, permits and some conflicts."""
+        """Start random calls while `generating`: sets, single keys, readers, permits, nested calls and conflicts."""
         world, rng = self.world, self.world.rng
         if not self.generating:
             return
         world.after(world.between(5 * MS, 400 * MS), self.generate)
         if len(self.pending) >= CALLS_MAX:
             return
-        if world.chance(0.4):
-            call = Call((b"pool",), rng.choice((2, 2, 2, 2, 2, 2, 3, 0)))
-        else:
-            call = Call(tuple(rng.sample(KEYS, rng.choice((1, 1, 2, 3)))))
-        call.wait = rng.choice((0, 1, 255, 255))
-        call.hold_ns = None if world.chance(0.05) else world.between(0, 400 * MS)
+        call = self._draw_call()
+        if world.chance(0.2):
+            call.then = self._draw_call()
+            call.then.wait = rng.choice((0, 1))  # The keys are in no fixed order, so the two can deadlock.
         self.start(call)
         if world.chance(0.1):
             attempt = self.pending[-1]
             world.after(world.between(0, 100 * MS), lambda: self._abandon(attempt))
+
+    def _draw_call(self) -> Call:
+        world, rng = self.world, self.world.rng
+        if world.chance(0.35):
+            call = Call((b"pool",), rng.choice((2, 2, 2, 2, 2, 3, 3, 3, 1, 0, SHARED)))
+            call.other_limits = bool(call.permits) and world.chance(0.6)
+        elif world.chance(0.35):
+            call = Call((rng.choice(KEYS[:2]),), SHARED)
+        else:
+            call = Call(tuple(rng.sample(KEYS, rng.choice((1, 1, 2, 3)))))
+        call.wait = rng.choice((0, 1, 255, 255))
+        call.hold_ns = None if world.chance(0.05) else world.between(0, 400 * MS)
+        return call
 
     def _abandon(self, attempt: Attempt) -> None:
         if attempt in self.pending and attempt.session is not None:
@@ -99,7 +125,13 @@ class LockClient:
             attempt.owner, attempt.sent_ns = self.world.rng.getrandbits(63) | TOP_BIT, now_ns
             call.session, call.owner, call.attempts = session.number, attempt.owner, call.attempts + 1
             times = attempt.first_us, now_ns // 1000
-            out.append(frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times))
+            # Released clients send no options.
+            options = (
+                frames.Options(call.other_limits, call.holds) if call.other_limits or call.holds else None
+            )
+            out.append(
+                frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times, options)
+            )
             self.world.say(self.name, "request", f"W {attempt.owner:x} {call}")
         if out:
             self.network.send(session.end, b"".join(out))
@@ -130,7 +162,10 @@ class LockClient:
                 attempt.sent_ns + (call.lease * S + waited_ms * MS) * 998 // 1000
             )
             if call.hold_ns is not None:
-                self.world.after(call.hold_ns, lambda: self.release(call))
+                self.world.after(call.hold_ns, lambda: self._finish(call))
+        else:
+            call.limit_in_use = waited if opcode == "J" else None
+            self._end_outer(call)
 
     # --- connections
 

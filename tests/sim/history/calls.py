@@ -1,11 +1,12 @@
-"""The history of `lock()` calls, and its rules for key sets, semaphores, queue order and token rights."""
+"""The history of `lock()` calls, and its rules for key sets, semaphores, readers, queue order and token rights."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import combinations
 
 from tests.sim.world import Violation
+from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
 
 
@@ -32,6 +33,18 @@ class Call:
     owner: int = 0
     """The owner of the last attempt."""
     rights: Rights = FULL_RIGHTS
+    other_limits: bool = False
+    holds: tuple[int, ...] = ()
+    """The fencing tokens that the caller keeps while it waits."""
+    limit_in_use: int | None = None
+    """From a `J` reply."""
+    then: Call | None = field(default=None, repr=False)
+    """A nested call, which starts after `hold_ns`. This one is released when that one ends."""
+
+    @property
+    def permits(self) -> int:
+        """The limit of a semaphore, otherwise 0."""
+        return 0 if self.limit == SHARED else self.limit
 
 
 def check_calls(history) -> None:
@@ -39,7 +52,7 @@ def check_calls(history) -> None:
     _check_rights(history)
     by_key: dict[bytes, list[Call]] = {}
     for call in history.calls:
-        if call.outcome == "K" and not _may_conflict(call, history.calls):
+        if call.outcome in ("K", "J") and not _may_conflict(call, history.calls):
             raise Violation("K without a conflict", f"{call}")
         if call.token:
             if call.slot >= max(call.limit, 1):
@@ -47,6 +60,8 @@ def check_calls(history) -> None:
             for key in call.keys:
                 by_key.setdefault(key, []).append(call)
     for calls in by_key.values():
+        if not history.apart:
+            _check_limits(history, calls)
         for first, second in combinations(sorted(calls, key=lambda call: call.token), 2):
             if first.token == second.token:
                 raise Violation("unique fencing tokens", f"{first} and {second}")
@@ -72,15 +87,29 @@ def _end_ns(history, call: Call) -> int:
 
 
 def _may_conflict(call: Call, calls: list[Call]) -> bool:
-    return any(other.limit != call.limit and not set(other.keys).isdisjoint(call.keys) for other in calls)
+    limits = {other.permits for other in calls if not set(other.keys).isdisjoint(call.keys)} - {call.permits}
+    if call.permits and call.other_limits:
+        limits &= {0}
+    return bool(limits) if call.limit_in_use is None else call.limit_in_use in limits
+
+
+def _check_limits(history, calls: list[Call]) -> None:
+    """A semaphore never has more holders than the smallest of their limits."""
+    holding: list[Call] = []
+    for call in sorted((call for call in calls if call.permits), key=lambda call: call.from_ns):
+        holding = [one for one in (*holding, call) if _end_ns(history, one) > call.from_ns]
+        if any(len(holding) > one.limit for one in holding):
+            raise Violation("a semaphore keeps its limit", f"{holding}")
 
 
 def _check_pair(history, first: Call, second: Call) -> None:
-    """`first` has the lower fencing token, so it must have ended first unless it has another slot."""
+    """`first` has the lower fencing token, so it must have ended first unless both read, or have different slots."""
     end_ns = _end_ns(history, first)
-    may_overlap = first.limit == second.limit and first.slot != second.slot
+    permits = first.permits and second.permits
+    may_overlap = first.slot != second.slot if permits else first.limit == second.limit == SHARED
     if not may_overlap and max(first.from_ns, second.from_ns) < end_ns:
         raise Violation("one holder", f"{first} and {second}")
     same_queue = first.session == second.session and first.attempts == second.attempts == 1
-    if same_queue and second.began_ns < first.began_ns:
+    may_pass = first.holds and not first.permits
+    if same_queue and not may_pass and second.began_ns < first.began_ns:
         raise Violation("first come, first served", f"{first} overtook {second}")

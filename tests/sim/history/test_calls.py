@@ -7,9 +7,11 @@ import pytest
 
 from tests.sim.history.calls import Call, check_calls
 from tests.sim.world import Violation
+from ticketing.protocol.fields import SHARED
 
 SET = Call((b"a", b"b"), token=1, attempts=1, began_ns=5, from_ns=10, until_ns=20)
 PERMIT = replace(SET, keys=(b"pool",), limit=2)
+READER = replace(SET, keys=(b"a",), limit=SHARED)
 LATER = {"from_ns": 20, "until_ns": 30}
 
 
@@ -24,6 +26,10 @@ def check(first, changes):
         (SET, LATER),
         (SET, {"keys": (b"c",)}),
         (PERMIT, {"slot": 1}),
+        (PERMIT, {"slot": 1, "limit": 3}),
+        (READER, {}),
+        (replace(SET, holds=(9,)), LATER | {"began_ns": 1, "holds": ()}),
+        (PERMIT, {"token": 0, "outcome": "J", "limit": 3, "limit_in_use": 2}),
         (PERMIT, {"token": 0, "outcome": "K", "limit": 3}),
     ],
 )
@@ -37,7 +43,13 @@ def test_valid_history_passes(first, changes):
         (SET, {"keys": (b"b", b"c")}, "one holder"),
         (SET, LATER | {"began_ns": 1}, "first come"),
         (PERMIT, {}, "one holder"),
-        (PERMIT, {"slot": 1, "limit": 3}, "one holder"),
+        (PERMIT, {"limit": 1}, "keeps its limit"),
+        (READER, {"limit": 0}, "one holder"),
+        (READER, {"began_ns": 1}, "first come"),
+        (replace(PERMIT, holds=(9,)), LATER | {"began_ns": 1}, "first come"),
+        (READER, {"token": 0, "outcome": "K", "limit": 0}, "without a conflict"),
+        (PERMIT, {"token": 0, "outcome": "J", "limit": 3, "other_limits": True}, "without a conflict"),
+        (PERMIT, {"token": 0, "outcome": "J", "limit": 3, "limit_in_use": 5}, "without a conflict"),
         (PERMIT, {"slot": 2}, "below the limit"),
         (PERMIT, {"slot": 1, "token": 1}, "unique fencing tokens"),
         (PERMIT, {"token": 0, "outcome": "K"}, "without a conflict"),

@@ -15,7 +15,9 @@ from tests.sim.world import Violation, World
 from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ChangeOwner, Extend, Revoke
 from ticketing.locks.table.record import GroupRecord
+from ticketing.node.state import features
 from ticketing.node.state.replicated import ReplicatedState
+from ticketing.protocol.fields import SHARED
 from ticketing.raft.messages import decode_change
 from ticketing.raft.types import Configuration, Entry, EntryKind
 
@@ -123,16 +125,18 @@ def check_configuration(process: Process, configuration: Configuration) -> None:
 
 
 def check_groups(process: Process, state: ReplicatedState) -> None:
-    """Check that sets are whole, that semaphores keep their limit, and that no older version sees either."""
+    """Check that sets are whole, that semaphores keep their limit, and that no older version sees what it lacks."""
     held = state.table.held
     if not held.groups:
         return
-    if process.node.incarnation % 2:
+    limits = [{permit.limit for permit in each.permits.values()} for each in held.semaphores.values()]
+    newest = any(len(each) > 1 or SHARED in each for each in limits)
+    if not features.supports(process.node.incarnation, features.READERS if newest else features.GROUPS):
         raise Violation("older versions see no new entry", f"{process.name} at {state.applied_index}")
     for key in KEYS:
         record = held.get(key)
         if isinstance(record, GroupRecord) and any(held.get(other) is not record for other in record.keys):
             raise Violation("a set is all or nothing", f"{process.name}: {record}")
     for name, semaphore in held.semaphores.items():
-        if len(semaphore.permits) > semaphore.limit or name in held:
+        if name in held or any(len(semaphore.permits) > one.limit for one in semaphore.permits.values()):
             raise Violation("a semaphore keeps its limit", f"{process.name}: {name!r}")

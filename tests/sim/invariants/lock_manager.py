@@ -206,13 +206,14 @@ class ManagerChecks:
         manager = lead.lock_manager
         if (
             state.key in manager._table.held
+            or manager.groups.is_shared(state.key)
             or state.key in manager.keys.paused
             or not manager.gate_open
             or budget_left(manager)[0] < COMMAND_BYTES
         ):
             return None
         waiter = state.try_waiter or state.first
-        while waiter is not None and waiter.group is None:  # The progress check covers sets and permits.
+        while waiter is not None and waiter.group is None:  # The progress check covers the others.
             if (
                 not waiter.session.ended
                 and waiter.due_ns > now_ns

@@ -6,7 +6,9 @@ from typing import NamedTuple
 
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.cancellations import Cancellations
+from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
@@ -40,6 +42,8 @@ class Admission:
         replies: Replies,
         resends: Resends | None,
         scheduler: KeyScheduler,
+        fronts: QueueFronts,
+        commands: KeyCommands,
         groups: GroupGrants,
         quotas: HeldQuotas,
         cancellations: Cancellations,
@@ -54,6 +58,8 @@ class Admission:
         self._replies = replies
         self._resends = resends
         self._scheduler = scheduler
+        self._fronts = fronts
+        self._commands = commands
         self._groups = groups
         self._quotas = quotas
         self._cancelled_by_token = cancellations.by_token_name
@@ -73,18 +79,23 @@ class Admission:
         if rights.max_held is not None and not (self._quotas.allows(waiter) or self._is_repeat(waiter, key)):
             self._replies.over_quota(waiter, key, "busy_max_held")
             return
+        if age_ns:
+            self._scheduler.pause_if_returning(
+                waiter.group.keys if waiter.group else (key,), now_ns - age_ns, now_ns
+            )
+        if waiter.holds and not (waiter.wait or waiter.group) and self._may_pass(key):
+            waiter.group = Group(
+                (key,), 0
+            )  # Unlike a plain try-acquire, a set of one key joins the queue to try.
         if waiter.group is not None:
             self._admit_group(waiter, waiter.group, now_ns, age_ns)
             return
         keys, scheduler, groups = self._keys, self._scheduler, self._groups
         held = self._held.get(key)
         contended = held is not None or key in keys.states or key in keys.paused
-        if (
-            held is None
-            and (contended or self._held.semaphores or groups.pending)
-            and groups.conflicts(key, 0)
-        ):
-            self._replies.conflict(waiter, key)
+        shared = key in self._held.semaphores or key in groups.pending
+        if held is None and (contended or shared) and (limit := groups.conflict(key, None)) is not None:
+            self._replies.conflict(waiter, key, limit)
             return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
         state = keys.activate(held.key if held is not None and held.key == key else key, held is None)
@@ -92,9 +103,9 @@ class Admission:
         new_key = not contended or not (
             held or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
         )
-        if new_key and groups.keys_left() < 0:
+        if new_key and not shared and groups.keys_left() < 0:
             self._replies.busy(waiter, key, "busy_keys")
-        elif contended:
+        elif contended or shared:
             self._admit_contended(waiter, state, held, now_ns, age_ns)
             return
         elif not scheduler.gate_open and not waiter.wait:
@@ -102,11 +113,16 @@ class Admission:
         else:
             # Hot path: with one request on a free key, `settle` would have no other choice.
             behind_others = self._proposals.congested and keys.deferred_grants
-            if scheduler.gate_open and not behind_others and scheduler.propose_grant(state, waiter):
+            if scheduler.gate_open and not behind_others and self._commands.propose_grant(state, waiter):
                 return
             self._queue(waiter, state, age_ns)
             keys.defer(state, keys.deferred_grants)
         keys.drop_if_idle(state)
+
+    def _may_pass(self, key: bytes) -> bool:
+        """Return whether a key without a holder is reserved for a waiter that a nested request might pass."""
+        state = self._keys.states.get(key)
+        return bool(state and state.first and self._groups.level and not self._groups.occupancy(state)[0])
 
     def _is_repeat(self, waiter: Waiter, key: bytes) -> bool:
         """Return whether the request may take over a grant that its quota already counts."""
@@ -121,7 +137,7 @@ class Admission:
         grantee = state.grantee
         if grantee is not None and grantee.owner_id == waiter.owner_id:
             if grantee.session.ended and grantee.lease == waiter.lease:
-                self._scheduler.take_over(state, waiter)
+                self._commands.take_over(state, waiter)
                 return
             self._probe(grantee.session, waiter)
             self._keys.watch(state, grantee.session)
@@ -147,9 +163,10 @@ class Admission:
 
     def _try_acquire(self, waiter: Waiter, state: KeyState, held: LockRecord | None) -> None:
         """Keep a try-acquire only if the key is free or being freed, and no live request is ahead of it."""
-        scheduler = self._scheduler
+        scheduler, fronts = self._scheduler, self._fronts
         available = state.in_flight == FREEING if state.in_flight else held is None
-        if not available or scheduler.live_try_waiter(state) or scheduler.head(state, waiter.read_ns):
+        available = available and not self._groups.is_shared(state.key)
+        if not available or fronts.live_try_waiter(state) or fronts.head(state, waiter.read_ns):
             self._replies.timeout(waiter, state.key, "not_free")
         elif not state.in_flight and not scheduler.gate_open:
             self._replies.busy(waiter, state.key, "busy_clock")
@@ -158,16 +175,17 @@ class Admission:
 
     def _admit_group(self, waiter: Waiter, group: Group, now_ns: int, age_ns: int) -> None:
         keys, groups, key = self._keys, self._groups, group.keys[0]
-        if not groups.enabled:
+        for each in group.keys:
+            if groups.level and (limit := groups.conflict(each, group)) is not None:
+                self._replies.conflict(waiter, key, limit)
+                return
+        if not groups.supports(group):
             self._replies.unsupported(waiter, key)
-            return
-        if any(groups.conflicts(each, group.limit) for each in group.keys):
-            self._replies.conflict(waiter, key)
             return
         states = [keys.activate(each, free=each not in self._held) for each in group.keys]
         reason = self._limit_reached(waiter, max(state.waiting for state in states), len(states))
         # Waiting for what is already held takes no further key.
-        held = groups.is_full(key) or all(each in self._held for each in group.keys)
+        held = all(each in self._held or groups.is_full(each, group.limit) for each in group.keys)
         if reason or (groups.keys_left() < 0 and not held):
             self._replies.busy(waiter, key, reason or "busy_keys")
             for state in states:
@@ -180,10 +198,9 @@ class Admission:
             self._scheduler.settle(states[0], now_ns)
         if not waiter.wait and waiter.state is not None:
             if states[0].deferred_in is keys.deferred_grants:
-                self._waiters.remove(waiter)
-                self._replies.busy(waiter, key, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
+                self._fronts.refuse(waiter, "busy_waiters" if self._scheduler.gate_open else "busy_clock")
             else:
-                self._scheduler.time_out(waiter, "not_free")
+                self._fronts.time_out(waiter, "not_free")
         elif waiter.state is not None and self._waiters.over_quota(waiter.session, 0):
             self._replies.over_quota(waiter, self._waiters.remove(waiter).key, "busy_max_waiting")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 
+from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.keystate import KeyState, Request
 from ticketing.locks.manager.proposals import ProposalBuffer
-from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 
@@ -17,14 +17,14 @@ CANCELS_PER_TOKEN = 8_192
 class Cancellations:
     """Removes the waiters of cancelled owners in slices. One owner can have any number of waiters."""
 
-    def __init__(self, waiters: WaitQueues, proposals: ProposalBuffer, scheduler: KeyScheduler) -> None:
+    def __init__(self, waiters: WaitQueues, proposals: ProposalBuffer, fronts: QueueFronts) -> None:
         self.unfinished: deque[list[Request]] = deque()
         """The requests of each applied cancel command whose owners may still have waiters."""
         self.by_token_name: dict[str, CancelledOwners] = {}
         """This term's latest cancels. Unlike in the table's list, one token cannot evict another's."""
         self._waiters = waiters
         self._proposals = proposals
-        self._scheduler = scheduler
+        self._fronts = fronts
         self._dequeued: set[tuple[int, bytes]] = set()  # (owner, key), for the oldest unfinished command
         self._removals_left = REMOVALS_PER_SLICE
 
@@ -48,7 +48,7 @@ class Cancellations:
         for request in self.unfinished[0]:
             for waiter in self._waiters.of_owner(request.owner_id, self._removals_left):
                 self._removals_left -= 1
-                state = self._scheduler.time_out(waiter, "cancelled_waiting")
+                state = self._fronts.time_out(waiter, "cancelled_waiting")
                 for key in waiter.group.keys if waiter.group else (state.key,):
                     self._dequeued.add((request.owner_id, key))
                 touched[state] = None

@@ -1,18 +1,21 @@
-"""Grants of key sets and permits that are in flight. See docs/internals/scheduling.md."""
+"""Grants of key sets, permits and shared locks that are in flight. See docs/internals/scheduling.md."""
 
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 
 from ticketing.locks.codec import size_of
-from ticketing.locks.commands import Grant
+from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL, Grant, GrantAnyLimit
 from ticketing.locks.counts import add_count
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import NOTHING, RESERVED, Group, KeyState, Waiter
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.table.index import HeldKeys
+from ticketing.locks.table.semaphore import Limits
 from ticketing.locks.token_names import holder_label
+from ticketing.protocol.fields import SHARED
 
 
 class GroupGrants:
@@ -30,57 +33,99 @@ class GroupGrants:
         self.ending: dict[KeyState, tuple[bytes, ...]] = {}
         """For each command in flight that ends a set or permit: the names to settle once it is applied."""
         self.permits_in_flight = 0
-        self.pending: dict[bytes, tuple[int, int]] = {}
-        """By semaphore name: its limit and its number of permits in flight."""
+        self.pending: dict[bytes, Limits] = {}
+        """By name: the limits of its permits or readers in flight."""
+        self._any_limit_in_flight = 0
         self._held = held
         self._keys = keys
         self._proposals = proposals
         self._quotas = quotas
         self._key_limit = key_limit
 
-    @property
-    def enabled(self) -> bool:
-        """Whether every member can apply `Grant`."""
-        return self.level > 0
-
-    @enabled.setter
-    def enabled(self, value: bool) -> None:
-        self.level = int(value)
-
     def level_in_flight(self) -> int:
         """Return the feature level that a node needs to apply the grants in flight."""
-        return 1 if self.in_flight else 0
+        if self._any_limit_in_flight:
+            return ANY_LIMIT_LEVEL
+        return GRANT_LEVEL if self.in_flight else 0
+
+    def supports(self, group: Group) -> bool:
+        """Return whether every member can apply the grant that a request asks for."""
+        if self.level >= ANY_LIMIT_LEVEL:
+            return True
+        return self.level >= GRANT_LEVEL and not group.other_limits and not self._needs_any_limit(group)
+
+    def _needs_any_limit(self, group: Group) -> bool:
+        if group.limit in (0, SHARED):
+            return group.limit == SHARED
+        return any(limit != group.limit for limit in self._limits_of(group.keys[0]))
 
     def keys_left(self) -> int:
-        """Return how many more keys fit the key limit. Each key of a set and each permit counts."""
+        """Return how many more keys fit the key limit. Each key of a set, permit and reader counts."""
         used = self._held.count + self._held.aliases + self._keys.free_count + self.permits_in_flight
         return self._key_limit - used
 
-    def conflicts(self, key: bytes, limit: int) -> bool:
-        """Return whether a name is held, being granted or awaited with another limit. A lock has limit 0."""
+    def occupancy(self, state: KeyState) -> tuple[int, int]:
+        """Return the number of a key's holders and the smallest of their limits. Grants in flight count as held."""
+        key = state.key
+        if state.in_flight or state.backlog or key in self._held:
+            return 1, 1
+        return self._sharers(key)
+
+    def _sharers(self, key: bytes) -> tuple[int, int]:
+        holders, smallest = 0, SHARED
         if key in self._held.semaphores:
-            return self._held.semaphores[key].limit != limit
+            limits = self._held.semaphores[key].limits
+            holders, smallest = limits.holders, limits.smallest
         if key in self.pending:
-            return self.pending[key][0] != limit
+            limits = self.pending[key]
+            holders, smallest = holders + limits.holders, min(smallest, limits.smallest)
+        return holders, smallest
+
+    def is_shared(self, key: bytes) -> bool:
+        """Return whether the name has permits or readers, held or in flight."""
+        return key in self._held.semaphores or key in self.pending
+
+    def is_full(self, name: bytes, limit: int) -> bool:
+        """Return whether the permits or readers of a name leave no room for a request with this limit."""
+        holders, smallest = self._sharers(name)
+        return holders >= min(limit or 1, smallest)
+
+    def conflict(self, key: bytes, group: Group | None) -> int | None:
+        """Return the limit in use, or 0 for a lock, if it forbids a request to queue on this name.
+
+        Locks, key sets and readers can wait for each other. A semaphore shares its name with none of them.
+        """
+        asked = _semaphore_limit(group.limit) if group else 0
+        mixes = asked and group is not None and group.other_limits
+        limits = self._limits_of(key)
         state = self._keys.states.get(key)
         if state is not None and state.first is not None:
-            return (state.first.group.limit if state.first.group else 0) != limit
-        wanted = state is not None and bool(state.try_waiter or state.grantee or state.in_flight == RESERVED)
-        return limit != 0 and (wanted or key in self._held)
+            limits.append(state.first.limit)
+        if key in self._held or (
+            state and (state.try_waiter or state.grantee or state.in_flight == RESERVED)
+        ):
+            limits.append(0)
+        for limit in limits:
+            used = _semaphore_limit(limit)
+            if used != asked and not (mixes and used):
+                return used
+        return None
 
-    def is_full(self, name: bytes) -> bool:
-        """Return whether the name is a semaphore whose permits are all held or in flight."""
-        limit, in_flight = self.pending.get(name, (0, 0))
-        semaphore = self._held.semaphores.get(name)
-        if semaphore is None:
-            return 0 < limit <= in_flight
-        return len(semaphore.permits) + in_flight >= semaphore.limit
+    def _limits_of(self, name: bytes) -> list[int]:
+        """Return enough of the limits held or in flight to tell whether all of them equal a given one."""
+        limits: list[int] = []
+        if name in self._held.semaphores:
+            limits += islice(self._held.semaphores[name].limits.counts, 2)
+        if name in self.pending:
+            limits += islice(self.pending[name].counts, 2)
+        return limits
 
     def propose(self, waiter: Waiter, group: Group) -> bool:
         """Buffer the grant and reserve what it takes. Return False if there is no budget."""
         proposals = self._proposals
         label = holder_label(waiter.session.name, waiter.session.rights.name)
-        command = Grant(group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, label)
+        kind = GrantAnyLimit if self._needs_any_limit(group) else Grant
+        command = kind(group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, label)
         if not proposals.add(command, size_of(command), reserve=False):
             return False
         grant = KeyState(group.keys[0], free=False)
@@ -102,10 +147,18 @@ class GroupGrants:
         return grant
 
     def _reserve(self, command: Grant, change: int) -> None:
+        if isinstance(command, GrantAnyLimit):
+            self._any_limit_in_flight += change
         for key in command.keys:
             if command.limit:
                 self.permits_in_flight += change
-                if count := self.pending.pop(key, (0, 0))[1] + change:
-                    self.pending[key] = command.limit, count
+                limits = self.pending.pop(key, None) or Limits()
+                limits.add(command.limit, change)
+                if limits.holders:
+                    self.pending[key] = limits
             else:
                 self._keys.states[key].in_flight = RESERVED if change > 0 else NOTHING
+
+
+def _semaphore_limit(limit: int) -> int:
+    return 0 if limit == SHARED else limit

@@ -39,13 +39,15 @@ class Batch:
 
 
 class Group:
-    """What an acquire wants, if that is a key set (`limit` 0) or a permit of the semaphore `keys[0]`."""
+    """What an acquire wants, unless that is a plain lock: a key set (`limit` 0), a permit, or a shared lock."""
 
-    __slots__ = ("keys", "limit", "waiters")
+    __slots__ = ("keys", "limit", "other_limits", "waiters")
 
-    def __init__(self, keys: tuple[bytes, ...], limit: int) -> None:
+    def __init__(self, keys: tuple[bytes, ...], limit: int, other_limits: bool = False) -> None:
         self.keys = keys
         self.limit = limit
+        self.other_limits = other_limits
+        """The request queues although the semaphore is in use with another limit."""
         self.waiters: list[Waiter] = []
         """While queued: the request's waiter on the first key, then a copy of it on each other key."""
 
@@ -62,6 +64,7 @@ class Waiter:
         "due_ahead",
         "due_behind",
         "group",
+        "holds",
         "lease",
         "op",
         "owner",
@@ -95,6 +98,8 @@ class Waiter:
         self.rank = 0
         """The position by which every queue is sorted. To save memory, it stays 0 while no other request competes."""
         self.group: Group | None = None
+        self.holds: tuple[int, ...] | None = None
+        """The fencing tokens that the caller keeps while it waits, or None if the frame had no options."""
         self.state: KeyState | None = None
         """The key it is waiting for; None while it is not waiting."""
 
@@ -102,6 +107,16 @@ class Waiter:
     def due_ns(self) -> int:
         """When the wait ends. Storing it would take 64 bytes per waiter."""
         return self.read_ns + self.wait * SECOND if self.wait else NEVER_NS
+
+    @property
+    def limit(self) -> int:
+        """The limit on the wire: 0 for a lock or key set, SHARED for a reader, otherwise a semaphore's."""
+        return 0 if self.group is None else self.group.limit
+
+    @property
+    def entries(self) -> list[Waiter]:
+        """The queued request's waiter on each of its keys. The first one stands for the request."""
+        return [self] if self.group is None else self.group.waiters
 
     def ensure_rank(self) -> int:
         """Return the rank. A waiter that had none is ranked ahead of every later arrival."""

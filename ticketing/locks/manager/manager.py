@@ -10,10 +10,13 @@ from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, Re
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission import Admission, ManagerLimits
+from ticketing.locks.manager.backlogs import Backlogs
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.expiry import LeaseExpiry
+from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
@@ -26,10 +29,12 @@ from ticketing.locks.manager.keystate import (
     Request,
     Waiter,
 )
+from ticketing.locks.manager.passing import Passing
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies, grants_in
 from ticketing.locks.manager.resend import Resends
+from ticketing.locks.manager.rule import GrantRule
 from ticketing.locks.manager.scheduler import KeyScheduler
 from ticketing.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.locks.manager.stats import LockStats
@@ -83,10 +88,15 @@ class LockManager:
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, limits.keys)
-        self._scheduler = KeyScheduler(
-            table, keys, waiters, proposals, barriers, replies, resends, groups, quotas, stats
+        self._fronts = fronts = QueueFronts(keys, waiters, proposals, quotas, replies)
+        self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
+        self._commands = commands = KeyCommands(
+            table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, stats
         )
-        self._cancellations = Cancellations(waiters, proposals, self._scheduler)
+        self._passing = Passing(table, waiters)
+        rule = GrantRule(keys, fronts, groups, self._passing)
+        self._scheduler = KeyScheduler(table.held, keys, fronts, rule, groups, backlogs, commands, resends)
+        self._cancellations = Cancellations(waiters, proposals, fronts)
         self._admission = Admission(
             table,
             keys,
@@ -95,6 +105,8 @@ class LockManager:
             replies,
             resends,
             self._scheduler,
+            fronts,
+            commands,
             groups,
             quotas,
             self._cancellations,
@@ -112,11 +124,14 @@ class LockManager:
         self._drops_left = DROPS_PER_SLICE  # shared, because many sessions can end in one iteration
         self._tries_to_refuse = 0
 
-    def open(self, now_ns: int) -> None:
-        """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing."""
+    def open(self, now_ns: int, heard_ns: int = 0) -> None:
+        """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing.
+
+        `heard_ns` is when this node last heard from the previous leader, or 0.
+        """
         if not self._first_token:
             self._first_token = self._table.next_token
-            self._scheduler.begin_term(self._first_token, now_ns)
+            self._scheduler.begin_term(self._first_token, now_ns, heard_ns)
 
     @property
     def gate_open(self) -> bool:
@@ -140,11 +155,19 @@ class LockManager:
         age_ns, valid = 0, True
         if op == frames.W:
             keys, limit, first_us, now_us = frames.split_w(key)
+            try:
+                options = frames.options_of(key)
+            except ValueError:
+                self._replies.unsupported(waiter, keys[0])
+                return
             key = keys[0]
+            if options is not None:
+                waiter.holds = options.holds
             if first_us < now_us and wait:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
             if limit or len(keys) > 1:
-                waiter.group, valid = Group(tuple(keys), limit), is_valid_group(keys, limit)
+                other_limits = options is not None and options.other_limits
+                waiter.group, valid = Group(tuple(keys), limit, other_limits), is_valid_group(keys, limit)
         # Owner 0 is out of range because it means "no new owner" in a command.
         if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner or not valid:
             self._replies.busy(waiter, key, "busy_range")
@@ -210,7 +233,7 @@ class LockManager:
 
     def _submit(self, request: Request, now_ns: int) -> None:
         assert self._first_token
-        self._scheduler.settle(self._scheduler.enqueue(request), now_ns)
+        self._scheduler.settle(self._backlogs.enqueue(request), now_ns)
 
     # --- applied entries and barriers
 
@@ -236,12 +259,12 @@ class LockManager:
                     self._advance_cancels(touched)
                     continue
                 if isinstance(command, Grant):
-                    touched[self._scheduler.group_applied(command, outcome)] = None
+                    touched[self._commands.group_applied(command, outcome)] = None
                     self._touch(command.keys, touched)
                     continue
                 command = command.change if isinstance(command, Revoke) else command
             state = self.keys.states[command.key]
-            if self._scheduler.applied(state, command, outcome):
+            if self._commands.applied(state, command, outcome):
                 touched[state] = None
             if state in self.groups.ending:
                 self._touch(self.groups.ending.pop(state), touched)
@@ -257,8 +280,8 @@ class LockManager:
         while requests := self._cancellations.advance(touched):
             for request in requests:
                 # The owner may hold the key, now or once the command in flight is applied.
-                if request.key in self.keys.states or self._scheduler.target(request):
-                    touched[self._scheduler.enqueue(request)] = None
+                if request.key in self.keys.states or self._backlogs.target(request):
+                    touched[self._backlogs.enqueue(request)] = None
                 else:
                     self._replies.result(request, succeeded=request.dequeued)
 
@@ -280,7 +303,7 @@ class LockManager:
             request = self.barriers.pop()
             if request.kind == RESEND:
                 self._answer_resend(request, now_ns)
-            elif self._scheduler.target(request):
+            elif self._backlogs.target(request):
                 self._submit(request, now_ns)
             else:
                 self._replies.result(request, succeeded=False)
@@ -329,7 +352,7 @@ class LockManager:
             if grantee is not None and grantee.session.ended:
                 waiter = self._waiters.find(state, grantee.owner_id, now_ns, grantee.lease)
                 if waiter is not None and waiter.owner_id not in self.proposals.cancelling:
-                    self._scheduler.take_over(state, waiter)
+                    self._commands.take_over(state, waiter)
             else:
                 self._scheduler.settle(state, now_ns)
         self._settle_touched(touched, now_ns)
@@ -382,6 +405,8 @@ class LockManager:
             scan_ns = max(expiry.next_scan_ns, floor_ns)
             if scan_ns < due_ns:
                 due_ns = scan_ns
+        if self._passing.rechecks:
+            due_ns = min(due_ns, self._passing.next_due_ns)
         if keys.paused:
             due_ns = min(due_ns, next(iter(keys.paused.values())))
         return due_ns
@@ -401,6 +426,8 @@ class LockManager:
             return
         self._drops_left = DROPS_PER_SLICE
         self._scheduler.begin_slice()
+        self._fronts.begin_slice()
+        self._passing.begin_slice()
         self._cancellations.begin_slice()
         self._drop_disconnected()
         self._answer_passed(now_ns)
@@ -408,12 +435,9 @@ class LockManager:
         self._advance_cancels(touched)
         self._settle_touched(touched, now_ns)
         for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):
-            self.keys.drop_if_idle(self._scheduler.wait_over(waiter, now_ns))
+            self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
         self._settle_touched(self.keys.end_pauses(now_ns, KEYS_PER_SLICE), now_ns)
-        for _ in range(UNBLOCKED_PER_SLICE):
-            if not self._waiters.unblocked:
-                break
-            self._settle_touched({self._waiters.unblocked.popitem(last=False)[0]: None}, now_ns)
+        self._settle_unblocked(now_ns)
         left = self._resume_deferred(KEYS_PER_SLICE, now_ns, ends=True)
         self.proposals.resume_cancels()
         self.expiry.scan(now_ns)
@@ -426,6 +450,15 @@ class LockManager:
             for _ in range(min(left, self._tries_to_refuse, len(self._waiters.try_keys))):
                 self._scheduler.settle(self._waiters.next_try_key(), now_ns)
             self._tries_to_refuse = min(max(0, self._tries_to_refuse - left), len(self._waiters.try_keys))
+
+    def _settle_unblocked(self, now_ns: int) -> None:
+        for _ in range(UNBLOCKED_PER_SLICE):
+            if not self._waiters.unblocked:
+                break
+            self._settle_touched({self._waiters.unblocked.popitem(last=False)[0]: None}, now_ns)
+        while (key := self._passing.pop_due(now_ns)) is not None:
+            if key in self.keys.states:
+                self._scheduler.settle(self.keys.states[key], now_ns)
 
     def _resume_deferred(self, limit: int, now_ns: int, *, ends: bool) -> int:
         """Settle deferred keys while the budget lasts, and return what is left of `limit`."""

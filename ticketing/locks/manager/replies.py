@@ -40,10 +40,14 @@ class Replies:
         )
         self._send(waiter.session, frame, reason)
 
-    def conflict(self, waiter: Waiter, key: bytes) -> None:
-        """Reply `K`, or `B` to a client that may not know `K`."""
-        encode = frames.encode_conflict if waiter.op == frames.W else frames.encode_busy
-        self._send(waiter.session, encode(waiter.owner, key), "conflict")
+    def conflict(self, waiter: Waiter, key: bytes, limit: int) -> None:
+        """Reply with the newest of `J`, `K` and `B` that the client knows. `limit` is the one in use."""
+        if waiter.holds is not None:
+            frame = frames.encode_conflict_limit(waiter.owner, limit, key)
+        else:
+            encode = frames.encode_conflict if waiter.op == frames.W else frames.encode_busy
+            frame = encode(waiter.owner, key)
+        self._send(waiter.session, frame, "conflict")
 
     def unsupported(self, waiter: Waiter, key: bytes) -> None:
         """Reply `U`."""

@@ -25,7 +25,7 @@ COUNTERS = (
     "cancelled_owner",
     "not_held",
     "conflict",  # the name is in use with another limit
-    "unsupported",  # a member is too old for key sets and semaphores
+    "unsupported",  # a member is too old for the request
     "busy_range",
     "busy_clock",
     "busy_session",

@@ -67,8 +67,7 @@ def queue_page(
     queue: list[WaiterView] = []
     while waiter is not None and len(queue) < limit:
         name, source, token_name = waiter.session.name, waiter.session.source, waiter.session.rights.name
-        asked = waiter.group.limit if waiter.group else 0
-        keys = waiter.group.keys if waiter.group and not asked else ()
+        keys = waiter.group.keys if waiter.group and not waiter.limit else ()
         queue.append(
             WaiterView(
                 waiter.owner,
@@ -79,7 +78,7 @@ def queue_page(
                 waiter.lease,
                 keys,
                 token_name,
-                asked,
+                waiter.limit,
             )
         )
         waiter = waiter.behind

@@ -48,6 +48,12 @@ class WaitQueues:
         """The keys that have a `try_waiter`."""
         self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
         """Keys for the manager to settle in its next slice, such as those that a waiting set or permit has left."""
+        self.by_held_token: dict[int, dict[Waiter, None]] = {}
+        """Nested requests by each fencing token that their caller holds."""
+        self.nested_on: dict[KeyState, int] = {}
+        """The number of nested requests in each queue that has any."""
+        self.passed: dict[Waiter, tuple[int, int]] = {}
+        """For `Passing`: how many rounds a request has been passed for, and the first fencing token of the last."""
         # A searchable copy of the front of each queue that has needed an insertion before its end. Waiters that
         # were appended since are not copied, so a busy key returns to constant-time hand-overs.
         self._sorted: dict[KeyState, list[Waiter]] = {}
@@ -88,6 +94,10 @@ class WaitQueues:
             if isinstance(others, Waiter):
                 others = self.by_owner[waiter.owner_id] = {others: None}
             others[waiter] = None
+        if waiter.holds:
+            add_count(self.nested_on, state, 1)
+            for token in waiter.holds:
+                self.by_held_token.setdefault(token, {})[waiter] = None
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
@@ -101,6 +111,8 @@ class WaitQueues:
             copy.state, copy.group, copy.rank = state, group, waiter.rank
             group.waiters.append(copy)
             self._link_key(state, copy)
+            if waiter.holds:
+                add_count(self.nested_on, state, 1)
         self.copies += len(states) - 1
 
     def _unlink_copies(self, group: Group) -> Waiter:
@@ -112,6 +124,8 @@ class WaitQueues:
                 self.unblocked[waiter.state] = None
             if waiter is not waiters[0]:
                 self._unlink_key(waiter.state, waiter)
+                if waiters[0].holds:
+                    add_count(self.nested_on, waiter.state, -1)
                 waiter.state = None
         self.copies -= len(waiters) - 1
         return waiters[0]
@@ -128,6 +142,12 @@ class WaitQueues:
         else:
             state.try_waiter = None
             del self.try_keys[state]
+        if not state.in_flight and state.free and state.first is not None and state.first.group is not None:
+            self.unblocked[state] = None  # A writer may have been all that stopped the readers behind it.
+        if waiter.holds:
+            self._forget_holds(state, waiter, waiter.holds)
+        if self.passed:
+            self.passed.pop(waiter, None)
         self._unlink_due(waiter)
         own = self._sessions[waiter.session]
         del own[waiter]
@@ -141,6 +161,13 @@ class WaitQueues:
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, -1)
         return state
+
+    def _forget_holds(self, state: KeyState, waiter: Waiter, holds: tuple[int, ...]) -> None:
+        add_count(self.nested_on, state, -1)
+        for token in set(holds):
+            del self.by_held_token[token][waiter]
+            if not self.by_held_token[token]:
+                del self.by_held_token[token]
 
     def _link_key(self, state: KeyState, waiter: Waiter) -> None:
         ahead, behind = state.last, None

@@ -10,10 +10,12 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
+from ticketing.locks.commands import ANY_LIMIT_LEVEL, GRANT_LEVEL
 from ticketing.locks.counts import add_count
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, sentinel, stored_keys
 from ticketing.locks.table.semaphore import Semaphore
 from ticketing.locks.token_names import SEPARATOR
+from ticketing.protocol.fields import SHARED
 
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
@@ -41,16 +43,20 @@ class HeldKeys:
         self.readers = 0
         self.shared_keys = 0
         """The number of keys that readers hold."""
+        self._mixed = 0  # semaphores whose holders have different limits
         self.aliases = 0
         """The number of keys in sets, not counting each set's first."""
         self.semaphores: dict[bytes, Semaphore] = {}
+        """By name, including the keys that readers hold."""
         self.by_token_name: dict[str, int] = {}
         """The number of keys and permits that each named client token holds."""
 
     @property
     def level(self) -> int:
         """The feature level that a node needs to hold these records."""
-        return 1 if self.groups else 0
+        if self.readers or self._mixed:
+            return ANY_LIMIT_LEVEL
+        return GRANT_LEVEL if self.groups else 0
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""
@@ -68,11 +74,20 @@ class HeldKeys:
         held = self.semaphores[key].by_owner.get(owner) if key in self.semaphores else self.get(key)
         return held if held is not None and held.owner == owner else None
 
-    def can_grant(self, keys: tuple[bytes, ...], limit: int) -> bool:
-        """Return whether a whole key set is free, or with a `limit`, whether the semaphore has a free permit."""
+    def oldest_token(self, key: bytes) -> int:
+        """Return the lowest fencing token among the holders of a key or semaphore, or 0 if there is none."""
+        if key in self.semaphores:
+            return next(iter(self.semaphores[key].permits))
+        held = self.get(key)
+        return 0 if held is None else held.token
+
+    def can_grant(self, keys: tuple[bytes, ...], limit: int, *, any_limit: bool = True) -> bool:
+        """Return whether the keys have room for one more holder. Each replica checks the leader's decision so."""
         semaphore = self.semaphores.get(keys[0])
         if semaphore is not None:
-            return len(semaphore.permits) < limit == semaphore.limit
+            mixes = any_limit and SHARED not in (limit, semaphore.limit)
+            agrees = mixes or list(semaphore.limits.counts) == [limit]
+            return agrees and len(semaphore.permits) < min(limit, semaphore.limit)
         return not any(key in self or key in self.semaphores for key in keys)
 
     def __getitem__(self, key: bytes) -> LockRecord:
@@ -131,38 +146,50 @@ class HeldKeys:
             add_count(self.by_token_name, held.token_name, -len(stored_keys(held)))
 
     def add_group(self, held: GroupRecord) -> None:
-        """Insert a key set or a permit."""
+        """Insert a key set, a permit or a reader."""
         self.add(held)
         self.groups += 1
         self.aliases += len(held.keys) - 1
         for key in held.keys[1:]:
             self._parts[hash(key) >> _SHIFT][key] = held
         if held.limit:
-            self.permits += 1
             if held.keys[0] not in self.semaphores:
-                self.semaphores[held.keys[0]] = Semaphore(held.limit)
+                self.semaphores[held.keys[0]] = Semaphore()
+                self.shared_keys += held.shared
             self.semaphores[held.keys[0]].add(held)
+            self._count_holder(held, 1)
+
+    def _count_holder(self, held: GroupRecord, change: int) -> None:
+        limits = self.semaphores[held.keys[0]].limits
+        self._mixed -= len(limits.counts) > 1
+        limits.add(held.limit, change)
+        self._mixed += len(limits.counts) > 1
+        if held.shared:
+            self.readers += change
+        else:
+            self.permits += change
 
     def replace_permit(self, former: GroupRecord, held: GroupRecord) -> None:
-        """Hand a permit's slot over to a new record."""
+        """Hand a permit's slot over to a new record with the same limit."""
         self.add(held)
         self.remove(former, handed_over=True)
         self.semaphores[held.keys[0]].remove(former, handed_over=True)
         self.semaphores[held.keys[0]].add(held)
 
     def remove_group(self, held: GroupRecord) -> None:
-        """Free a whole key set or a permit."""
+        """Free a whole key set, a permit or a reader's share."""
         self.remove(held)
         self.groups -= 1
         self.aliases -= len(held.keys) - 1
         for key in held.keys[1:]:
             del self._parts[hash(key) >> _SHIFT][key]
         if held.limit:
-            self.permits -= 1
+            self._count_holder(held, -1)
             semaphore = self.semaphores[held.keys[0]]
             semaphore.remove(held, handed_over=False)
             if not semaphore.permits:
                 del self.semaphores[held.keys[0]]
+                self.shared_keys -= held.shared
 
     def take_any(self) -> LockRecord | None:
         """Remove any record, or return None if none is left."""

@@ -10,7 +10,7 @@ import msgspec
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key
 from ticketing.locks.table.snapshot import HeldRecord
-from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.locks.table.table import ADMIN_IDS_MAX, LockTable
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 
@@ -40,9 +40,9 @@ class SnapshotLoader:
     )
 
     def __init__(self, header: SnapshotHeader, receipt_ns: int, sender_clock_ns: int) -> None:
-        if header.format not in (SNAPSHOT_FORMAT, GROUPS_SNAPSHOT_FORMAT):
+        if header.format not in SNAPSHOT_FORMATS:
             raise BadSnapshot(
-                f"lock snapshot of format {header.format}, this program reads up to {GROUPS_SNAPSHOT_FORMAT}"
+                f"lock snapshot of format {header.format}, this program reads up to {SNAPSHOT_FORMATS[-1]}"
             )
         if not 0 < header.next_token < TOKEN_LIMIT or len(header.admin_ids) > ADMIN_IDS_MAX:
             raise BadSnapshot(

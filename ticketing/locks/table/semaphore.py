@@ -1,24 +1,51 @@
-"""The held permits of one semaphore. A semaphore exists only while it has any."""
+"""The holders of one semaphore, or the readers of one key. A `Semaphore` exists only while it has any."""
 
 from __future__ import annotations
 
 from heapq import heappop, heappush
 
+from ticketing.locks.counts import add_count
 from ticketing.locks.table.record import GroupRecord
+from ticketing.protocol.fields import SHARED
+
+
+class Limits:
+    """The limits that a name's holders asked for."""
+
+    def __init__(self) -> None:
+        self.counts: dict[int, int] = {}
+        """The number of holders with each limit."""
+        self.holders = 0
+        self.smallest = SHARED
+
+    def add(self, limit: int, change: int) -> None:
+        """Add a holder with `change` 1, or remove one with -1."""
+        add_count(self.counts, limit, change)
+        self.holders += change
+        if limit < self.smallest:
+            self.smallest = limit
+        elif self.smallest not in self.counts:
+            self.smallest = min(self.counts, default=SHARED)
 
 
 class Semaphore:
     """Indexes permits by fencing token and owner. Everything here can be rebuilt from the records."""
 
-    def __init__(self, limit: int) -> None:
-        self.limit = limit
+    def __init__(self) -> None:
+        self.limits = Limits()
         self.permits: dict[int, GroupRecord] = {}
+        """In fencing-token order."""
         self.by_owner: dict[int, GroupRecord] = {}
         self._further: dict[int, dict[int, GroupRecord]] = {}  # the other permits of reused owners
         self._gaps: list[int] | None = None  # a heap of freed slots; None until it is first needed
 
+    @property
+    def limit(self) -> int:
+        """The most holders allowed now, which is the smallest limit among them. It is SHARED for readers."""
+        return self.limits.smallest
+
     def take_slot(self) -> int:
-        """Return the lowest free slot, which is the same on every replica."""
+        """Return the lowest free slot. It is the same on every replica, and at most the number of holders."""
         if self._gaps is None:
             used = {permit.slot for permit in self.permits.values()}
             self._gaps = [slot for slot in range(max(used)) if slot not in used]

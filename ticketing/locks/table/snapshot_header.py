@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 SNAPSHOT_FORMAT = 1
-GROUPS_SNAPSHOT_FORMAT = 2
-"""Written only while a key set or permit is held, so that older nodes can read every other snapshot."""
+SNAPSHOT_FORMATS = (SNAPSHOT_FORMAT, 2, 3)
+"""By the feature level of the held records. A node writes the oldest that fits, so that older nodes can rejoin."""
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

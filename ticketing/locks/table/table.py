@@ -11,7 +11,16 @@ from collections.abc import Container, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ticketing.locks.commands import ANY_RENEWAL, Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
+from ticketing.locks.commands import (
+    ANY_RENEWAL,
+    Cancel,
+    ChangeOwner,
+    Extend,
+    Grant,
+    GrantAnyLimit,
+    LockCommand,
+    Revoke,
+)
 from ticketing.locks.table import listing
 from ticketing.locks.table.cancelled_owners import CancelledOwners
 from ticketing.locks.table.checksum import TableChecksum
@@ -19,7 +28,7 @@ from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.listing import KeyPage
 from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key, sentinel
 from ticketing.locks.table.snapshot import SnapshotReader
-from ticketing.locks.table.snapshot_header import GROUPS_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SnapshotHeader
+from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 from ticketing.units import SECOND
 
@@ -161,7 +170,7 @@ class LockTable:
 
     def _grant(self, grant: Grant, stamp_ns: int) -> int:
         assert is_valid_group(grant.keys, grant.limit), grant
-        if not self.held.can_grant(grant.keys, grant.limit):
+        if not self.held.can_grant(grant.keys, grant.limit, any_limit=isinstance(grant, GrantAnyLimit)):
             return NO_EFFECT
         semaphore = self.held.semaphores.get(grant.keys[0])
         slot = semaphore.take_slot() if semaphore else 0
@@ -288,7 +297,7 @@ class LockTable:
     def begin_snapshot(self) -> SnapshotReader:
         """Capture the current state for reading in slices."""
         cancelled, admin_ids = self.cancelled.to_bytes(), tuple(self.admin_ids)
-        version = GROUPS_SNAPSHOT_FORMAT if self.held.groups else SNAPSHOT_FORMAT
+        version = SNAPSHOT_FORMATS[self.held.level]
         header = SnapshotHeader(version, self.next_token, self.held.count, cancelled, admin_ids)
         return SnapshotReader(self.held, self, header)
 

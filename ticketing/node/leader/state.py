@@ -92,7 +92,7 @@ class ServingLeader:
     def serve(self, now_ns: int, wall_ns: int) -> None:
         """Start or resume handling requests."""
         self.serving = True
-        self.lock_manager.open(now_ns)
+        self.lock_manager.open(now_ns, self.raft.leader_heard_ns)
         self.begin_iteration(now_ns, wall_ns)
 
     def pause(self) -> None:

@@ -1,0 +1,136 @@
+"""Lets a nested request pass a waiter that is waiting for its caller. See docs/internals/scheduling.md#passing."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
+from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.table import LockTable
+from ticketing.protocol.fields import SET_KEYS_MAX, TOKEN_LIMIT
+from ticketing.units import MS
+
+ROUNDS_MAX: Final = SET_KEYS_MAX
+"""How many rounds a waiter is passed for. Callers that lock in a fixed order need at most one for each of its keys."""
+SEARCH_MAX = 1_000
+"""The most waiters that one search finds."""
+STEPS_PER_SLICE = 3_000
+RECHECK_NS: Final = 100 * MS
+"""A request on any other key can close a cycle, so a key with a blocked nested request is checked this often."""
+
+
+class _Search(NamedTuple):
+    """What one waiter waits for, directly or through others."""
+
+    requests: dict[Waiter, None]
+    oldest_token: int
+    """The lowest fencing token among the grants, or TOKEN_LIMIT if there is none."""
+
+
+class Passing:
+    """Searches the wait-for graph. A waiter waits for the holders that fill its keys and for the first of its queues.
+
+    A holder is linked to its own waiting requests by the fencing tokens in their `holds`.
+    """
+
+    def __init__(self, table: LockTable, waiters: WaitQueues) -> None:
+        self.rechecks: OrderedDict[bytes, int] = OrderedDict()
+        """The keys to settle again, with the time for each, earliest first."""
+        self._table = table
+        self._waiters = waiters
+        self._searches: dict[Waiter, _Search] = {}
+        self._steps_left = STEPS_PER_SLICE
+
+    def begin_slice(self) -> None:
+        """Renew the allowance for searching."""
+        self._steps_left = STEPS_PER_SLICE
+
+    def forget_searches(self) -> None:
+        """Begin a new decision. Searches are reused only within one."""
+        self._searches.clear()
+
+    @property
+    def next_due_ns(self) -> int:
+        """When `pop_due` next returns a key."""
+        return next(iter(self.rechecks.values()), NEVER_NS)
+
+    def pop_due(self, now_ns: int) -> bytes | None:
+        """Return a key to check again, if one is due and this slice can still search."""
+        if self._steps_left <= 0 or self.next_due_ns > now_ns:
+            return None
+        self._steps_left -= 10  # settling a key costs about this many steps
+        return self.rechecks.popitem(last=False)[0]
+
+    def candidates(self, first: Waiter, state: KeyState, now_ns: int) -> list[Waiter]:
+        """Return the nested requests on this key that its blocked first waiter waits for, in queue order."""
+        if state not in self._waiters.nested_on:
+            return []
+        awaited = self._awaited(first, state, now_ns)
+        found = [one for one in awaited if one.holds and any(entry.state is state for entry in one.entries)]
+        return sorted(found, key=lambda waiter: waiter.rank)
+
+    def may_pass(self, waiter: Waiter, first: Waiter, state: KeyState, now_ns: int) -> bool:
+        """Return whether a waiter may be granted this key ahead of `first`."""
+        request = waiter.entries[0]
+        return bool(request.holds) and request in self._awaited(first, state, now_ns)
+
+    def count_round(self, first: Waiter) -> None:
+        """Record that a waiter is being passed. A round lasts while any grant from before it blocks the waiter."""
+        first, passed = first.entries[0], self._waiters.passed
+        rounds = self._rounds(first)
+        if rounds > passed.get(first, (0, 0))[0]:
+            passed[first] = rounds, self._table.next_token
+
+    def _awaited(self, first: Waiter, state: KeyState, now_ns: int) -> dict[Waiter, None]:
+        """Return the requests that may pass `first` because it waits for them."""
+        # A semaphore's waiter needs only one of the holders to finish, so it is never passed.
+        if first.limit or not first.entries or first is state.try_waiter:
+            return {}
+        first = first.entries[0]
+        self.rechecks.setdefault(state.key, now_ns + RECHECK_NS)
+        if first not in self._searches:
+            if self._steps_left <= 0:
+                if not self._searches:
+                    self._waiters.unblocked[state] = None
+                return {}
+            self._searches[first] = self._search(first)
+        return self._searches[first].requests if self._rounds(first) <= ROUNDS_MAX else {}
+
+    def _search(self, start: Waiter) -> _Search:
+        found, order = {start: None}, [start]
+        followed: set[KeyState] = set()
+        for waiter in order:
+            for entry in waiter.entries:
+                state = entry.state
+                assert state is not None
+                self._steps_left -= 1
+                reached = [state.first.entries[0]] if state.first is not None else []
+                # Behind the first waiter, a reader or a permit may be waiting only for its turn.
+                blocked = not waiter.limit or entry is state.first or state.key in self._table.held
+                if blocked and state not in followed:
+                    followed.add(state)
+                    reached += self._requests_of_holders(state.key, SEARCH_MAX - len(found))
+                for other in reached:
+                    if other not in found and len(found) < SEARCH_MAX:
+                        found[other] = None
+                        order.append(other)
+        del found[start]
+        tokens = (self._table.held.oldest_token(state.key) for state in followed)
+        return _Search(found, min(filter(None, tokens), default=TOKEN_LIMIT))
+
+    def _requests_of_holders(self, key: bytes, limit: int) -> list[Waiter]:
+        held, by_token = self._table.held, self._waiters.by_held_token
+        record, semaphore = held.get(key), held.semaphores.get(key)
+        tokens = [] if record is None else [record.token]
+        if semaphore is not None:
+            self._steps_left -= min(len(semaphore.permits), len(by_token)) // 16
+            tokens = sorted(semaphore.permits.keys() & by_token.keys())
+        requests = (waiter for token in tokens for waiter in by_token.get(token, ()))
+        return list(islice(requests, limit))
+
+    def _rounds(self, waiter: Waiter) -> int:
+        """Return the number of the round in which passing this waiter would fall."""
+        rounds, first_token = self._waiters.passed.get(waiter, (0, 0))
+        return rounds + (first_token <= self._searches[waiter].oldest_token < TOKEN_LIMIT)

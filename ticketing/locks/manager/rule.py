@@ -1,0 +1,72 @@
+"""The one rule that grants locks, key sets, permits and shared locks. See docs/internals/scheduling.md."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ticketing.locks.manager.active_keys import ActiveKeys
+from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
+from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.passing import Passing
+from ticketing.locks.table.record import LockRecord
+
+# Results of `GrantRule.decide`.
+GRANT: Final = 0
+WAIT: Final = 1
+"""Whatever blocks the request settles its own key when it ends, which leads to a new decision."""
+LATER: Final = 2
+"""This slice has done enough work, so the caller must defer the decision."""
+
+
+class GrantRule:
+    """Decides who is granted a key. It proposes nothing."""
+
+    def __init__(self, keys: ActiveKeys, fronts: QueueFronts, groups: GroupGrants, passing: Passing) -> None:
+        self._paused = keys.paused
+        self._fronts = fronts
+        self._groups = groups
+        self._passing = passing
+
+    def decide(self, waiter: Waiter, now_ns: int, ending: LockRecord | None = None) -> int:
+        """Apply the grant rule to a live waiter. `ending` is a grant that the same command would end.
+
+        A request is granted when, on each of its keys:
+        1. the key has fewer holders than the smallest limit among the request and those holders;
+        2. the key is not paused; and
+        3. the request is first in the queue, or the first waiter is waiting for the request's caller.
+        """
+        limit = waiter.limit or 1
+        entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
+        for _, state in entries:
+            holders, smallest = self._groups.occupancy(state)
+            if holders - (ending is not None) >= min(limit, smallest) or state.key in self._paused:
+                return WAIT
+        passed = []
+        for entry, state in entries:
+            first = self._fronts.first(state, now_ns, ending)
+            if first is UNDECIDED:
+                return LATER
+            if first is not entry:
+                if first is None or not self._passing.may_pass(waiter, first, state, now_ns):
+                    return WAIT
+                passed.append(first)
+        for first in passed:
+            self._passing.count_round(first)
+        return GRANT
+
+    def choose(self, state: KeyState, now_ns: int) -> Waiter | None:
+        """Return the waiter of this key that the rule grants now; or None, or UNDECIDED."""
+        holders, smallest = self._groups.occupancy(state)
+        first = self._fronts.first(state, now_ns) if holders < smallest else None
+        if first is None or first is UNDECIDED:
+            return first
+        self._passing.forget_searches()
+        decision = self.decide(first, now_ns)
+        if decision != WAIT:
+            return first if decision == GRANT else UNDECIDED
+        for waiter in self._passing.candidates(first, state, now_ns):
+            decision = self.decide(waiter, now_ns) if self._fronts.check_live(waiter, now_ns) else WAIT
+            if decision != WAIT:
+                return waiter if decision == GRANT else UNDECIDED
+        return None
