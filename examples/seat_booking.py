@@ -10,8 +10,8 @@ from contextlib import closing, contextmanager, suppress
 
 from aiohttp import web
 
-from ticketing import Ticket, TicketBroker, TicketError
-from ticketing.fencing import StaleTokenError, advance_mark, create_marks
+from ticketing import LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing.fencing import StaleTokenError, advance_marks, create_marks
 
 
 class Sales:
@@ -23,19 +23,19 @@ class Sales:
             create_marks(db)
             db.execute("CREATE TABLE IF NOT EXISTS sales (seat INTEGER, customer TEXT)")
 
-    def owner(self, ticket: Ticket, seat: int) -> str | None:
-        """Return the seat's owner, if it is sold."""
+    def owners(self, ticket: Ticket, seats: list[int]) -> dict[int, str]:
+        """Return the owner of each seat that is sold."""
         with self._transaction() as db:
-            # Fence the read too. Otherwise an earlier holder could still sell the seat after this check.
-            advance_mark(db, ticket.key, ticket.token)
-            row = db.execute("SELECT customer FROM sales WHERE seat = ?", (seat,)).fetchone()
-        return row[0] if row else None
+            # Fence the read too. Otherwise an earlier holder could still sell a seat after this check.
+            advance_marks(db, ticket)
+            query = "SELECT seat, customer FROM sales WHERE seat = ?"
+            return dict(row for seat in seats for row in db.execute(query, (seat,)))
 
-    def sell(self, ticket: Ticket, seat: int, customer: str) -> None:
-        """Record a sale, or raise `StaleTokenError` if a later holder has checked the seat."""
+    def sell(self, ticket: Ticket, seats: list[int], customer: str) -> None:
+        """Record a sale, or raise `StaleTokenError` if a later holder has checked one of the seats."""
         with self._transaction() as db:
-            advance_mark(db, ticket.key, ticket.token)
-            db.execute("INSERT INTO sales VALUES (?, ?)", (seat, customer))
+            advance_marks(db, ticket)
+            db.executemany("INSERT INTO sales VALUES (?, ?)", [(seat, customer) for seat in seats])
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -48,31 +48,38 @@ async def authorize_payment() -> None:
     await asyncio.sleep(0.05)
 
 
-async def book(broker: TicketBroker, sales: Sales, seat: int, customer: str) -> str:
-    """Sell the seat if it is free, and return its owner. Repeating a call is safe."""
-    async with broker.lock(f"seat/{seat}", wait=20, lease=10) as ticket:
-        if owner := await asyncio.to_thread(sales.owner, ticket, seat):
-            return owner
+async def book(broker: TicketBroker, sales: Sales, seats: list[int], customer: str) -> dict[int, str]:
+    """Sell all the seats unless one is sold, and return their owners. Repeating a call is safe."""
+    # Seats want wait=0. A waiting set reserves its free seats too, and so does each set that waits behind it, so one
+    # slow payment could block a whole row.
+    async with broker.lock_all([f"seat/{seat}" for seat in seats], wait=0, lease=10) as ticket:
+        if owners := await asyncio.to_thread(sales.owners, ticket, seats):
+            return owners
         await authorize_payment()
-        await asyncio.to_thread(sales.sell, ticket, seat, customer)
-        return customer
+        await asyncio.to_thread(sales.sell, ticket, seats, customer)
+        return dict.fromkeys(seats, customer)
 
 
 async def serve(database: str, port: int) -> None:
-    """Serve `PUT /seats/SEAT/CUSTOMER` on loopback until cancelled."""
+    """Serve `PUT /seats/SEAT,SEAT/CUSTOMER` on loopback until cancelled."""
     sales = Sales(database)
 
     async def put(request: web.Request) -> web.Response:
-        seat, customer = int(request.match_info["seat"]), request.match_info["customer"]
+        seats = sorted({int(seat) for seat in request.match_info["seats"].split(",")})
+        customer = request.match_info["customer"]
         try:
-            owner = await book(broker, sales, seat, customer)
+            owners = await book(broker, sales, seats, customer)
+        except LockTimeout:
+            return web.json_response({"error": "one of these seats is being booked"}, status=423)
         except (TicketError, StaleTokenError) as error:
             # The sale may have committed before the error. A repeated request finds out.
             return web.json_response({"error": str(error)}, status=503, headers={"Retry-After": "1"})
-        return web.json_response({"seat": seat, "owner": owner}, status=200 if owner == customer else 409)
+        return web.json_response(
+            {"owners": owners}, status=200 if owners == dict.fromkeys(seats, customer) else 409
+        )
 
     app = web.Application()
-    app.router.add_put("/seats/{seat:[0-9]{1,9}}/{customer}", put)
+    app.router.add_put("/seats/{seats:[0-9]{1,9}(?:,[0-9]{1,9}){0,15}}/{customer}", put)
     runner = web.AppRunner(app)
     async with TicketBroker.from_config() as broker:
         await runner.setup()

@@ -51,8 +51,12 @@ async def test_no_seat_is_sold_twice_when_the_leader_is_killed(tmp_path, monkeyp
 
     async def buy(seat, number):
         customer = f"customer-{number}"
-        async with http.put(f"{(first, second)[number % 2]}/seats/{seat}/{customer}") as response:
-            replies.append((seat, customer, response.status, await response.json()))
+        while True:
+            async with http.put(f"{(first, second)[number % 2]}/seats/{seat}/{customer}") as response:
+                if response.status not in (423, 503):
+                    replies.append((seat, customer, response.status, await response.json()))
+                    return
+            await asyncio.sleep(0.05)
 
     async def load():
         for seat in seats:
@@ -72,8 +76,20 @@ async def test_no_seat_is_sold_twice_when_the_leader_is_killed(tmp_path, monkeyp
     assert [seat for seat, _ in sales] == list(range(SEATS))
     for seat, customer, status, body in replies:
         owner = sales[seat][1]
-        if status != 503:
-            assert (status, body["owner"]) == (200 if customer == owner else 409, owner)
+        assert (status, body["owners"]) == (200 if customer == owner else 409, {str(seat): owner})
+
+
+async def test_a_held_seat_blocks_no_other_seat(tmp_path, monkeypatch):
+    async def put(seats):
+        async with http.put(f"{url}/seats/{seats}/{seats}") as response:
+            return response.status
+
+    with TemporaryNode() as node:
+        monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
+        with service(tmp_path / "seats.db") as url:
+            async with aiohttp.ClientSession() as http, node.broker().lock("seat/1"):
+                statuses = [await put(seats) for seats in ("1,2,3,4", "4,5,6,7", "2,3", "7,8", "8")]
+    assert statuses == [423, 200, 200, 409, 200]
 
 
 async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatch):
@@ -89,14 +105,14 @@ async def test_a_holder_that_outlives_its_lease_cannot_sell(tmp_path, monkeypatc
     sales = seat_booking.Sales(tmp_path / "seats.db")
     with TemporaryNode() as node:
         async with asyncio.timeout(60), node.broker() as broker:
-            stale = asyncio.create_task(seat_booking.book(broker, sales, 17, "stale"))
+            stale = asyncio.create_task(seat_booking.book(broker, sales, [17], "stale"))
             stale_payment = await payments.get()
             node.expire("seat/17")
-            current = asyncio.create_task(seat_booking.book(broker, sales, 17, "current"))
+            current = asyncio.create_task(seat_booking.book(broker, sales, [17], "current"))
             current_payment = await payments.get()
             stale_payment.set()
             with pytest.raises(StaleTokenError):
                 await stale
             current_payment.set()
-            assert await current == "current"
+            assert await current == {17: "current"}
     assert recorded_sales(tmp_path / "seats.db") == [(17, "current")]
