@@ -25,6 +25,16 @@ def application(environ, start_response):
         start_response("409 Conflict", [])
         return []
 """
+COUNT_WAITERS = """
+from ticketing import Counters
+
+counters = Counters()
+broker = TicketBroker.from_config(on_event=counters)
+
+@app.post("/waiting")
+async def waiting():
+    return counters.waiting
+"""
 DJANGO_PROJECT = """
 import asyncio, pathlib
 from django.conf import settings
@@ -65,6 +75,16 @@ def check_booking(port, rival):
 def test_fastapi(apps, rival):
     apps.write(api=examples("frameworks.md", "FastAPI")[0])
     check_booking(apps.serve("uvicorn api:app --fd {fd}"), rival)
+
+
+def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
+    apps.write(api=examples("frameworks.md", "FastAPI")[0].replace("wait=2", "wait=30") + COUNT_WAITERS)
+    port = apps.serve("uvicorn api:app --fd {fd}")
+    with ThreadPoolExecutor(50) as pool:
+        with rival.lock("seat/12"):
+            responses = [pool.submit(post, port, "/seats/12") for _ in range(50)]
+            wait_for(lambda: post(port, "/waiting")[1] == "50")
+        assert {response.result()[0] for response in responses} == {200}
 
 
 @pytest.mark.parametrize("options", ["--preload -w 2 --threads 2", "-k gevent"])
