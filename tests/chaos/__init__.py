@@ -6,5 +6,5 @@
 - `machines`, `cluster`: node hosts, and the cluster as an operator sees it.
 - `workload`, `clients`, `record`: the client program, its processes and its recorded history.
 - `ledger`, `liveness`, `stalls`: the database check, the availability check and host stalls.
-- `mutants`, `selftest`: tests of this harness.
+- `mutants`: deliberate bugs that a run must catch.
 """

@@ -8,9 +8,9 @@ import sys
 import time
 from pathlib import Path
 
-from tests.chaos.network import Network
 from tests.chaos.processes import Supervised, start
 from tests.e2e.cluster import PROJECT, environment
+from tests.namespaces import Network
 
 FINISH_S = 40.0
 """The longest wait, plus the longest lease, plus the time to close the broker."""

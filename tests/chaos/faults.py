@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from tests.chaos.cluster import FOLDER
 from tests.chaos.machines import Machine
-from tests.chaos.network import CUT, RESET, lost
 from tests.chaos.plan import Fault
 from tests.e2e.waiting import until
+from tests.namespaces import CUT, RESET, lost
 from ticketing.raft.quorum import majority
 
 if TYPE_CHECKING:

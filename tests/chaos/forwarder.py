@@ -19,7 +19,8 @@ import time
 from random import Random
 from typing import IO, NamedTuple
 
-DEVICE = "slow0"
+from tests.namespaces import DEVICE, enter
+
 WAITING_MAX = 20_000
 """Packets in flight beyond this number are dropped."""
 _QUEUE_MAX_S = 1.0
@@ -125,8 +126,6 @@ def open_device() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    from tests.chaos.network import enter
-
     seed, *endpoints = arguments
     devices: dict[bytes, int] = {}
     for endpoint in endpoints:

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.chaos.network import Network
 from tests.chaos.processes import Supervised, start
 from tests.e2e.cluster import COMMAND, environment
+from tests.namespaces import Network
 from tests.operations.machines import faked_wall_clock, forget_faked_clock
 from tests.operations.needs import faketime_library
 

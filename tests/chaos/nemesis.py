@@ -15,8 +15,8 @@ from tests.chaos.faults import FAULTS, Skipped
 from tests.chaos.forwarder import Paths
 from tests.chaos.liveness import Timeline, majority
 from tests.chaos.machines import REMOVED, Machine
-from tests.chaos.network import Network
 from tests.chaos.plan import Fault, Plan, Round
+from tests.namespaces import Network
 
 ROUND_S = 420.0
 """A round that takes longer than this has hung."""

@@ -10,6 +10,7 @@ and its `N` may result from its own earlier attempt.
 
 from __future__ import annotations
 
+import copy
 import os
 import time
 from collections.abc import Iterable, Sequence
@@ -19,8 +20,9 @@ from typing import Any
 import msgspec
 
 from tests.sim.history import LOST, History, Hold, Request, one_holder, tokens_rise
+from tests.sim.history.queue import first_come_first_served
 from tests.sim.history.releases import not_held_is_true
-from tests.sim.world import MS, S
+from tests.sim.world import MS, S, Violation
 
 ONE_TRY_NS = 1_400 * MS
 """A faster release was sent only once, because the library retries after 1.5 s."""
@@ -44,15 +46,18 @@ class Line(msgspec.Struct, omit_defaults=True):
     """One event. `n` identifies the acquire call that it belongs to."""
 
     what: str
-    """`asked`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale` or `fault`."""
+    """`asked`, `retried`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale` or
+    `fault`."""
     at: int
     n: int = 0
     epoch: int = 0
     key: str = ""
     method: str = "acquire"
-    """The broker method: `acquire`, `lock`, `lock_all` or `semaphore`."""
+    """The broker method: `acquire`, `lock`, `lock_all` or `semaphore`; or `reader` for a shared `lock`."""
+    keys: tuple[str, ...] = ()
+    """The queues that a call joins: its key, all keys of its set, or its semaphore's name."""
     resources: tuple[str, ...] = ()
-    """What a grant makes exclusive: its key, all keys of its set, or its semaphore slot."""
+    """What a grant makes exclusive: its key, all keys of its set, or its semaphore slot. Nothing for a reader."""
     wait: int = 0
     lease: int = 0
     token: int = 0
@@ -95,10 +100,12 @@ def read_lines(file: Path, offset: int = 0) -> list[Line]:
 class Call:
     """One acquire and its resulting hold."""
 
-    __slots__ = ("history", "hold", "method", "request")
+    __slots__ = ("history", "hold", "keys", "method", "request", "retried")
 
-    def __init__(self, request: Request, method: str, history: History) -> None:
-        self.method = method
+    def __init__(self, request: Request, asked: Line, history: History) -> None:
+        self.method = asked.method
+        self.keys = asked.keys
+        self.retried = False
         self.history = history
         self.request = request
         self.hold: Hold | None = None
@@ -111,8 +118,8 @@ class ClientRecords:
         self.history = History()
         self.history.stale_ns = STALE_NS
         self.mixed = History()
-        """Calls on the keys that sets and semaphores use. The single-key queue rules do not apply to them."""
-        self._mixed_holds: list[tuple[str, Hold]] = []
+        """Calls on the keys that sets, semaphores and readers use. `check` splits them by key and by resource."""
+        self._mixed_grants: list[tuple[Call, tuple[str, ...]]] = []
         self.errors: list[str] = []
         """Violations that the clients noticed themselves."""
         self.grants_ns: list[int] = []
@@ -133,6 +140,8 @@ class ClientRecords:
             match line.what:
                 case "asked":
                     calls[line.n] = self._asked(line, sessions)
+                case "retried":
+                    calls[line.n].retried = True
                 case "granted":
                     self._granted(process, calls[line.n], line, sessions)
                 case "refused":
@@ -169,12 +178,17 @@ class ClientRecords:
         tokens_rise(self.mixed)
         not_held_is_true(self.mixed)
         # Each key of a set and each semaphore slot must behave like a lock of its own.
-        by_resource = History()
-        for resource, hold in self._mixed_holds:
-            request = Request("Q", resource.encode(), hold.request.ident, 0, hold.request.sent_ns)
-            by_resource.holds.append(part := Hold(request, hold.token, hold.from_ns, hold.until_ns))
-            part.released_ns = hold.released_ns
+        by_resource, by_queue, readers = History(), History(), []
+        by_queue.read_upto, by_queue.ended_sessions = self.mixed.read_upto, self.mixed.ended_sessions
+        for call, resources in self._mixed_grants:
+            by_resource.holds += _parts(call.hold, resources)
+            if call.method == "reader":
+                readers.append(call.hold)
+            if not call.retried:
+                by_queue.holds += _parts(call.hold, call.keys)
         one_holder(by_resource)
+        _readers_exclude_writers(readers, by_resource.holds)
+        first_come_first_served(by_queue)
 
     def _count(self, outcome: str) -> None:
         self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1
@@ -193,19 +207,19 @@ class ClientRecords:
         )
         history = self.mixed if line.key.startswith(MIXED) else self.history
         history.add(request)
-        return Call(request, line.method, history)
+        return Call(request, line, history)
 
-    def _answered(self, request: Request, line: Line, sessions: dict[int, int]) -> None:
-        if self._session(sessions, line.epoch) == request.session:
-            self.history.was_read(request, line.at)
+    def _answered(self, call: Call, line: Line, sessions: dict[int, int]) -> None:
+        if self._session(sessions, line.epoch) == call.request.session:
+            call.history.was_read(call.request, line.at)
         else:
-            self._isolate(request)
+            self._isolate(call)
 
-    def _isolate(self, request: Request) -> None:
+    def _isolate(self, call: Call) -> None:
         """Give a request that spans epochs a session of its own, since the real one is unknown."""
         self._sessions += 1
-        request.session = self._sessions
-        self.history.ended_sessions[request.session] = request.answered_ns
+        call.request.session = self._sessions
+        call.history.ended_sessions[self._sessions] = call.request.answered_ns
 
     def _granted(self, process: str, call: Call, line: Line, sessions: dict[int, int]) -> None:
         request = call.request
@@ -214,9 +228,8 @@ class ClientRecords:
         call.hold = Hold(request, line.token, line.at, line.until)
         call.history.holds.append(call.hold)
         if call.history is self.mixed:
-            self._mixed_holds += [(resource, call.hold) for resource in line.resources]
-        else:
-            self._answered(request, line, sessions)
+            self._mixed_grants.append((call, line.resources))
+        self._answered(call, line, sessions)
         self.grants_ns.append(line.at)
         self.owners.update({(line.token, resource): process for resource in line.resources})
         self._count(f"{call.method}: granted")
@@ -256,6 +269,32 @@ class ClientRecords:
             request.answer = "N" if once and op == "R" else LOST
             self._count(f"{name}: not held")
         call.history.add(request)
+
+
+def _parts(hold: Hold, names: Iterable[str]) -> list[Hold]:
+    """Return a copy of a hold for each name, as if that were its only key."""
+    parts = []
+    for name in names:
+        parts.append(part := copy.copy(hold))
+        part.key = name.encode()
+    return parts
+
+
+def _readers_exclude_writers(readers: list[Hold], writers: list[Hold]) -> None:
+    """A reader and a writer of one key never overlap, and the later one has the higher fencing token."""
+    holds = [(hold, is_reader) for is_reader, some in ((True, readers), (False, writers)) for hold in some]
+    latest: dict[tuple[bytes, bool], Hold] = {}
+    highest: dict[tuple[bytes, bool], Hold] = {}
+    for hold, is_reader in sorted(holds, key=lambda one: one[0].from_ns):
+        if hold.from_ns >= hold.end_ns:
+            continue
+        own, other = (hold.key, is_reader), (hold.key, not is_reader)
+        if other in latest and hold.from_ns < latest[other].end_ns:
+            raise Violation("readers exclude writers", f"{latest[other]!r} and {hold!r}")
+        if other in highest and hold.token < highest[other].token:
+            raise Violation("tokens rise", f"{highest[other]!r}, then {hold!r}")
+        latest[own] = max(hold, latest.get(own, hold), key=lambda one: one.end_ns)
+        highest[own] = max(hold, highest.get(own, hold), key=lambda one: one.token)
 
 
 def read_records(files: Sequence[Path]) -> ClientRecords:

@@ -16,7 +16,6 @@ from tests.chaos.clients import FINISH_S, Client
 from tests.chaos.cluster import OPERATOR, ChaosCluster
 from tests.chaos.forwarder import Paths
 from tests.chaos.nemesis import Nemesis
-from tests.chaos.network import Network, enter, network
 from tests.chaos.plan import Plan
 from tests.chaos.processes import start
 from tests.chaos.record import ClientRecords, read_lines, read_records
@@ -26,6 +25,7 @@ from tests.chaos.workload import CONNECTIONS, HOT_KEYS, POOLS, SEATS
 from tests.e2e.cluster import PROJECT, environment
 from tests.e2e.waiting import until
 from tests.fencing.postgres import Postgres, binaries
+from tests.namespaces import Network, enter, network
 from tests.sim.world import S, Violation
 from ticketing import __version__
 

@@ -35,11 +35,11 @@ def command(folder: Path, *words: str) -> list[str]:
 
 def left_of(pid: int) -> list[str]:
     """Return the namespaces and processes that a run has left behind."""
-    namespaces = [path.name for path in Path("/run/netns").glob(f"ticketing-chaos-{pid}.*")]
+    namespaces = [path.name for path in Path("/run/netns").glob(f"ticketing-test-{pid}.*")]
     processes = [
         path.parent.name
         for path in Path("/proc").glob("[0-9]*/cmdline")
-        if f"ticketing-chaos-{pid}." in _read(path)
+        if f"ticketing-test-{pid}." in _read(path)
     ]
     return namespaces + processes
 

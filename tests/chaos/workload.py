@@ -125,7 +125,8 @@ class Program:
             action = rng.choices(list(self._actions), list(self._actions.values()))[0]
             key = _hot(rng) if action in (self._cancel, self._overstay) else _key(rng)
             try:
-                await action(rng, _mixed(rng) if mixed else Target("acquire", (key,)))
+                # A new task holds no lock, so its requests may pass no waiter.
+                await asyncio.create_task(action(rng, _mixed(rng) if mixed else Target("acquire", (key,))))
             except Exception as error:
                 self.record.write("fault", kind=f"{action.__name__}: {error!r}")
                 raise
@@ -200,9 +201,9 @@ class Program:
         number = self._number
         write = self.record.write
         key = target.keys[0]
-        write("asked", n=number, key=key, method=target.method, wait=wait, lease=lease)
+        write("asked", n=number, key=key, keys=target.keys, method=target.method, wait=wait, lease=lease)
         try:
-            ticket = await self._call(target, wait, lease)
+            ticket = await self._call(target, wait, lease, lambda _error: write("retried", n=number))
         except IndeterminateCancelledError as error:
             write("refused", n=number, kind=str(error.kind))
             raise
@@ -219,7 +220,9 @@ class Program:
         )
         return number, ticket
 
-    def _call(self, target: Target, wait: int, lease: int) -> Awaitable[Ticket]:
+    def _call(
+        self, target: Target, wait: int, lease: int, on_retry: Callable[[TicketError], None]
+    ) -> Awaitable[Ticket]:
         key = target.keys[0]
         if target.method == "acquire":
             return self._broker.acquire(key, wait, lease, 0.05)
@@ -227,7 +230,7 @@ class Program:
             target.method
         ]
         options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
-        return getattr(self._broker, target.method)(*arguments, **options).acquire()
+        return getattr(self._broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
 
     async def _release(self, number: int, ticket: Ticket) -> None:
         for _ in range(2):

@@ -1,17 +1,20 @@
-"""A lock workload over the raw protocol, and a checker for its history."""
+"""A lock workload over the raw protocol."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from collections.abc import Iterable, Sequence
-from itertools import pairwise
+from dataclasses import dataclass
 from random import Random
 from types import TracebackType
 from typing import NamedTuple
 
 from tests.e2e.waiting import until
 from tests.e2e.wire import Response, SessionClosedError, WireSession, fresh_owner
+from tests.sim.history import History, Hold, Request, one_holder, tokens_rise
+from tests.sim.history.observations import SURE
+from tests.sim.history.releases import not_held_is_true
 
 RECONNECT_S = 0.02
 RELEASE_TRY_S = 1.5
@@ -28,30 +31,18 @@ class Released(NamedTuple):
     at: float
 
 
+@dataclass
 class Grant:
-    """A grant that a worker received."""
+    """A grant that a worker received. Times are monotonic seconds."""
 
-    __slots__ = ("asked_at", "granted_at", "key", "lease", "release", "released_at", "token", "waited_ms")
-
-    def __init__(self, key: bytes, asked_at: float, lease: int, response: Response) -> None:
-        self.key = key
-        self.asked_at = asked_at
-        self.granted_at = response.at
-        self.lease = lease
-        self.token = response.token
-        self.waited_ms = response.waited_ms
-        self.released_at: float | None = None
-        """When its release was first invoked."""
-        self.release: Released | None = None
-
-    @property
-    def conservative_end(self) -> float:
-        return self.asked_at + 0.998 * (self.lease + self.waited_ms / 1000)
-
-    @property
-    def end(self) -> float:
-        """When the holder stops relying on the lock: at its release or its conservative expiry."""
-        return min(self.conservative_end, self.released_at or self.conservative_end)
+    key: bytes
+    token: int
+    asked_at: float
+    granted_at: float
+    conservative_end: float
+    released_at: float | None = None
+    """When its release was first invoked."""
+    release: Released | None = None
 
 
 class Sessions:
@@ -181,7 +172,8 @@ class Load:
                 await session.close()
                 continue
             if response.what == "G":
-                await self._hold(Grant(key, asked_at, self.lease, response))
+                end = asked_at + (self.lease + response.waited_ms / 1000) * SURE / 1000
+                await self._hold(Grant(key, response.token, asked_at, response.at, end))
             elif response.what not in "TVB":
                 self.faults.append(f"an acquire was answered {response}")
             else:
@@ -225,35 +217,26 @@ class Load:
 
 
 def check_history(grants: Sequence[Grant]) -> None:
-    """Check mutual exclusion, and that fencing tokens increase in real-time order across all keys."""
-    tokens = [grant.token for grant in grants]
-    assert len(set(tokens)) == len(tokens), "a token was granted twice"
+    """Apply the simulator's rules for one holder, rising fencing tokens and lost grants."""
+    history = History()
+    for owner, grant in enumerate(grants):
+        # The lease is counted from the request, so that it includes the wait.
+        lease = (grant.conservative_end - grant.asked_at) * 1000 / SURE
+        request = Request("Q", grant.key, owner, 0, _ns(grant.asked_at), lease=lease)
+        history.holds.append(
+            hold := Hold(request, grant.token, _ns(grant.granted_at), _ns(grant.conservative_end))
+        )
+        if grant.released_at is not None:
+            hold.released_ns = _ns(grant.released_at)
+        if grant.release is not None and grant.release.what == "N" and grant.release.tries == 1:
+            history.add(release := Request("R", grant.key, grant.token, 0, hold.released_ns))
+            release.answer, release.answered_ns = "N", _ns(grant.release.at)
+    for rule in (one_holder, tokens_rise, not_held_is_true):
+        rule(history)
 
-    for grant in grants:
-        release = grant.release
-        if release is not None and release.what == "N" and release.tries == 1:
-            assert release.at > grant.conservative_end, (
-                f"the answered grant {grant.token} of {grant.key!r} was lost"
-            )
 
-    by_key: dict[bytes, list[Grant]] = {}
-    for grant in sorted(grants, key=lambda grant: grant.token):
-        by_key.setdefault(grant.key, []).append(grant)
-    for key, held in by_key.items():
-        for earlier, later in pairwise(held):
-            assert later.granted_at >= earlier.end, (
-                f"{key!r} was held twice: {later.token} from {later.granted_at:.6f}, "
-                f"{earlier.token} until {earlier.end:.6f}"
-            )
-
-    # A request sent after another grant was received must get a larger token.
-    answered = sorted(grants, key=lambda grant: grant.granted_at)
-    greatest, position = 0, 0
-    for grant in sorted(grants, key=lambda grant: grant.asked_at):
-        while position < len(answered) and answered[position].granted_at < grant.asked_at:
-            greatest = max(greatest, answered[position].token)
-            position += 1
-        assert grant.token > greatest, f"token {grant.token} was granted after {greatest} had been"
+def _ns(seconds: float) -> int:
+    return int(seconds * 1e9)
 
 
 class HeldLocks:

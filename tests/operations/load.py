@@ -7,12 +7,26 @@ import signal
 import subprocess
 import sys
 import time
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from tests.e2e.load import Grant, Released, check_history
 from tests.operations.load_job import HELD
 from tests.operations.machines import DIE_WITH_PARENT, PROJECT, Machines
+
+
+def _grant(key, token, requested, granted, released, left_s, held, **_others) -> Grant:
+    # With no time left, the lease ended at some unknown time after the grant.
+    end = released + left_s if left_s > 0 else granted
+    return Grant(
+        key.encode(),
+        token,
+        requested,
+        granted,
+        end,
+        released,
+        Released("N" if held is False else "R", 1, released),
+    )
 
 
 class Load:
@@ -81,13 +95,7 @@ class Load:
         """Check mutual exclusion, rising fencing tokens, and that no lock was lost."""
         cycles = self.events("cycle")
         assert len(cycles) > 100, cycles
-        lost = [cycle for cycle in cycles if cycle["held"] is False and cycle["left_s"] > 0]
-        assert not lost, f"locks lost before their lease expired: {lost}"
-        for key in sorted({cycle["key"] for cycle in cycles}):
-            own = sorted((cycle for cycle in cycles if cycle["key"] == key), key=lambda cycle: cycle["token"])
-            for earlier, later in pairwise(own):
-                assert later["token"] > earlier["token"], (earlier, later)
-                assert later["granted"] >= earlier["released"], (earlier, later)
+        check_history([_grant(**cycle) for cycle in cycles])
         assert not self.events("not reopened")
         self._check_long_locks()
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from tests.e2e.cluster import COMMAND, PROJECT, environment
-from tests.operations.namespaces import Network, network
+from tests.namespaces import Network, network
 from tests.operations.needs import faketime_library, libfaketime, need_namespaces
 from tests.operations.runbook import Line
 from tests.operations.sshd import SERVICE_UID, start_sshd, write_ssh_files
@@ -225,7 +225,7 @@ def running_machines(folder, hosts):
     """Create the network and start sshd on every host. Print the end of each log afterwards."""
     need_namespaces()
     libfaketime()
-    with network(OPERATOR, hosts) as created:
+    with network([OPERATOR, *hosts]) as created:
         machines = Machines(folder, created, hosts)
         try:
             write_ssh_files(machines.bin, created, machines.hosts.values())

@@ -1,30 +1,34 @@
-"""A private network with one namespace per machine, and the faults that it can have.
+"""A private network with one namespace per machine, and the faults that it can have. Needs root.
 
-Cuts, loss and resets are nftables input rules, so they affect both established and new connections, one direction
-at a time. Slow paths are routed through TUN devices to `tests.chaos.forwarder`. Namespace names contain this
-process's id, so several runs can coexist.
+Programs on a machine can resolve the names of all machines. Rules that drop or reset packets are nftables input rules,
+so they affect both established and new connections, one direction at a time. Slow paths are routed through TUN devices
+to a forwarder. Namespace names contain this process's id, so several runs can coexist.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count
 from pathlib import Path
 
-from tests.chaos.forwarder import DEVICE
 from tests.own_network import enter_network
 
 SWITCH = "switch"
 """The machine that has the bridge, and nothing else."""
+DEVICE = "slow0"
+"""The TUN device of slow paths."""
 CUT = "drop"
 RESET = "meta l4proto tcp reject with tcp reset"
 """Behaves like a firewall that has forgotten the connection."""
 _FOLDER = Path("/run/netns")
-_PREFIX = "ticketing-chaos-"
+_ETC = Path("/etc/netns")
+"""`ip netns exec NAME` mounts the files in `NAME/` over those in /etc."""
+_PREFIX = "ticketing-test-"
 
 
 def lost(percent: int) -> str:
@@ -56,6 +60,21 @@ class Network:
         """Return the prefix that runs a command on a machine without an intermediate process."""
         return ["ip", "netns", "exec", self.namespace(machine)]
 
+    def etc(self, machine: str) -> Path:
+        """Return the directory whose files replace those in /etc on a machine."""
+        return _ETC / self.namespace(machine)
+
+    @contextlib.contextmanager
+    def inside(self, machine: str) -> Iterator[None]:
+        """Run the calling thread on a machine."""
+        original = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            enter(self.namespace(machine))
+            yield
+        finally:
+            enter_network(original)
+            os.close(original)
+
     # --- setup and teardown
 
     def make(self) -> None:
@@ -63,8 +82,11 @@ class Network:
         _ip("netns", "add", self.namespace(SWITCH))
         self._in(SWITCH, "link", "add", "wire", "type", "bridge", "forward_delay", "0")
         self._in(SWITCH, "link", "set", "wire", "up")
+        names = "".join(f"{address} {machine}\n" for machine, address in self._addresses.items())
         for number, (machine, address) in enumerate(self._addresses.items(), start=1):
             _ip("netns", "add", self.namespace(machine))
+            self.etc(machine).mkdir(parents=True)
+            (self.etc(machine) / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
             self._in(machine, "link", "set", "lo", "up")
             port = f"port{number}"
             peer = self.namespace(SWITCH)
@@ -73,17 +95,23 @@ class Network:
             self._in(machine, "addr", "add", f"{address}/24", "dev", "eth0")
             self._in(machine, "link", "set", "eth0", "up")
             # Slow paths make routes asymmetric, which reverse-path filtering would drop.
-            for where in ("all", "default"):
-                self._write(machine, f"/proc/sys/net/ipv4/conf/{where}/rp_filter", "0")
-            self._nft(machine, f"add table inet {_TABLE}; add chain inet {_TABLE} {_CHAIN} {_HOOK}")
+            with self.inside(machine):
+                for where in ("all", "default"):
+                    Path(f"/proc/sys/net/ipv4/conf/{where}/rp_filter").write_text("0")
 
     def remove(self) -> None:
         """Delete the namespaces that exist. Their processes must have exited."""
         for machine in (*self._addresses, SWITCH):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                _ip("netns", "del", self.namespace(machine))
+            _delete(self.namespace(machine))
 
     # --- faults
+
+    def cut(self, machine: str) -> None:
+        """Disconnect a machine."""
+        self._in(machine, "link", "set", "eth0", "down")
+
+    def reconnect(self, machine: str) -> None:
+        self._in(machine, "link", "set", "eth0", "up")
 
     def rule(self, paths: Iterable[tuple[str, str]], action: str) -> None:
         """Apply `CUT`, `RESET` or `lost(…)` to each (source, target) direction."""
@@ -122,12 +150,12 @@ class Network:
     def _apply(self, targets: Iterable[str]) -> None:
         for target in targets:
             rules = "".join(
-                f"; add rule inet {_TABLE} {_CHAIN} ip saddr {self.address(source)} {action}"
+                f"; add rule {_CHAIN} ip saddr {self.address(source)} {action}"
                 for (source, action), count in self._rules[target].items()
                 if count > 0
             )
             # Use one transaction, so that the remaining rules never lapse.
-            self._nft(target, f"flush chain inet {_TABLE} {_CHAIN}{rules}")
+            _run([*self.prefix(target), "nft", f"{_EMPTY_CHAIN}{rules}"])
 
     # --- commands
 
@@ -138,16 +166,11 @@ class Network:
     def _in(self, machine: str, *words: str) -> None:
         _ip("-n", self.namespace(machine), *words)
 
-    def _nft(self, machine: str, script: str) -> None:
-        _run([*self.prefix(machine), "nft", script])
-
-    def _write(self, machine: str, file: str, text: str) -> None:
-        _run([*self.prefix(machine), "sh", "-c", f"echo {text} > {file}"])
-
 
 _numbers = count(1)
-_TABLE, _CHAIN = "chaos", "arriving"
+_CHAIN = "inet faults arriving"
 _HOOK = "{ type filter hook input priority 0; policy accept; }"
+_EMPTY_CHAIN = f"add table inet faults; add chain {_CHAIN} {_HOOK}; flush chain {_CHAIN}"
 
 
 def _ip(*words: str) -> None:
@@ -165,8 +188,13 @@ def remove_left_over() -> None:
     for file in _FOLDER.glob(f"{_PREFIX}*"):
         process = file.name.removeprefix(_PREFIX).partition(".")[0]
         if not Path(f"/proc/{process}").exists():
-            with contextlib.suppress(subprocess.CalledProcessError):
-                _ip("netns", "del", file.name)
+            _delete(file.name)
+
+
+def _delete(namespace: str) -> None:
+    with contextlib.suppress(subprocess.CalledProcessError):
+        _ip("netns", "del", namespace)
+    shutil.rmtree(_ETC / namespace, ignore_errors=True)
 
 
 def enter(namespace: str) -> None:
