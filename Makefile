@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-bounds test-rust check format docs screenshots sim bench bench-peers bench-compiled compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-bounds test-rust check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -63,12 +63,12 @@ docs: $(STAMP)
 screenshots: $(STAMP)
 	$(BIN)/python -m tools.screenshots
 
-# The product beside the reference servers: under 5 minutes.
+# The product beside its variants and the reference server: about 3 minutes. Needs no other system.
 bench: $(STAMP)
-	$(BIN)/python -m benchmarks.compare ours --seconds 0.8
-	$(BIN)/python -m benchmarks.failover --trials 10
+	$(BIN)/python -m benchmarks.compare --without etcd-memory redis
+	$(BIN)/python -m benchmarks.failover --trials 5
 
-# Regenerates every published figure, in at most 14 minutes after the build. Needs root; installs the other systems.
+# Regenerates every published figure. Needs root; installs etcd and Redis.
 bench-peers: compiled
 	$(BIN)/python -m benchmarks.report
 
@@ -86,10 +86,6 @@ DIGESTS ?= 0..199
 test-compiled: compiled
 	cd $(COMPILED) && ../$(BIN)/python -m pytest -q tests/protocol tests/raft tests/locks tests/node tests/server tests/e2e
 	$(BIN)/python -m tests.compiled --seeds $(DIGESTS)
-
-# The compiled build beside the sources, the reference server and etcd.
-bench-compiled: compiled
-	$(BIN)/python -m benchmarks.compare replicated --without zookeeper redis
 
 # Refreshes tests/mutants/seeds.json, which `make test-slow` replays.
 mutants: $(STAMP)

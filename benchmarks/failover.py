@@ -1,149 +1,114 @@
-"""Measure the longest gap between grants while the leader fails, with one acquire every 10 ms.
+"""Measure the longest gap between grants while the leader fails, with one `lock()` every 10 ms.
 
 Each trial uses a new three-node cluster. The leader is killed, stopped with SIGTERM, or cut off. For a cut, each
-node runs with TLS in its own network namespace, and the leader's link goes silent. `--systems` also kills the
-leaders of other systems, measured with their own clients.
+node runs with TLS in its own network namespace, and the leader's link goes silent, which needs root.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import contextlib
+import itertools
+import logging
 import os
 import signal
-import statistics
-from collections.abc import Iterator, Sequence
-from pathlib import Path
+import time
+from collections.abc import Callable, Sequence
 
-from benchmarks import plan
-from benchmarks.load.outage import Outage
-from benchmarks.load.process import LoadProcess
+import uvloop
+
+from benchmarks import page
+from benchmarks.plan import OURS, SYSTEMS, Subject
 from benchmarks.results import Results
-from benchmarks.support.published import published_client
-from benchmarks.systems.ours import ThreeNodes, ThreeNodesTls
+from benchmarks.systems.ours import ThreeNodesTls
 from benchmarks.systems.system import System
-from benchmarks.tables import percentile, table
-from tests.operations.namespaces import Network, network
+from tests.e2e.waiting import until
+from tests.namespaces import network
 
-CLIENTS = {
-    "probe": "benchmarks.systems.probe:Probe",
-    "ours": "benchmarks.systems.wire_clients:Ours",
-    "published": "benchmarks.systems.wire_clients:Published",
-}
-SIGKILL, SIGTERM = "SIGKILL", "SIGTERM"
-SIGNALS = {SIGKILL: signal.SIGKILL, SIGTERM: signal.SIGTERM}
-CUT = "host cut off"
-KINDS = (*SIGNALS, CUT)
-PEERS = ("etcd-memory", "etcd-fsync", "zookeeper")
-OPERATOR = "operator"
-HOSTS = ("one", "two", "three")
+SIGKILL, SIGTERM, CUT = KINDS = "SIGKILL", "SIGTERM", "host cut off"
+NODES = ("one", "two", "three")
+INTERVAL_S = 0.01
+GRANTS = 50
+"""The number of grants before the fault, and of requests that are both sent and granted after it."""
+WITHIN_S = 30.0
+BEFORE_S = 0.05
+"""How far before the fault to look for the last grant."""
 
 
-def signalled(number: int, client: str) -> Outage:
-    """One trial on loopback."""
-    with ThreeNodes() as cluster, load(cluster, client) as callers:
-
-        def inject(leader: str | None) -> None:
-            assert leader is not None
-            os.kill(cluster.processes[leader].pid, number)
-
-        return callers.outage(inject)
+def longest_gap(granted: Sequence[float], fault_at: float) -> float:
+    """Return the longest time between consecutive grants, starting shortly before the fault."""
+    ordered = sorted(granted)
+    return max(after - before for before, after in itertools.pairwise(ordered) if after > fault_at - BEFORE_S)
 
 
-def cut_off(wire: Network, client: str) -> Outage:
-    """Run one trial in network namespaces, and restore the link afterwards."""
-    prefix = tuple(wire.prefix(OPERATOR))
-    with ThreeNodesTls(HOSTS, wire.prefix) as cluster, load(cluster, client, prefix) as callers:
-        cut: list[str] = []
+async def outage(system: System, client: str, inject: Callable[[int], None]) -> dict[str, float]:
+    """Call `inject` with the leader's index. Every lock stays held until the end, to see whether it was lost."""
+    grants: list[tuple[float, float]] = []
+    counts = {"failed": 0, "lost": 0}
+    over, leader = asyncio.Event(), system.leader()
 
-        def inject(leader: str | None) -> None:
-            assert leader is not None
-            cut.append(leader.rpartition(":")[0])
-            wire.cut(cut[0])
-
+    async def hold(key: str) -> None:
+        asked, granted = time.monotonic(), False
         try:
-            return callers.outage(inject)
-        finally:
-            for host in cut:
-                wire.reconnect(host)
+            async with lock(key) as ticket:
+                grants.append((asked, time.monotonic()))
+                granted = True
+                await over.wait()
+                held = ticket is None or await ticket.release()
+            counts["lost"] += not held
+        except Exception:  # Each client has its own errors.
+            counts["lost" if granted else "failed"] += 1
+
+    async def call() -> None:
+        for number in itertools.count():
+            if over.is_set():
+                return
+            tasks.create_task(hold(f"outage-{number}"))
+            await asyncio.sleep(INTERVAL_S)
+
+    async with system.asynchronous(client) as lock, asyncio.TaskGroup() as tasks:
+        tasks.create_task(call())
+        await until(lambda: len(grants) >= GRANTS, "grants before the fault", WITHIN_S)
+        fault_at = time.monotonic()
+        inject(leader)
+        await until(lambda: sum(asked > fault_at for asked, _ in grants) >= GRANTS, "new grants", WITHIN_S)
+        gap_s = longest_gap([granted for _, granted in grants], fault_at)
+        over.set()
+    return {"gap_s": round(gap_s, 4), **counts}
 
 
-@contextlib.contextmanager
-def load(cluster: System, client: str, before: tuple[str, ...] = ()) -> Iterator[LoadProcess]:
-    more = {"published": str(published_client())} if client == "published" else {}
-    process = LoadProcess(cluster, CLIENTS[client], more, before)
-    try:
-        process.ready()
-        yield process
-    finally:
-        process.close()
+def trial(kind: str, subject: Subject) -> dict[str, float]:
+    with contextlib.ExitStack() as stack:
+        if kind != CUT:
+            system = stack.enter_context(SYSTEMS[subject.system]())
+            number = signal.Signals[kind]
+            return uvloop.run(
+                outage(system, subject.client, lambda index: system.processes[index].signal(number))
+            )
+        hosts = stack.enter_context(network(["client", *NODES]))
+        stack.enter_context(hosts.inside("client"))
+        names = {hosts.address(name): name for name in NODES}
+        system = stack.enter_context(ThreeNodesTls(list(names), lambda address: hosts.prefix(names[address])))
+        return uvloop.run(outage(system, subject.client, lambda index: hosts.cut(NODES[index])))
 
 
-def peer_killed(name: str) -> Outage:
-    """Run one trial that kills another system's leader."""
-    with plan.SYSTEMS[name]() as system:
-        client, *_ = plan.CLIENTS[name].values()
-        callers = LoadProcess(system, client)
-
-        def inject(_leader: str | None) -> None:
-            leader = system.leader()
-            assert leader is not None, f"{name} has no leader"
-            leader.signal(signal.SIGKILL)
-
-        try:
-            callers.ready()
-            return callers.outage(inject)
-        finally:
-            callers.close()
-
-
-def trials(kind: str, client: str, count: int) -> list[Outage]:
-    if kind != CUT:
-        return [signalled(SIGNALS[kind], client) for _ in range(count)]
-    with network(OPERATOR, HOSTS) as wire:
-        return [cut_off(wire, client) for _ in range(count)]
-
-
-HEADER = ["system, client, fault", "trials", "median ms", "p90", "min", "max", "answered grants lost"]
-
-
-def row(system: str, client: str, kind: str, outages: Sequence[Outage]) -> list[str]:
-    gaps = [outage["gap_s"] * 1000 for outage in outages]
-    return [
-        f"{system}, {client}, {kind}",
-        str(len(gaps)),
-        *(f"{cell:.0f}" for cell in (statistics.median(gaps), percentile(gaps, 0.9), min(gaps), max(gaps))),
-        str(sum(outage["lost"] for outage in outages)),
-    ]
+def run(results: Results, kind: str, count: int, subject: Subject = OURS) -> None:
+    logging.getLogger("ticketing").setLevel(logging.ERROR)  # The broker reports each lost leader.
+    for _ in range(count):
+        results.add("failovers", "failover", {**subject._asdict(), "kind": kind, **trial(kind, subject)})
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--trials", type=int, default=20)
-    parser.add_argument("--kinds", nargs="*", choices=KINDS, default=list(KINDS))
+    parser.add_argument("--trials", type=int, default=10)
     parser.add_argument(
-        "--client", choices=CLIENTS, default="probe", help="probe: a minimal client without retries"
+        "--kinds", nargs="*", choices=KINDS, default=KINDS if os.geteuid() == 0 else KINDS[:2]
     )
-    parser.add_argument("--systems", nargs="*", choices=PEERS, default=[], help="others, SIGKILL alone")
-    parser.add_argument("--peer-trials", type=int, default=5, help="trials for each other system")
-    parser.add_argument("--results", type=Path, help="a file to add the trials to")
-    arguments = parser.parse_args()
-    if CUT in arguments.kinds and os.geteuid() != 0:
-        parser.error(
-            f"{CUT!r} makes network namespaces, which needs root: run it as root, or name other --kinds"
-        )
-    fault_at = [
-        ("cluster", arguments.client, kind, trials(kind, arguments.client, arguments.trials))
-        for kind in arguments.kinds
-    ]
-    for name in arguments.systems:
-        client, *_ = plan.CLIENTS[name]
-        fault_at.append((name, client, SIGKILL, [peer_killed(name) for _ in range(arguments.peer_trials)]))
-    if arguments.results:
-        with Results.extend(arguments.results) as results:
-            for system, client, kind, outages in fault_at:
-                results.add_failovers(system, client, kind, outages)
-    print(table(HEADER, [row(*one) for one in fault_at]))
+    options, results = parser.parse_args(), Results()
+    for kind in options.kinds:
+        run(results, kind, options.trials)
+    print(page.failover(results))
 
 
 if __name__ == "__main__":

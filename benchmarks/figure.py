@@ -1,39 +1,39 @@
-"""A single measured value for the performance pages."""
+"""Single measured values, and percentiles."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 
 class Figure(NamedTuple):
-    """One table row. A goal is either `at_most` or `at_least`."""
+    """One table row."""
 
     name: str
     value: float
     unit: str = ""
-    at_most: float | None = None
-    at_least: float | None = None
-
-    def goal(self) -> str:
-        """Format the goal, or return an empty string if there is none."""
-        if self.at_most is not None:
-            return f"≤ {self.at_most:g}"
-        return "" if self.at_least is None else f"≥ {self.at_least:g}"
 
     def shown(self) -> str:
-        """Format the value with its unit, and say whether it meets the goal."""
-        number = f"{self.value:,.0f}" if abs(self.value) >= 100 else f"{self.value:.3g}"
-        text = f"{number} {self.unit}".strip()
-        if self.at_most is not None:
-            met = self.value <= self.at_most
-        elif self.at_least is not None:
-            met = self.value >= self.at_least
-        else:
-            return text
-        return f"{text}, {'met' if met else '**missed**'}"
+        return f"{number(self.value)} {self.unit}".strip()
+
+
+def number(value: float) -> str:
+    """Format a value with at least three significant digits."""
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
 def print_figures(figures: Iterable[Figure]) -> None:
     for figure in figures:
         print(f"{figure.name}: {figure.shown()}", flush=True)
+
+
+def markdown(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    if not rows:
+        return "Not measured in this run."
+    return "\n".join("| " + " | ".join(line) + " |" for line in (header, ["---"] * len(header), *rows))
+
+
+def percentile(values: Sequence[float], percent: int) -> float:
+    """Return the smallest value that `percent` % of the values do not exceed (the nearest rank)."""
+    return sorted(values)[max(1, math.ceil(percent * len(values) / 100)) - 1]

@@ -7,6 +7,7 @@ granted beforehand. A pair is therefore two requests on either side.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import base64
 import contextlib
@@ -24,7 +25,8 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.figure import Figure
+from benchmarks.figure import Figure, print_figures
+from benchmarks.support.cluster import serving
 from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.processes import (
     HOST,
@@ -34,11 +36,9 @@ from benchmarks.systems.processes import (
     python_module,
     wait_until,
 )
-from benchmarks.systems.third_party import first_line
 from ticketing.admin.client import call_all
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.config.directory.create import make_cluster, write_cluster
-from ticketing.server.run import raise_descriptor_limit
 
 WORKLOADS = {"1 worker": (1, 1), "64 workers": (64, 64), "4 keys × 16 waiters": (64, 4)}  # noqa: RUF001
 """Workers and keys."""
@@ -131,15 +131,15 @@ def gateway(cluster: DevCluster, *options: str) -> Iterator[tuple[int, ServerPro
         wait_until(lambda: port_answers(port), "the gateway", [process])
         yield port, process
     finally:
-        process.stop()
+        process.kill()
 
 
 def throughput(cluster: DevCluster, rounds: int, seconds: float) -> Iterator[Figure]:
     with Etcd() as etcd, gateway(cluster) as (port, _):
-        version = "etcd " + first_line(["etcd", "--version"]).split()[-1]
+        version = etcd.version().partition(",")[0]
         systems = (
             (partial(HttpClient, port, cluster.cluster.client_token), gateway_worker),
-            (partial(HttpClient, etcd.ports[etcd.processes.index(etcd.leader())]), etcd_worker),
+            (partial(HttpClient, etcd.ports[etcd.leader()]), etcd_worker),
         )
         for name, workload in WORKLOADS.items():
             rates = [
@@ -149,7 +149,6 @@ def throughput(cluster: DevCluster, rounds: int, seconds: float) -> Iterator[Fig
             ours, theirs = map(statistics.median, zip(*rates, strict=True))
             yield Figure(f"HTTP gateway, {name}", ours, "pairs/s")
             yield Figure(f"HTTP {version}, {name}", theirs, "pairs/s")
-            yield Figure(f"HTTP gateway over etcd, {name}", ours / theirs, "×", at_least=2)  # noqa: RUF001
 
 
 def memory(cluster: DevCluster, callers: int, *, tls: bool) -> Figure:
@@ -180,17 +179,15 @@ def memory(cluster: DevCluster, callers: int, *, tls: bool) -> Figure:
             list(threads.map(call, range(callers + 1)))  # The first one holds the key.
         wait_until(all_queued, "the waiters", [process])
         kib = int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
-    return Figure(f"Gateway memory, {callers:,} callers waiting over {key}", kib / 1024, "MiB", at_most=200)
+    return Figure(f"Gateway memory, {callers:,} callers waiting over {key}", kib / 1024, "MiB")
 
 
 def figures(quick: bool) -> list[Figure]:
-    raise_descriptor_limit()
-    with DevCluster(3) as cluster:
-        cluster.wait_for(cluster.view, "a leader")
+    with serving() as (cluster, *_):
         rates = list(throughput(cluster, 1, 0.01) if quick else throughput(cluster, 3, 1.0))
         return [*rates, *(memory(cluster, 20 if quick else 5_000, tls=tls) for tls in (False, True))]
 
 
 if __name__ == "__main__":
-    for figure in figures(quick=False):
-        print(f"{figure.name}: {figure.value:,.1f} {figure.unit}")
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    print_figures(figures(quick=False))

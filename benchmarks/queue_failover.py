@@ -1,4 +1,4 @@
-"""Measure how fast a long queue returns after a leader change, and what that ability costs in steady state.
+"""Measure how fast a long queue returns after a leader change, or compare two revisions' throughput.
 
     python -m benchmarks.queue_failover [--waiters N]    # Recovery, with `broker.lock()` callers on one key.
     python -m benchmarks.queue_failover --against REV    # Throughput of this tree's nodes relative to REV's.
@@ -23,14 +23,11 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.figure import Figure, print_figures
-from benchmarks.rawclient import connect_to_leader
-from benchmarks.throughput import Load
+from benchmarks.rawclient import pairs_per_s
 from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, wait_status
 from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
 
-RELEASE = "9c2d369"
-"""Version 0.1.0, which does not restore queues."""
 WAITERS = 20_000
 BROKERS = 10
 WAVES = 50
@@ -93,23 +90,10 @@ async def recovery(cluster: Cluster, waiters: int, stop: signal.Signals) -> list
         wave < latest for wave, latest in zip(served, itertools.accumulate(served, max), strict=True)
     )
     return [
-        Figure(f"{len(served):,} waiters requeued after {stop.name}", recovered_s, "s", at_most=3),
+        Figure(f"{len(served):,} waiters requeued after {stop.name}", recovered_s, "s"),
         Figure(f"Extra elections after {stop.name}", new_term - old_term - 1),
         Figure(f"Waiters overtaken after {stop.name}", overtaken),
     ]
-
-
-async def pairs_per_second(cluster: Cluster, workers: int, keys: int, seconds: float) -> float:
-    session = await connect_to_leader(cluster.addresses, cluster.token)
-    load = Load(session, [b"bench-%d" % (number % keys) for number in range(workers)])
-    started = time.monotonic()
-    for worker in load.workers:
-        worker.ask()
-    await asyncio.sleep(seconds)
-    load.stopping = True
-    await asyncio.wait_for(load.idle, 10)
-    session.close()
-    return load.pairs / (time.monotonic() - started)
 
 
 async def steady_state(before: Cluster, after: Cluster, revision: str, rounds: int) -> list[Figure]:
@@ -120,7 +104,9 @@ async def steady_state(before: Cluster, after: Cluster, revision: str, rounds: i
         rates: dict[Cluster, list[float]] = {before: [], after: []}
         for number in range(rounds):
             for cluster in (before, after) if number % 2 else (after, before):
-                rates[cluster].append(await pairs_per_second(cluster, workers, keys, 0.25))
+                rates[cluster].append(
+                    await pairs_per_s(cluster.addresses, cluster.token, workers, keys, 0.25)
+                )
         low, median, high = statistics.quantiles(new / old for old, new in zip(*rates.values(), strict=True))
         rows.append(
             Figure(f"Throughput relative to {revision}, {name} (quartiles {low:.2f} to {high:.2f})", median)
@@ -145,8 +131,7 @@ def recoveries(waiters: int) -> Iterator[Figure]:
 
 
 def figures(quick: bool) -> Iterator[Figure]:
-    yield from recoveries(100 if quick else WAITERS)
-    yield from compare_with(RELEASE, 2 if quick else 10)
+    return recoveries(100 if quick else WAITERS)
 
 
 def main() -> None:

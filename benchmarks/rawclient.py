@@ -1,11 +1,13 @@
-"""A minimal callback client, so that measurements show the server's cost and not the library's."""
+"""Minimal clients, so that measurements show the server's cost and not the library's."""
 
 from __future__ import annotations
 
 import asyncio
-import os
+import contextlib
+import random
+import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import cast
 
 from ticketing.protocol import frames
@@ -103,7 +105,100 @@ async def connect_to_leader(
 
 def owner() -> int:
     """A fresh owner for one request."""
-    return int.from_bytes(os.urandom(8)) | OWNER_TOP_BIT
+    return random.getrandbits(63) | OWNER_TOP_BIT
 
 
-__all__ = ["RawSession", "connect", "connect_to_leader", "frames", "owner"]
+class Load:
+    """Workers on one session. Each acquires its key, releases it at once and repeats."""
+
+    def __init__(self, session: RawSession, keys: list[bytes]) -> None:
+        self.pairs = 0
+        self._session = session
+        self._active = len(keys)
+        self._stopped: asyncio.Future[None] | None = None
+        session.on_reply = self.reply
+        for key in keys:
+            session.send(frames.encode_q(200, 30, owner(), key))
+
+    def reply(self, reply: Reply) -> None:
+        op, token, _owner, _waited, key = reply
+        if op == frames.GRANTED_WAITED:
+            self._session.send(frames.encode_release(token, key))
+        elif op == frames.RELEASED:
+            self.pairs += 1
+            if self._stopped is None:
+                self._session.send(frames.encode_q(200, 30, owner(), key))
+            else:
+                self._active -= 1
+                if not self._active:
+                    self._stopped.set_result(None)
+        elif op != frames.LEADER:
+            raise RuntimeError(f"unexpected reply {reply!r}")
+
+    async def stop(self) -> None:
+        """Let every worker finish its pair, and close the session."""
+        self._stopped = asyncio.get_running_loop().create_future()
+        await asyncio.wait_for(self._stopped, 60)
+        self._session.close()
+
+
+async def pairs_per_s(addresses: list[str], token: str, workers: int, keys: int, seconds: float) -> float:
+    """Measure the throughput of workers that share `keys` keys, after a fifth of the time for warming up."""
+    load = Load(await connect_to_leader(addresses, token), [b"bench-%d" % (n % keys) for n in range(workers)])
+    loop = asyncio.get_running_loop()
+    await asyncio.sleep(seconds / 5)
+    pairs, began = load.pairs, loop.time()
+    await asyncio.sleep(seconds)
+    rate = (load.pairs - pairs) / (loop.time() - began)
+    await load.stop()
+    return rate
+
+
+def open_socket(
+    address: str, token: str, tls: ssl.SSLContext | None = None
+) -> tuple[socket.socket, str | None]:
+    """Return an authenticated blocking socket, and the leader's address if the node knows it."""
+    host, port = split_address(address)
+    with contextlib.ExitStack() as on_error:
+        session = on_error.enter_context(socket.create_connection((host, port), timeout=30))
+        if tls is not None:
+            session = on_error.enter_context(tls.wrap_socket(session, server_hostname=host))
+        handshake = ClientHandshake(token)
+        while handshake.outcome is None and (data := session.recv(4096)):
+            session.sendall(handshake.feed(data))
+        if handshake.outcome != "ready":
+            raise ConnectionError(f"no session with {address}: {handshake.detail}")
+        on_error.pop_all()
+    return session, handshake.leader
+
+
+@contextlib.contextmanager
+def bare_socket(address: str, token: str) -> Iterator[Callable[[str], object]]:
+    """Yield the cheapest possible blocking lock: one thread, no retries, no lease tracking."""
+    session, _ = open_socket(address, token)
+    session.settimeout(None)  # A timeout costs a poll before each call.
+    session.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    decoder = ReplyDecoder()
+
+    def request(frame: bytes, expected: int) -> int:
+        session.sendall(frame)
+        while data := session.recv(4096):
+            for reply in decoder.feed(data):
+                if reply[0] == expected:
+                    return reply[1]
+                if reply[0] != frames.LEADER:
+                    raise RuntimeError(f"unexpected reply {reply!r}")
+        raise ConnectionError(f"{address} closed the session")
+
+    class Lock:
+        def __init__(self, key: str) -> None:
+            self._key = key.encode()
+
+        def __enter__(self) -> None:
+            self._token = request(frames.encode_q(30, 30, owner(), self._key), frames.GRANTED_WAITED)
+
+        def __exit__(self, *_error: object) -> None:
+            request(frames.encode_release(self._token, self._key), frames.RELEASED)
+
+    with session:
+        yield Lock

@@ -1,64 +1,77 @@
-"""Run every published benchmark and regenerate the performance pages, in at most 14 minutes.
+"""Run every published benchmark and regenerate the performance pages.
 
-Needs root, an idle machine and `make compiled`. A full run discards all earlier results. Each part runs in its own
-process and saves its results, so a failed part loses nothing else. Name parts to repeat only those.
+Needs root and an idle machine. A full run discards all earlier results. Each part runs in its own process, so a failed
+part loses nothing else. Name parts to repeat only those.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
+import importlib
+import multiprocessing
 import os
 import signal
-import subprocess
 import sys
 import time
 from pathlib import Path
 
-from benchmarks.page import render
-from benchmarks.parts import PARTS
+from benchmarks import compare, failover, page, plan
+from benchmarks.figure import print_figures
 from benchmarks.results import FILE, Results
 from benchmarks.support import peers
-from benchmarks.support.published import TOOLS
-from benchmarks.systems.processes import PROJECT, python_module
-from tests.compiled.runs import COMPILED, is_current
+from benchmarks.systems.processes import PROJECT
 
-TOTAL_S = 820.0
-"""Leaves time within 14 minutes to stop the last part and to write the pages."""
-PART_S = 180.0
+MODULES = ("stalled", "session_close", "gateway", "queue_failover", "sizing", "scale", "snapshot")
+"""Each has a function `figures(quick)`."""
+PARTS = (*plan.WORKLOADS, "failover", *MODULES)
+ROUNDS, SECONDS, QUICK_S = 5, 0.8, 0.3
+TRIALS = (
+    (failover.SIGKILL, 11, plan.OURS),
+    (failover.CUT, 11, plan.OURS),
+    (failover.SIGTERM, 3, plan.OURS),
+    (failover.SIGKILL, 3, plan.ETCD),
+)
+PART_S = 360.0
 CLEAN_UP_S = 10.0
 
 
-def run_within(command: list[str], seconds: float) -> bool:
-    """Return whether the command succeeded in time. Stop its process group in any case."""
-    with subprocess.Popen(command, cwd=PROJECT, process_group=0, stdin=subprocess.DEVNULL) as process:
-        try:
-            return process.wait(seconds) == 0
-        except subprocess.TimeoutExpired:
-            print(f"Timed out after {seconds:.0f} s.", flush=True)
-            return False
-        finally:
-            process.send_signal(signal.SIGINT)  # Lets it remove its namespaces and directories.
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(CLEAN_UP_S)
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+def run_part(part: str, path: Path, quick: bool) -> None:
+    results = Results.read(path)
+    if part in plan.WORKLOADS:
+        compare.run(results, part, *((1, QUICK_S) if quick else (ROUNDS, SECONDS)))
+    elif part == "failover":
+        for kind, count, subject in TRIALS:
+            failover.run(results, kind, 1 if quick else count, subject)
+    else:
+        for figure in importlib.import_module(f"benchmarks.{part}").figures(quick):
+            results.add_figure(part, figure)
+            print_figures([figure])
+    results.finish(part)
+    results.write(path)
 
 
-def run_parts(names: list[str], path: Path, *, quick: bool) -> list[str]:
+def run_parts(parts: list[str], path: Path, *, quick: bool) -> list[str]:
     """Replace the results of these parts, and return those that did not finish."""
-    with Results.extend(path) as results:
-        for name in names:
-            results.forget(name)
-    deadline = time.monotonic() + TOTAL_S
     failed = []
-    for name in names:
+    for part in parts:
+        results = Results.read(path)
+        results.forget(part)
+        results.write(path)
         began = time.monotonic()
-        command = python_module("benchmarks.parts", name, str(path), *(["--quick"] if quick else []))
-        done = began < deadline and run_within(command, min(PART_S, deadline - began))
-        print(f"== {name}: {'done' if done else 'FAILED'} after {time.monotonic() - began:.0f} s", flush=True)
-        if not done:
-            failed.append(name)
+        process = multiprocessing.get_context("fork").Process(target=run_part, args=(part, path, quick))
+        process.start()
+        process.join(PART_S)
+        if process.is_alive():
+            os.kill(process.pid, signal.SIGINT)  # Lets it stop its servers and remove its namespaces.
+            process.join(CLEAN_UP_S)
+            process.kill()
+            process.join()
+        print(
+            f"== {part}: {'FAILED' if process.exitcode else 'done'} after {time.monotonic() - began:.0f} s",
+            flush=True,
+        )
+        if process.exitcode:
+            failed.append(part)
     return failed
 
 
@@ -73,17 +86,12 @@ def main() -> None:
         parser.error(f"unknown part {min(unknown)!r}: choose from {', '.join(PARTS)}")
     if os.geteuid() != 0:
         parser.error("network namespaces need root: run this as root, or use `make bench`")
-    if not (options.quick or is_current(COMPILED)):
-        parser.error("the compiled build is missing or differs from the source: run `make compiled` first")
-    peers.main()
-    output = TOOLS / "quick" if options.quick else PROJECT
-    path = output / FILE.relative_to(PROJECT)
-    if not options.parts:
-        Results().write(path)
-    try:
-        failed = run_parts(options.parts or list(PARTS), path, quick=options.quick)
-    finally:
-        render.write_pages(Results.read(path), output)
+    peers.install()
+    output = peers.TOOLS / "quick" if options.quick else PROJECT
+    if not options.parts or not (output / FILE).exists():
+        Results().write(output / FILE)
+    failed = run_parts(options.parts or list(PARTS), output / FILE, quick=options.quick)
+    page.write_pages(output)
     print(f"Wrote {output / 'docs/performance.md'}")
     if failed:
         sys.exit(f"Some parts did not finish. To repeat them, add these arguments: {' '.join(failed)}")

@@ -1,4 +1,4 @@
-"""The results file, which records the machine and every measurement. Tables and plots are derived from it."""
+"""The results file, which records the machine and every measurement. The tables are derived from it."""
 
 from __future__ import annotations
 
@@ -7,147 +7,57 @@ import json
 import os
 import platform
 import re
-import statistics
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from benchmarks.figure import Figure
-from benchmarks.load.outage import Outage
-from benchmarks.load.stats import RunStats
-from benchmarks.plan import Subject
 from benchmarks.systems.processes import PROJECT
 
-FOLDER = PROJECT / "docs" / "performance"
-FILE = FOLDER / "results.json"
+FILE = Path("docs/performance/results.json")
+KINDS = ("runs", "failovers", "figures")
 
 
 class Results:
-    """Runs and trials, each a flat record."""
+    """Flat records, each marked with the part of the report that made it."""
 
-    def __init__(self, facts: dict[str, Any] | None = None) -> None:
-        self.facts = facts or {"run": machine()}
-        self.facts.setdefault("runs", [])
-        self.facts.setdefault("failovers", [])
-        self.facts.setdefault("figures", [])
-        self.facts.setdefault("finished", {})
+    def __init__(self, content: dict[str, Any] | None = None) -> None:
+        self.content = content or {"run": machine(), **{kind: [] for kind in KINDS}, "finished": {}}
+        self.versions: dict[str, str] = self.content["run"].setdefault("versions", {})
+        """Of third-party systems."""
 
     @classmethod
     def read(cls, path: Path) -> Results:
         return cls(json.loads(path.read_text()))
 
-    @classmethod
-    @contextlib.contextmanager
-    def extend(cls, path: Path) -> Iterator[Results]:
-        """Yield the file's results, or empty ones, and write them back even after an error."""
-        results = cls.read(path) if path.exists() else cls()
-        try:
-            yield results
-        finally:
-            results.write(path)
-
     def write(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
-        lines = [f'"{name}": {_rows(content)}' for name, content in self.facts.items()]
+        lines = [f'"{name}": {_rows(content)}' for name, content in self.content.items()]
         path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
+    def add(self, kind: str, part: str, record: dict[str, Any]) -> None:
+        self.content[kind].append({"part": part, **record})
+
+    def add_figure(self, part: str, figure: Figure) -> None:
+        self.add("figures", part, figure._asdict())
+
+    def grouped(self, kind: str, *fields: str) -> dict[tuple[Any, ...], list[dict[str, Any]]]:
+        """Return the records of a kind by their values of these fields, in order of first appearance."""
+        groups: dict[tuple[Any, ...], list[dict[str, Any]]] = {}
+        for record in self.content[kind]:
+            groups.setdefault(tuple(record[field] for field in fields), []).append(record)
+        return groups
+
     def forget(self, part: str) -> None:
-        """Drop the results of a suite or another part before repeating it."""
-        self.facts["runs"] = [one for one in self.facts["runs"] if one["suite"] != part]
-        self.facts["figures"] = [one for one in self.facts["figures"] if one["part"] != part]
-        self.facts["finished"].pop(part, None)
-        if part == "failover":
-            self.facts["failovers"] = []
+        """Drop the results of a part before repeating it."""
+        for kind in KINDS:
+            self.content[kind] = [record for record in self.content[kind] if record["part"] != part]
+        self.content["finished"].pop(part, None)
 
     def finish(self, part: str) -> None:
         """Record that a part is complete, and at which commit."""
-        self.facts["finished"][part] = _commit()
-
-    def add_figure(self, part: str, figure: Figure) -> None:
-        self.facts["figures"].append({"part": part, **figure._asdict()})
-
-    def figures(self, part: str) -> list[Figure]:
-        return [Figure(*map(one.get, Figure._fields)) for one in self.facts["figures"] if one["part"] == part]
-
-    def version(self, system: str) -> str:
-        """Return a third-party system's server and client versions, or an empty string."""
-        return str(self.facts["run"].get("versions", {}).get(system, ""))
-
-    def note(self, suite: str, versions: dict[str, str], idle_share: float) -> None:
-        """Record the versions and the idle CPU share of a suite's systems."""
-        known = {name: version for name, version in versions.items() if version}
-        self.facts["run"] |= {
-            "versions": self.facts["run"].get("versions", {}) | known,
-            "idle": self.facts["run"].get("idle", {}) | {suite: round(idle_share, 4)},
-        }
-
-    def add_run(
-        self,
-        suite: str,
-        workload: str,
-        system: str,
-        client: str,
-        number: int,
-        stats: RunStats,
-        arrivals: float | None = None,
-    ) -> None:
-        """Record one run. `number` is the round, and `arrivals` the rate of an open loop."""
-        record = {"suite": suite, "workload": workload, "system": system, "client": client, "round": number}
-        if arrivals is not None:
-            record["arrivals"] = round(arrivals, 1)
-        self.facts["runs"].append(record | stats)
-
-    def add_failovers(self, system: str, client: str, kind: str, outages: Sequence[Outage]) -> None:
-        """Replaces the trials of that kind, if there are any."""
-        key = (system, client, kind)
-        kept = [one for one in self.facts["failovers"] if (one["system"], one["client"], one["kind"]) != key]
-        self.facts["failovers"] = kept + [
-            {"system": system, "client": client, "kind": kind, **outage} for outage in outages
-        ]
-
-    def runs(self, suite: str, workload: str, subject: Subject) -> dict[int, RunStats]:
-        """Return the matching runs by round."""
-        return {
-            one["round"]: cast("RunStats", one)
-            for one in self.facts["runs"]
-            if (one["suite"], one["workload"], one["system"], one["client"]) == (suite, workload, *subject)
-        }
-
-    def median_of(self, suites: Sequence[str], workload: str, subject: Subject, figure: str) -> float | None:
-        """Return the median over the rounds of the first suite that has the subject, or None."""
-        for suite in suites:
-            runs = self.runs(suite, workload, subject)
-            if runs:
-                return statistics.median(_figure(run, figure) for run in runs.values())
-        return None
-
-    def ratio(self, suite: str, workload: str, one: Subject, other: Subject, figure: str) -> float | None:
-        """The median over the rounds of the ratio within a round; None where there is no round with both."""
-        ours, theirs = self.runs(suite, workload, one), self.runs(suite, workload, other)
-        ratios = [_figure(ours[n], figure) / _figure(theirs[n], figure) for n in ours if n in theirs]
-        return statistics.median(ratios) if ratios else None
-
-    def gaps_s(self, system: str, client: str, kind: str) -> list[float]:
-        """The outages of all trials."""
-        return [
-            one["gap_s"]
-            for one in self.facts["failovers"]
-            if (one["system"], one["client"], one["kind"]) == (system, client, kind)
-        ]
-
-    def lost(self, system: str, client: str, kind: str) -> int:
-        """Answered grants that were lost, in all trials."""
-        return sum(
-            one["lost"]
-            for one in self.facts["failovers"]
-            if (one["system"], one["client"], one["kind"]) == (system, client, kind)
-        )
-
-
-def _figure(run: RunStats, name: str) -> float:
-    return float(cast("dict[str, float]", run)[name])
+        self.content["finished"][part] = _commit()
 
 
 def _rows(content: Any) -> str:

@@ -9,23 +9,22 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import resource
 import signal
 import socket
 import struct
 import time
 from collections.abc import Callable
 
-from benchmarks.figure import Figure
-from benchmarks.support.loop_watch import FORGOTTEN_S
-from ticketing.cli.local.cluster import DevCluster, DevNode
+from benchmarks.figure import Figure, print_figures
+from benchmarks.rawclient import open_socket
+from benchmarks.support.cluster import Serving, serving
 from ticketing.protocol import frames
-from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
-from ticketing.protocol.handshake import ClientHandshake
+from ticketing.protocol.fields import OWNER_TOP_BIT
 
 SESSIONS = 10_000
 FLOODERS = 200
-GOAL_MS = 25
+FORGOTTEN_S = 21.0
+"""After this long, a node has forgotten all earlier iterations."""
 FLOOD_REQUESTS = 2_000
 """Per session: more than two full reads, so every session has unprocessed input when it closes."""
 FLOODS: dict[str, Callable[[int], bytes]] = {
@@ -36,19 +35,8 @@ FLOODS: dict[str, Callable[[int], bytes]] = {
 }
 
 
-def open_sessions(address: str, token: str, count: int) -> list[socket.socket]:
-    """Return authenticated blocking sockets."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    sessions = []
-    for _ in range(count):
-        session = socket.create_connection(split_address(address))
-        handshake = ClientHandshake(token)
-        while handshake.outcome is None and (data := session.recv(4096)):
-            session.sendall(handshake.feed(data))
-        assert handshake.outcome == "ready", handshake.detail
-        sessions.append(session)
-    return sessions
+def open_sessions(cluster: Serving, count: int) -> list[socket.socket]:
+    return [open_socket(cluster.leader.spec.client, cluster.token)[0] for _ in range(count)]
 
 
 def reset(session: socket.socket) -> None:
@@ -60,37 +48,30 @@ def shut_down(session: socket.socket) -> None:
     session.shutdown(socket.SHUT_WR)  # `close` would send a reset if a keep-alive is unread.
 
 
-def leader_of(cluster: DevCluster) -> DevNode:
-    cluster.wait_for(cluster.view, "the election of a leader")
-    statuses = cluster.statuses()
-    return next(node for node in cluster.nodes if statuses[node.name]["role"] != "follower")
-
-
-def longest_until_closed(cluster: DevCluster, node: DevNode) -> float:
-    """Wait until the node has no connections, and return its longest iteration in milliseconds of CPU time."""
+def longest_until_closed(cluster: Serving) -> float:
+    """Wait until the leader has no connections, and return its longest iteration in milliseconds of CPU time."""
     seen: list[float] = []
 
     def closed() -> bool:
-        process = cluster.statuses()[node.name]["process"]
+        process = cluster.dev.statuses()[cluster.leader.name]["process"]
         seen.append(process["longest_turn_cpu_ms"])
         return not process["client_connections"]
 
-    cluster.wait_for(closed, "the end of all sessions")
+    cluster.dev.wait_for(closed, "the end of all sessions")
     time.sleep(0.5)  # Waiters and undelivered grants are cleaned up afterwards.
     closed()
     return max(seen)
 
 
-def idle(cluster: DevCluster, count: int, close: Callable[[socket.socket], None]) -> float:
-    node = cluster.nodes[0]
-    sessions = open_sessions(node.spec.client, cluster.cluster.client_token, count)
-    node.send(signal.SIGSTOP)
+def idle(cluster: Serving, count: int, close: Callable[[socket.socket], None]) -> float:
+    sessions = open_sessions(cluster, count)
+    cluster.leader.send(signal.SIGSTOP)
     try:
         for session in sessions:
             close(session)
     finally:
-        node.send(signal.SIGCONT)
-    longest_ms = longest_until_closed(cluster, node)
+        cluster.leader.send(signal.SIGCONT)
+    longest_ms = longest_until_closed(cluster)
     for session in sessions:
         session.close()
     return longest_ms
@@ -99,27 +80,25 @@ def idle(cluster: DevCluster, count: int, close: Callable[[socket.socket], None]
 def flooding(count: int, request: Callable[[int], bytes]) -> float:
     numbers = itertools.count(1)
     floods = [b"".join(map(request, itertools.islice(numbers, FLOOD_REQUESTS))) for _ in range(count)]
-    with DevCluster(3) as cluster:
-        node = leader_of(cluster)
-        sessions = open_sessions(node.spec.client, cluster.cluster.client_token, count)
+    with serving() as cluster:
+        sessions = open_sessions(cluster, count)
         for session, flood in zip(sessions, floods, strict=True):
             session.sendall(flood)
         time.sleep(0.3)
         for session in sessions:
             reset(session)
-        return longest_until_closed(cluster, node)
+        return longest_until_closed(cluster)
 
 
 def measure(sessions: int, flooders: int, floods: list[str], settle_s: float = FORGOTTEN_S) -> list[Figure]:
     """Return the worst case of each kind. `settle_s` lets the standalone node forget its long first iteration."""
-    with DevCluster(1) as cluster:
-        leader_of(cluster)
+    with serving(1) as cluster:
         settled = time.monotonic() + settle_s
         flood_ms = max(flooding(flooders, FLOODS[name]) for name in floods)
         time.sleep(max(0, settled - time.monotonic()))
         idle_ms = max(idle(cluster, sessions, close) for close in (shut_down, reset))
     return [
-        Figure(f"Longest stall, {sessions:,} sessions close", idle_ms, "ms", at_most=GOAL_MS),
+        Figure(f"Longest stall, {sessions:,} sessions close", idle_ms, "ms"),
         Figure(f"Longest stall, {flooders:,} sessions flood and close", flood_ms, "ms"),
     ]
 
@@ -134,8 +113,7 @@ def main() -> None:
     parser.add_argument("--flooders", type=int, default=FLOODERS)
     parser.add_argument("--floods", nargs="+", choices=list(FLOODS), default=list(FLOODS))
     wanted = parser.parse_args()
-    for figure in measure(wanted.sessions, wanted.flooders, wanted.floods):
-        print(f"{figure.name}: {figure.value:.1f} {figure.unit}")
+    print_figures(measure(wanted.sessions, wanted.flooders, wanted.floods))
 
 
 if __name__ == "__main__":

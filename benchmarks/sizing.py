@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import resource
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -18,10 +17,11 @@ from typing import NamedTuple
 import uvloop
 
 from benchmarks.figure import Figure, print_figures
-from benchmarks.rawclient import RawSession, connect, connect_to_leader, frames, owner
-from benchmarks.support.cluster import BenchCluster
+from benchmarks.rawclient import RawSession, connect, owner
+from benchmarks.support.cluster import serving
 from benchmarks.systems.ours import Standalone
 from benchmarks.systems.processes import cpu_ns
+from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -60,7 +60,6 @@ async def ask_many(
     frame: Callable[[int], bytes],
     *,
     answered: bool,
-    granted: Callable[[Reply], None] = lambda _reply: None,
 ) -> None:
     """Send `count` requests, with at most `IN_FLIGHT` open if they are answered at once."""
     loop = asyncio.get_running_loop()
@@ -78,7 +77,6 @@ async def ask_many(
         nonlocal replies
         if reply[0] == frames.GRANTED_WAITED:
             replies += 1
-            granted(reply)
             more()
             if replies == count and not done.done():
                 done.set_result(None)
@@ -119,7 +117,7 @@ async def locks(leader: Leader, count: int) -> list[Figure]:
     before = await settled_bytes(leader.pid)
     await ask_many(await leader.connect(), count, acquire_frame, answered=True)
     grown = await settled_bytes(leader.pid) - before
-    return [Figure(f"Memory per lock, {count:,} held", grown / count, "bytes", at_most=400)]
+    return [Figure(f"Memory per lock, {count:,} held", grown / count, "bytes")]
 
 
 async def waiters(leader: Leader, count: int, keys: int) -> list[Figure]:
@@ -164,10 +162,8 @@ async def idle_then_sessions(leader: Leader, count: int) -> list[Figure]:
 
 async def on_three_nodes(measure: Callable[..., Awaitable[list[Figure]]], *counts: int) -> list[Figure]:
     """Use a new cluster, so that the measurement cannot reuse freed memory."""
-    with BenchCluster(3) as cluster:
-        address = (await connect_to_leader(cluster.addresses, cluster.token)).ready.result()
-        node = next(node for node in cluster.nodes if node.address == address)
-        return await measure(Leader(node.address, cluster.token, node.pid), *counts)
+    with serving() as cluster:
+        return await measure(Leader(cluster.leader.spec.client, cluster.token, cluster.leader.pid), *counts)
 
 
 def measure_all(lock_count: int, waiter_count: int, session_count: int) -> Iterator[Figure]:
@@ -175,15 +171,10 @@ def measure_all(lock_count: int, waiter_count: int, session_count: int) -> Itera
     if lock_count:
         yield from uvloop.run(on_three_nodes(locks, lock_count))
     if session_count:
-        _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
         yield from uvloop.run(on_three_nodes(idle_then_sessions, session_count))
         with StandaloneTls() as node:
-            target = node.target()
-            tls = ssl.create_default_context(cafile=target["authority"])
-            yield from uvloop.run(
-                sessions(Leader(target["addresses"][0], target["token"], node.pids()[0], tls), session_count)
-            )
+            leader = Leader(node.addresses[0], node.token, node.pids()[0], node.tls_context)
+            yield from uvloop.run(sessions(leader, session_count))
     if waiter_count:
         for keys in (1, waiter_count):
             yield from uvloop.run(on_three_nodes(waiters, waiter_count, keys))

@@ -15,11 +15,9 @@ import time
 
 import uvloop
 
-from benchmarks.figure import Figure
-from benchmarks.rawclient import RawSession, connect_to_leader
-from benchmarks.support.cluster import BenchCluster
-from benchmarks.tables import percentile, table
-from benchmarks.throughput import Load
+from benchmarks.figure import Figure, percentile, print_figures
+from benchmarks.rawclient import Load, RawSession, connect_to_leader
+from benchmarks.support.cluster import Serving, serving
 from ticketing.protocol.decoder import Reply
 
 INTERVAL_S = 0.1
@@ -32,7 +30,6 @@ class TimedLoad(Load):
         super().__init__(session, [b"stalled"])
         self._requests_ms: list[float] = []
         self._sent = time.perf_counter()
-        self.workers[0].ask()
 
     def reply(self, reply: Reply) -> None:
         now = time.perf_counter()
@@ -49,9 +46,9 @@ class TimedLoad(Load):
         return self._requests_ms.copy()
 
 
-async def measure(cluster: BenchCluster, repeats: int) -> list[Figure]:
+async def measure(cluster: Serving, repeats: int) -> list[Figure]:
     session = await connect_to_leader(cluster.addresses, cluster.token)
-    followers = [node.pid for node in cluster.nodes if node.address != session.ready.result()]
+    followers = [node.pid for node in cluster.followers]
     load = TimedLoad(session)
     healthy, stalled, slowest = [], [], []
     for _ in range(repeats):
@@ -68,21 +65,17 @@ async def measure(cluster: BenchCluster, repeats: int) -> list[Figure]:
         slowest.append(max(latencies))
     session.close()
     return [
-        Figure("Request p99, healthy followers", percentile(healthy, 0.99), "ms"),
-        Figure("Request p99, one follower stalled", percentile(stalled, 0.99), "ms"),
-        Figure("Slowest request when a follower stalls, median", statistics.median(slowest), "ms", at_most=5),
+        Figure("Request p99, healthy followers", percentile(healthy, 99), "ms"),
+        Figure("Request p99, one follower stalled", percentile(stalled, 99), "ms"),
+        Figure("Slowest request when a follower stalls, median", statistics.median(slowest), "ms"),
     ]
 
 
 def figures(quick: bool) -> list[Figure]:
-    with BenchCluster(3) as cluster:
+    with serving() as cluster:
         return uvloop.run(measure(cluster, 1 if quick else 30))
 
 
-def main() -> None:
-    argparse.ArgumentParser(description=__doc__).parse_args()
-    print(table(["figure", "ms"], [[figure.name, f"{figure.value:.2f}"] for figure in figures(quick=False)]))
-
-
 if __name__ == "__main__":
-    main()
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    print_figures(figures(quick=False))

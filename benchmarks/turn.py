@@ -15,8 +15,7 @@ import sys
 from pathlib import Path
 from types import TracebackType
 
-from benchmarks.figure import Figure
-from benchmarks.tables import table
+from benchmarks.figure import markdown
 
 JOB = Path("benchmarks/turn_job.py")
 METER = Path(__file__).with_name("turn_meter.py")
@@ -82,13 +81,6 @@ def rows_of(workload: str, mine: list[dict[str, float]], theirs: list[dict[str, 
     return rows
 
 
-def figures(quick: bool) -> list[Figure]:
-    """Count the node's Python calls from request to response. The median omits timers and batched appends."""
-    with Nodes(OURS, 3, "calls") as nodes:
-        calls = nodes.sample("acquire", 50 if quick else ROUNDS["one"])["leader"]
-    return [Figure("Leader calls per uncontended acquire, median", calls, at_most=120)]
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("workloads", nargs="*", choices=[*ROUNDS, []], help="default: all")
@@ -113,10 +105,7 @@ def main() -> None:
                         (ours.sample(workload), other.sample(workload)) for _ in range(arguments.samples)
                     ]
                     rows += rows_of(workload, [mine for mine, _ in pairs], [theirs for _, theirs in pairs])
-    print(table(header, rows))
-    if arguments.measure == "calls" and arguments.nodes == 3:
-        (calls,) = figures(quick=False)
-        print(f"\n{calls.name}: {calls.value:.0f} (goal {calls.at_most})")
+    print(markdown(header, rows))
 
 
 if __name__ == "__main__":

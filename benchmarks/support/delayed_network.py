@@ -7,24 +7,22 @@ coarse for this: it sleeps in whole milliseconds.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import multiprocessing
 import os
 import select
 import socket
 import statistics
-import subprocess
 import threading
 import time
 from collections import deque
 from collections.abc import Iterator
 
 from benchmarks.systems.processes import die_with_parent
-from tests.chaos.forwarder import DEVICE, WAITING_MAX, open_device
-from tests.chaos.network import enter
-from tests.own_network import enter_network
+from tests.chaos.forwarder import WAITING_MAX, open_device
+from tests.namespaces import network
 
-CLIENT = "10.78.0.1"
-SERVERS = ("10.78.0.2", "10.78.0.3", "10.78.0.4")
+CLIENT, *SERVERS = MACHINES = ("client", "one", "two", "three")
 PING_INTERVAL_S = 0.05
 _PACKET_MAX = 2048
 _DESTINATION = slice(16, 20)
@@ -38,19 +36,27 @@ class DelayedNetwork:
         self._devices: dict[bytes, int] = {}
         self._sockets: dict[str, socket.socket] = {}
         self._delay_s = multiprocessing.RawValue("d", delay_s)
-        original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        stack.callback(os.close, original)
-        stack.callback(enter_network, original)
-        for host in (*SERVERS, CLIENT):
-            self._add_and_enter(host, stack)
+        self._network = stack.enter_context(network(MACHINES))
+        self.servers = [self._network.address(machine) for machine in SERVERS]
+        for machine in MACHINES:
+            address = self._network.address(machine)
+            with self._network.inside(machine):
+                device = self._devices[socket.inet_aton(address)] = open_device()
+                stack.callback(os.close, device)
+                endpoint = self._sockets[machine] = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            endpoint.bind((address, 0))
+            endpoint.settimeout(10)
+            self._network.device_up(machine)
+        self._network.slow(itertools.permutations(MACHINES, 2))
+        stack.enter_context(self._network.inside(CLIENT))
         forwarder = multiprocessing.get_context("fork").Process(target=self._forward)
         forwarder.start()
         stack.callback(forwarder.join)
         stack.callback(forwarder.kill)
 
-    def prefix(self, host: str) -> list[str]:
-        """Return the command prefix that runs a program on `host`."""
-        return ["ip", "netns", "exec", _namespace(host)]
+    def prefix(self, address: str) -> list[str]:
+        """Return the command prefix that runs a program on a server."""
+        return self._network.prefix(SERVERS[self.servers.index(address)])
 
     def ping(self) -> float:
         """Return the seconds that one datagram takes from the client to a server and back."""
@@ -84,20 +90,6 @@ class DelayedNetwork:
             done.set()
             thread.join()
 
-    def _add_and_enter(self, host: str, stack: contextlib.ExitStack) -> None:
-        namespace = _namespace(host)
-        _ip("netns", "add", namespace)
-        stack.callback(_ip, "netns", "del", namespace)
-        enter(namespace)
-        device = self._devices[socket.inet_aton(host)] = open_device()
-        stack.callback(os.close, device)
-        _ip("-n", namespace, "addr", "add", f"{host}/24", "dev", DEVICE)
-        for name in ("lo", DEVICE):
-            _ip("-n", namespace, "link", "set", name, "up")
-        endpoint = self._sockets[host] = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-        endpoint.bind((host, 0))
-        endpoint.settimeout(10)
-
     def _forward(self) -> None:
         die_with_parent()
         with contextlib.suppress(PermissionError):
@@ -112,11 +104,3 @@ class DelayedNetwork:
                     in_flight.append((time.perf_counter() + self._delay_s.value, target, packet))
             while in_flight and in_flight[0][0] <= time.perf_counter():
                 os.write(*in_flight.popleft()[1:])
-
-
-def _namespace(host: str) -> str:
-    return f"ticketing-bench-{os.getpid()}-{host}"
-
-
-def _ip(*arguments: str) -> None:
-    subprocess.run(["ip", *arguments], check=True, timeout=30)

@@ -1,154 +1,104 @@
-"""Three etcd members, in memory or with fsync, used through the gRPC Lock service.
+"""Three etcd members with their data in memory, used through the gRPC Lock service.
 
-The service's few small messages are encoded here and sent with grpc.aio. etcd locks are re-entrant per lease, so
-each caller needs its own lease.
+This is etcd's best case: clients call the leader and reuse their leases. Its locks are re-entrant per lease, so each
+concurrent caller needs its own. The few small messages are encoded here:
+
+    LockRequest: name = 1, lease = 2    LockResponse: key = 2    UnlockRequest: key = 1
+    LeaseGrantRequest: TTL = 1          LeaseGrantResponse: ID = 2
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import AsyncIterator, Iterator
 from http.client import HTTPConnection
-from typing import Any, ClassVar, NamedTuple
+from typing import Any
 
-from benchmarks.support.peers import package_version
-from benchmarks.systems.processes import ServerProcess, free_ports, wait_until
-from benchmarks.systems.system import LockFactory
-from benchmarks.systems.third_party import ThirdPartySystem, first_line
+from benchmarks.support.peers import client_library
+from benchmarks.systems.processes import free_ports, wait_until
+from benchmarks.systems.system import LockFactory, System, first_line
 
-LEASE_S = 600
-MEMBERS = 3
+TTL_S = 600
 METHODS = ("/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/etcdserverpb.Lease/LeaseGrant")
 DIRECT = [("grpc.enable_http_proxy", 0)]
 
 
-class Etcd(ThirdPartySystem):
-    """Three members whose data folder is in memory: fsync costs nothing, and a lost host loses its data."""
+class Etcd(System):
+    """In memory, fsync costs nothing, and a lost host loses its data."""
 
     name = "etcd-memory"
     title = "etcd, 3 nodes, in memory"
-    promises = "FIFO, a lease, revisions that can fence; Raft, here without a disk"
-    fifo = True
 
-    def __enter__(self) -> Etcd:
-        ports = free_ports(2 * MEMBERS)
-        self.ports, peers = ports[:MEMBERS], ports[MEMBERS:]
+    def start(self) -> None:
+        self._grpc = client_library("grpc")
+        ports = free_ports(6)
+        self.ports, peers = ports[:3], ports[3:]
         self.addresses = [f"{host}:{port}" for host, port in zip(self.hosts, self.ports, strict=True)]
         peer_urls = [f"http://{host}:{port}" for host, port in zip(self.hosts, peers, strict=True)]
-        everybody = ",".join(f"node{number}={url}" for number, url in enumerate(peer_urls))
-        for number, there in enumerate(peer_urls):
-            here = f"http://{self.addresses[number]}"
+        members = ",".join(f"node{number}={url}" for number, url in enumerate(peer_urls))
+        for number, peer_url in enumerate(peer_urls):
+            client_url = f"http://{self.addresses[number]}"
             self.run(
                 *("etcd", "--name", f"node{number}", "--data-dir", str(self.folder / f"node{number}")),
-                *("--listen-client-urls", here, "--advertise-client-urls", here),
-                *("--listen-peer-urls", there, "--initial-advertise-peer-urls", there),
-                *("--initial-cluster", everybody, "--initial-cluster-token", self.folder.name),
+                *("--listen-client-urls", client_url, "--advertise-client-urls", client_url),
+                *("--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url),
+                *("--initial-cluster", members, "--initial-cluster-token", self.folder.name),
                 *("--logger", "zap", "--log-level", "error"),
             )
         wait_until(lambda: self.leader() is not None, self.title, self.processes)
-        return self
 
-    def target(self) -> dict[str, Any]:
-        return {"addresses": self.addresses}
+    def leader(self) -> int | None:
+        for number, address in enumerate(self.addresses):
+            with (
+                contextlib.suppress(OSError),
+                contextlib.closing(HTTPConnection(address, timeout=1)) as member,
+            ):
+                member.request("POST", "/v3/maintenance/status", b"{}")
+                status = json.load(member.getresponse())
+                if status.get("leader") and status["leader"] == status["header"]["member_id"]:
+                    return number
+        return None
 
-    def leader(self) -> ServerProcess | None:
-        """Return the leader's process."""
-        address = _leader(self.addresses)
-        return None if address is None else self.processes[self.addresses.index(address)]
-
-    def version(self) -> str:
-        server = first_line(["etcd", "--version"]).split(": ")[1]
-        return f"etcd {server}, grpcio {package_version('grpcio')}"
-
-
-class EtcdFsync(Etcd):
-    """Three members on one disk, each write synced before it is answered."""
-
-    name = "etcd-fsync"
-    title = "etcd, 3 nodes, fsync"
-    promises = "FIFO, a lease, revisions that can fence; Raft on disk: survives a loss of all power"
-    on_disk = True
-
-
-def _leader(addresses: list[str]) -> str | None:
-    for address in addresses:
-        with contextlib.suppress(OSError), contextlib.closing(HTTPConnection(address, timeout=1)) as member:
-            member.request("POST", "/v3/maintenance/status", b"{}")
-            status = json.load(member.getresponse())
-            if status.get("leader") and status["leader"] == status["header"]["member_id"]:
-                return address
-    return None
-
-
-class Grant(NamedTuple):
-    """A lock and its lease."""
-
-    key: bytes
-    lease: int
-
-
-class LockClient:
-    """One channel to all members, and a pool of leases."""
-
-    style: ClassVar[str] = "async"
-
-    def __init__(self, target: dict[str, Any]) -> None:
-        self._addresses = ",".join(target["addresses"])
-        self._leases: list[int] = []
-
-    async def open(self) -> None:
-        import grpc.aio
-
-        self._channel = grpc.aio.insecure_channel(f"ipv4:{self._addresses}", DIRECT)
-        self._lock, self._unlock, self._grant = map(self._channel.unary_unary, METHODS)
-        await self.release(await self.acquire("first"))
-
-    async def acquire(self, key: str) -> Grant:
-        lease = self._leases.pop() if self._leases else await self._new_lease()
-        # LockRequest: name = 1, lease = 2. LockResponse: header = 1, key = 2.
-        answer = await self._lock(text_field(1, key.encode()) + number_field(2, lease))
-        return Grant(fields(answer)[2], lease)
-
-    async def release(self, grant: Grant) -> None:
-        # UnlockRequest: key = 1.
-        await self._unlock(text_field(1, grant.key))
-        self._leases.append(grant.lease)
-
-    async def _new_lease(self) -> int:
-        # LeaseGrantRequest: TTL = 1. LeaseGrantResponse: header = 1, ID = 2, TTL = 3.
-        lease = fields(await self._grant(number_field(1, LEASE_S)))[2]
-        assert isinstance(lease, int)
-        return lease
-
-    async def close(self) -> None:
-        await self._channel.close()
-
-
-class Blocking:
-    """etcd's best case: each process talks directly to the leader and reuses one lease."""
-
-    style: ClassVar[str] = "forked"
-
-    def __init__(self, target: dict[str, Any]) -> None:
-        import grpc
-
-        self._open = partial(grpc.insecure_channel, f"ipv4:{_leader(target['addresses'])}", DIRECT)
+    def _target(self) -> str:
+        """A channel uses the first address that answers, so the leader comes first."""
+        leader = self.leader() or 0
+        return "ipv4:" + ",".join(self.addresses[leader:] + self.addresses[:leader])
 
     @contextlib.contextmanager
-    def connect(self) -> Iterator[LockFactory]:
-        with self._open() as channel:
+    def blocking(self, client: str) -> Iterator[LockFactory]:
+        with self._grpc.insecure_channel(self._target(), DIRECT) as channel:
             acquire, release, grant = map(channel.unary_unary, METHODS)
-            lease = number_field(2, fields(grant(number_field(1, LEASE_S)))[2])
+            leases: list[int] = []
 
             @contextlib.contextmanager
             def lock(key: str) -> Iterator[None]:
-                held = fields(acquire(text_field(1, key.encode()) + lease))[2]
+                lease = leases.pop() if leases else fields(grant(number_field(1, TTL_S)))[2]
+                held = fields(acquire(text_field(1, key.encode()) + number_field(2, lease)))[2]
                 yield
                 release(text_field(1, held))
+                leases.append(lease)
 
             yield lock
+
+    @contextlib.asynccontextmanager
+    async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
+        async with self._grpc.aio.insecure_channel(self._target(), DIRECT) as channel:
+            acquire, release, grant = map(channel.unary_unary, METHODS)
+            leases: list[int] = []
+
+            @contextlib.asynccontextmanager
+            async def lock(key: str) -> AsyncIterator[None]:
+                lease = leases.pop() if leases else fields(await grant(number_field(1, TTL_S)))[2]
+                held = fields(await acquire(text_field(1, key.encode()) + number_field(2, lease)))[2]
+                yield
+                await release(text_field(1, held))
+                leases.append(lease)
+
+            yield lock
+
+    def version(self) -> str:
+        return f"etcd {first_line('etcd', '--version').split(': ')[1]}, grpcio {self._grpc.__version__}"
 
 
 # The subset of the protobuf encoding that these messages need: varint and length-delimited fields.

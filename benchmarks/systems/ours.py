@@ -1,112 +1,109 @@
-"""The product: one standalone node, or three, plain or with TLS everywhere as `ticketing init --tls` makes it."""
+"""The product, and its clients: `lock()`, `acquire()`, and a bare socket that shows what a client could reach."""
 
 from __future__ import annotations
 
-import shutil
-import tempfile
+import contextlib
+import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import ClassVar
 
-from benchmarks.systems.processes import (
-    HOST,
-    PROJECT,
-    ServerProcess,
-    free_ports,
-    port_answers,
-    python_module,
-    wait_until,
-)
-from benchmarks.systems.system import System
+from benchmarks.rawclient import bare_socket, open_socket
+from benchmarks.systems.processes import PROJECT, free_ports, python_module, wait_until
+from benchmarks.systems.system import LEASE_S, LockFactory, System
 from tests.compiled.runs import COMPILED
+from ticketing import TicketBroker
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.node.settings import NodeSpec
-from ticketing.protocol.fields import split_address
 
-PEER_PORT, ADMIN_PORT, CLIENT_PORT = 6225, 7225, 5225
-"""The ports when each node has its own host."""
+LOCK, ACQUIRE, SOCKET = "`lock()`", "`acquire()`", "bare socket"
 
 
-class OurNodes(System):
-    """A cluster's folder and the node processes in it."""
-
-    nodes: ClassVar[int] = 3
-    tls: ClassVar[bool] = False
-    sources: ClassVar[Path] = PROJECT
-    """Where its nodes find their modules."""
-    port_offset: ClassVar[int] = 0
-    """Keeps clusters on the same hosts apart."""
-    fifo = True
-
-    def __init__(
-        self, hosts: Sequence[str] = (), before: Callable[[str], Sequence[str]] = lambda _host: ()
-    ) -> None:
-        """`hosts` names the machines, or is empty for loopback. `before` gives the command prefix for each."""
-        self._folder = Path(tempfile.mkdtemp(prefix="ticketing-bench-"))
-        self._home = self._folder / CLUSTER_FOLDER
-        self._hosts = list(hosts)
-        self._before = before
-        specs = _on_hosts(hosts, self.port_offset) if hosts else _on_loopback(self.nodes)
-        self._cluster = make_cluster(specs, tls=self.tls, now_ms=time.time_ns() // 1_000_000)
-        self.processes: dict[str, ServerProcess] = {}
-        """By client address."""
-
-    def __enter__(self) -> Self:
-        write_cluster(self._cluster, self._home)
-        for number, spec in enumerate(self._cluster.places):
-            prefix = self._before(self._hosts[number]) if self._hosts else ()
-            config = self._home / spec.name / NODE_FILE
-            command = [*prefix, *python_module("ticketing", "node", "start", "--config", str(config))]
-            # The working directory comes first on the module search path.
-            self.processes[spec.client] = ServerProcess(
-                command, self._folder / f"{spec.name}.log", folder=self._folder, sources=self.sources
-            )
-        if not self._hosts:
-            ports = [split_address(address)[1] for address in self.processes]
-            wait_until(lambda: all(map(port_answers, ports)), self.title, list(self.processes.values()))
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        for process in self.processes.values():
-            process.kill()
-        shutil.rmtree(self._folder)
-
-    def target(self) -> dict[str, Any]:
-        return {
-            "addresses": list(self.processes),
-            "token": self._cluster.client_token,
-            "authority": str(self._home / "ca" / "ca.pem") if self.tls else None,
-        }
-
-    def pids(self) -> list[int]:
-        return [process.pid for process in self.processes.values()]
-
-
-class Standalone(OurNodes):
-    """One node, plain TCP."""
-
-    name = "standalone"
-    title = "ticketing standalone"
-    promises = "FIFO, leases, fencing tokens; one node"
-    nodes = 1
-
-
-class ThreeNodes(OurNodes):
+class ThreeNodes(System):
     """Three nodes, plain TCP."""
 
     name = "cluster"
     title = "ticketing, 3 nodes"
-    promises = "FIFO, leases, fencing tokens; Raft in memory: survives any one node"
+    nodes: ClassVar[int] = 3
+    tls: ClassVar[bool] = False
+    sources: ClassVar[Path] = PROJECT
+
+    def start(self) -> None:
+        ports = iter(free_ports(3 * self.nodes))
+        specs = []
+        for number, host in enumerate(self.hosts[: self.nodes], start=1):
+            client, peer, admin = (f"{host}:{next(ports)}" for _ in range(3))
+            specs.append(NodeSpec(f"node-{number}", client, peer if self.nodes > 1 else "", admin))
+        cluster = make_cluster(specs, tls=self.tls, permit=True, now_ms=time.time_ns() // 1_000_000)
+        home = self.folder / CLUSTER_FOLDER
+        write_cluster(cluster, home)
+        self.addresses, self.token = [spec.client for spec in specs], cluster.client_token
+        self._ca = str(home / "ca" / "ca.pem") if self.tls else None
+        self.tls_context = ssl.create_default_context(cafile=self._ca) if self.tls else None
+        for spec in specs:
+            config = str(home / spec.name / NODE_FILE)
+            self.run(*python_module("ticketing", "node", "start", "--config", config), sources=self.sources)
+        wait_until(lambda: self.leader() is not None, self.title, self.processes)
+
+    def leader(self) -> int | None:
+        """Return the index of the leader, if all nodes name the same one."""
+        named = set()
+        for address in self.addresses:
+            try:
+                session, leader = open_socket(address, self.token, self.tls_context)
+            except OSError:
+                return None
+            session.close()
+            named.add(leader)
+        return self.addresses.index(leader) if leader and len(named) == 1 else None
+
+    def _broker(self) -> TicketBroker:
+        return TicketBroker(self.addresses, token=self.token, tls=self._ca or "off")
+
+    @contextlib.contextmanager
+    def blocking(self, client: str) -> Iterator[LockFactory]:
+        if client == SOCKET:
+            with bare_socket(self.addresses[self.leader()], self.token) as lock:
+                yield lock
+        else:
+            with self._broker() as broker:
+                yield partial(broker.lock, lease=LEASE_S)
+
+    @contextlib.asynccontextmanager
+    async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
+        async with self._broker() as broker:
+            yield partial(_Acquired, broker) if client == ACQUIRE else partial(broker.lock, lease=LEASE_S)
 
 
-class ThreeNodesTls(OurNodes):
+class _Acquired:
+    """`acquire()` and `release()`, at the least cost that a context manager can have."""
+
+    def __init__(self, broker: TicketBroker, key: str) -> None:
+        self._acquiring = broker.acquire(key, LEASE_S, LEASE_S, 0)
+
+    async def __aenter__(self) -> None:
+        self._ticket = await self._acquiring
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self._ticket.release()
+
+
+class Standalone(ThreeNodes):
+    """One node, plain TCP."""
+
+    name = "standalone"
+    title = "ticketing, standalone"
+    nodes = 1
+
+
+class ThreeNodesTls(ThreeNodes):
     """Three nodes, TLS to clients and mutual TLS between nodes."""
 
     name = "cluster-tls"
     title = "ticketing, 3 nodes, TLS"
-    promises = "as ticketing, 3 nodes; TLS to clients, mutual TLS between nodes"
     tls = True
 
 
@@ -116,29 +113,3 @@ class ThreeNodesCompiled(ThreeNodes):
     name = "cluster-compiled"
     title = "ticketing, 3 nodes, compiled"
     sources = COMPILED
-    port_offset = 1
-
-
-def _on_loopback(nodes: int) -> list[NodeSpec]:
-    ports = free_ports(3 * nodes)
-    return [
-        NodeSpec(
-            name=f"node-{number + 1}",
-            client=f"{HOST}:{ports[3 * number]}",
-            peer=f"{HOST}:{ports[3 * number + 1]}" if nodes > 1 else "",
-            admin=f"{HOST}:{ports[3 * number + 2]}",
-        )
-        for number in range(nodes)
-    ]
-
-
-def _on_hosts(hosts: Sequence[str], offset: int) -> list[NodeSpec]:
-    return [
-        NodeSpec(
-            name=f"node-{number}",
-            client=f"{host}:{CLIENT_PORT + offset}",
-            peer=f"{host}:{PEER_PORT + offset}",
-            admin=f"{host}:{ADMIN_PORT + offset}",
-        )
-        for number, host in enumerate(hosts, start=1)
-    ]

@@ -9,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -17,7 +16,6 @@ from pathlib import Path
 HOST = "127.0.0.1"
 PROJECT = Path(__file__).parents[2]
 START_S = 60.0
-STOP_S = 5.0
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -50,10 +48,6 @@ class ServerProcess:
     def pid(self) -> int:
         return self._process.pid
 
-    @property
-    def running(self) -> bool:
-        return self._process.poll() is None
-
     def signal(self, number: int) -> None:
         self._process.send_signal(number)
 
@@ -63,15 +57,6 @@ class ServerProcess:
         if status is not None:
             words = self.log.read_text(errors="replace").splitlines()[-20:]
             raise RuntimeError("\n".join([f"{self._process.args!r} ended with status {status}:", *words]))
-
-    def stop(self) -> None:
-        """Send SIGTERM, and then SIGKILL if necessary."""
-        with contextlib.suppress(ProcessLookupError):
-            self._process.terminate()
-        try:
-            self._process.wait(STOP_S)
-        except subprocess.TimeoutExpired:
-            self.kill()
 
     def kill(self) -> None:
         self._process.kill()
@@ -111,11 +96,6 @@ def wait_until(
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: not within {within_s:.0f} s; see {processes[0].log.parent}")
         time.sleep(0.02)
-
-
-def memory_folder() -> tempfile.TemporaryDirectory[str]:
-    """A folder whose files are in memory."""
-    return tempfile.TemporaryDirectory(prefix="ticketing-bench-", dir="/dev/shm")
 
 
 def cpu_clock(pid: int) -> int:

@@ -1,102 +1,83 @@
-"""The interfaces of a measured system and its clients."""
+"""The interface of a measured system and its clients."""
 
 from __future__ import annotations
 
-import contextlib
-import sys
-from collections.abc import Callable
-from typing import Any, ClassVar, Protocol
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from pathlib import Path
+from typing import Any, ClassVar, Self
 
-from benchmarks.systems.processes import ServerProcess
+from benchmarks.systems.processes import HOST, PROJECT, ServerProcess
+
+LEASE_S = 30
+LockFactory = Callable[[str], Any]
+"""Returns a context manager that holds a key. It is asynchronous if the client is."""
 
 
-class System(contextlib.AbstractContextManager["System"]):
-    """Servers that run between entering and leaving the context."""
+class System:
+    """Servers that run between entering and leaving the context. Their files are in memory."""
 
     name: ClassVar[str]
     """In results and on the command line."""
     title: ClassVar[str]
-    """In tables and plots."""
-    promises: ClassVar[str]
-    """The system's guarantees, printed beside its results."""
-    warm_up_s: ClassVar[float] = 0.0
-    """How long it is under load before anything is measured."""
-    fifo: ClassVar[bool] = False
-    """Whether the system promises FIFO order."""
+    """In tables."""
 
-    def target(self) -> dict[str, Any]:
-        """Return the JSON-compatible connection details for a client."""
-        raise NotImplementedError
+    def __init__(
+        self, hosts: Sequence[str] = (HOST,) * 3, prefix: Callable[[str], Sequence[str]] = lambda _host: ()
+    ) -> None:
+        """`hosts` has one address per server, and `prefix` gives the command prefix that runs a program there."""
+        self.hosts = hosts
+        self._prefix = prefix
+        self.processes: list[ServerProcess] = []
 
-    def leader(self) -> ServerProcess | None:
-        """Return the leader's process, if the system reports it."""
-        raise NotImplementedError
+    def __enter__(self) -> Self:
+        self.folder = Path(tempfile.mkdtemp(prefix="ticketing-bench-", dir="/dev/shm"))
+        try:
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        for process in self.processes:
+            process.kill()
+        shutil.rmtree(self.folder)
+
+    def run(self, *command: str, sources: Path = PROJECT) -> None:
+        """Start a server on the next host."""
+        number = len(self.processes)
+        words = [*self._prefix(self.hosts[number]), *command]
+        log = self.folder / f"{number}.log"
+        self.processes.append(ServerProcess(words, log, folder=self.folder, sources=sources))
 
     def pids(self) -> list[int]:
-        """All server processes."""
+        return [process.pid for process in self.processes]
+
+    def start(self) -> None:
+        """Start the servers, and wait until they serve."""
         raise NotImplementedError
 
-    def interpreter(self) -> str:
-        """Return the Python interpreter for its clients."""
-        return sys.executable
+    def leader(self) -> int | None:
+        """Return the index of the leading server."""
+        raise NotImplementedError
+
+    def blocking(self, client: str) -> AbstractContextManager[LockFactory]:
+        """Connect the named client, for use by threads."""
+        raise NotImplementedError
+
+    def asynchronous(self, client: str) -> AbstractAsyncContextManager[LockFactory]:
+        """Connect the named client, for use by tasks."""
+        raise NotImplementedError
 
     def version(self) -> str:
-        """Return the server and client versions."""
+        """Return a third-party system's server and client versions."""
         return ""
 
 
-class AsyncClient(Protocol):
-    """Acquires and releases on one loop; many calls at a time."""
-
-    style: ClassVar[str] = "async"
-
-    async def open(self) -> None: ...
-
-    async def acquire(self, key: str) -> Any:
-        """Acquire a key and return its grant."""
-        ...
-
-    async def release(self, grant: Any) -> None: ...
-
-    async def close(self) -> None: ...
-
-
-class BlockingClient(Protocol):
-    """Acquires and releases on threads, one worker each."""
-
-    style: ClassVar[str] = "blocking"
-
-    def open(self) -> None: ...
-
-    def acquire(self, worker: int, key: str) -> Any: ...
-
-    def release(self, grant: Any) -> None: ...
-
-    def close(self) -> None: ...
-
-
-class CallbackClient(Protocol):
-    """A client that uses callbacks, with no future or task per request."""
-
-    style: ClassVar[str] = "callback"
-
-    async def open(self) -> None: ...
-
-    def acquire(self, key: bytes, granted: Callable[[Any], None]) -> None: ...
-
-    def release(self, grant: Any, released: Callable[[], None]) -> None: ...
-
-    async def close(self) -> None: ...
-
-
-LockFactory = Callable[[str], contextlib.AbstractContextManager[object]]
-
-
-class ForkedClient(Protocol):
-    """A blocking client that is created once, and then connected in each worker process."""
-
-    style: ClassVar[str] = "forked"
-
-    def connect(self) -> contextlib.AbstractContextManager[LockFactory]:
-        """Connect, and yield a function that returns the lock for a key."""
-        ...
+def first_line(*command: str) -> str:
+    """Return the first line of a command's output."""
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[0].strip()

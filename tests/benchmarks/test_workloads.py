@@ -1,24 +1,36 @@
-"""The multi-process workload, the delayed network and the report's handling of failed parts."""
+"""The benchmarks can still start real servers and measure them. No test here judges their speed."""
 
 import contextlib
 import os
-import sys
 from pathlib import Path
 
 import pytest
 
-from benchmarks import plan, report
-from benchmarks.figure import Figure
-from benchmarks.load.process import LoadProcess
-from benchmarks.results import Results
-from benchmarks.support.delayed_network import SERVERS, DelayedNetwork
-from benchmarks.systems.ours import ThreeNodes
+from benchmarks import failover, plan
+from benchmarks.load import Workload, measure
+from benchmarks.support.delayed_network import DelayedNetwork
+from benchmarks.systems.bare_replicated import BareReplicated
+from benchmarks.systems.ours import ACQUIRE, LOCK, SOCKET, ThreeNodes
 from tests.operations.needs import missing, need_namespaces
 
+pytestmark = pytest.mark.process
 DELAY_S = 0.002
 
 
-@pytest.mark.process
+def test_every_client_and_style_completes_pairs():
+    with ThreeNodes() as nodes, BareReplicated() as reference:
+        for client in (LOCK, ACQUIRE):
+            assert measure(nodes, client, Workload("", "tasks", 4, 1), 0.5)["overtaken"] == 0
+        assert measure(nodes, LOCK, Workload("", "threads", 2, 2), 0.5)["pairs"]
+        for system in (nodes, reference):
+            assert measure(system, SOCKET, Workload("", "processes", 2, 1), 0.5)["pairs"]
+
+
+def test_one_failover_trial_loses_no_grant():
+    outage = failover.trial(failover.SIGKILL, plan.OURS)
+    assert (outage["lost"], outage["failed"]) == (0, 0)
+
+
 def test_blocking_workers_pay_the_round_trip_and_leave_no_namespace():
     need_namespaces()
     if not Path("/dev/net/tun").exists():
@@ -27,32 +39,10 @@ def test_blocking_workers_pay_the_round_trip_and_leave_no_namespace():
     with contextlib.ExitStack() as stack:
         network = DelayedNetwork(stack, DELAY_S)
         assert min(network.ping() for _ in range(10)) >= 2 * DELAY_S
-        nodes = stack.enter_context(ThreeNodes(SERVERS, network.prefix))
-        load = stack.enter_context(
-            contextlib.closing(LoadProcess(nodes, plan.CLIENTS[nodes.name]["blocking"]))
-        )
-        load.ready()
-        stats = load.closed(workers=4, keys=1, seconds=2, warm_up_s=0)
+        nodes = stack.enter_context(ThreeNodes(network.servers, network.prefix))
+        stats = measure(nodes, LOCK, Workload("", "processes", 4, 1), 1)
     # One key changes hands at most once per round trip, however many workers wait.
     assert 0 < stats["rate"] <= 1 / (2 * DELAY_S)
     assert stats["p50_us"] >= 2 * DELAY_S * 1e6
     assert Path("/proc/thread-self/ns/net").readlink() == before
-    assert not list(Path("/run/netns").glob(f"ticketing-bench-{os.getpid()}-*"))
-
-
-def test_a_failed_part_loses_its_old_results_and_no_others(tmp_path, monkeypatch):
-    path = tmp_path / "results.json"
-    with Results.extend(path) as results:
-        for part in ("turn", "sizing"):
-            results.add_figure(part, Figure("old", 1))
-            results.finish(part)
-    monkeypatch.setattr(report, "python_module", lambda _, name, *rest: ["test", name, "!=", "turn"])
-    assert report.run_parts(["turn", "scale"], path, quick=True) == ["turn"]
-    results = Results.read(path)
-    assert (results.figures("turn"), results.figures("sizing")) == ([], [Figure("old", 1)])
-    assert list(results.facts["finished"]) == ["sizing"]
-
-
-def test_a_part_that_hangs_is_stopped(monkeypatch):
-    monkeypatch.setattr(report, "CLEAN_UP_S", 0.01)
-    assert not report.run_within([sys.executable, "-c", "import signal; signal.pause()"], 0.01)
+    assert not list(Path("/run/netns").glob(f"ticketing-test-{os.getpid()}.*"))

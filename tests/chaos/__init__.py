@@ -2,7 +2,7 @@
 
 - `run`, `report`: one run from setup to verdict.
 - `plan`, `nemesis`, `faults`: the seeded schedule, its executor, and one function per kind of fault.
-- `network`, `forwarder`: namespaces, packet filters and slow paths.
+- `forwarder`: slow paths. `tests.namespaces` has the network and its packet filters.
 - `machines`, `cluster`: node hosts, and the cluster as an operator sees it.
 - `workload`, `clients`, `record`: the client program, its processes and its recorded history.
 - `ledger`, `liveness`, `stalls`: the database check, the availability check and host stalls.

@@ -1,1 +1,0 @@
-"""Load generators, which run in a separate client process."""

@@ -1,1 +1,0 @@
-"""Generates the tables and plots of the performance pages."""
