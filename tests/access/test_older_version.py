@@ -1,4 +1,4 @@
-"""The release without named tokens, both its node and its CLI, never gives one any rights."""
+"""Tokens beside released versions. The one without named tokens never gives one any rights."""
 
 import asyncio
 import json
@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.access.commands import exported_secret, run
-from tests.e2e.cluster import PROJECT, run_ticketing, wait_status
+from tests.e2e.cluster import PROJECT, checkout, run_ticketing, wait_status
 from tests.e2e.versions.test_mixed_versions import released, restart
 from tests.server.admin.raw_http import request
 from ticketing.config.edit import set_values
@@ -95,3 +95,23 @@ async def test_cluster_without_another_client_token(make_cluster, released, log_
     assert "older version" in run(root, "config check .", 2)
     await node.admin_request("POST", "/v1/reload")
     await assert_rejected(node, secrets, log_in)
+
+
+async def test_nodes_without_revisions_take_every_token_command(make_cluster, tmp_path, log_in):
+    """6077f92 has named tokens, but neither lists sessions nor disconnects by name."""
+    cluster = make_cluster(program=checkout("6077f92", tmp_path / "named"))
+    root, (new, old, _) = cluster.folder, cluster.nodes
+    new.program = PROJECT
+    cluster.start()
+    await cluster.wait_healthy()
+    run(root, "token add --name billing --prefix billing/")
+    sessions = [await log_in(node, exported_secret(root, "billing")) for node in (new, old)]
+    run(root, "token rotate --name billing")
+    result = run(root, "token rotate --name billing --finish -o json")
+    assert (len(result["old_clients"]), len(result["old_clients_unknown"])) == (1, 2)
+
+    assert f"{old.place} runs an older version" in run(root, "token remove billing --disconnect --yes")
+    assert run(root, "token remove --disconnect --yes -o json")["closed"] == 1
+    for session in sessions:
+        assert await asyncio.wait_for(session.over, 20) == "Eauth_failed"
+    run(root, "status --check")
