@@ -126,6 +126,7 @@ class Clients:
                 nonce,
                 extended=True,
                 scheduling=True,
+                readers=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,
