@@ -12,6 +12,7 @@ from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import RequestDecoder
+from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
@@ -20,6 +21,7 @@ from ticketing.server.settings import ServerSettings, ShellLimits
 NAMED = {
     "named": Rights("named"),
     "quota": Rights("quota", max_held=100, max_waiting=100),
+    "one": Rights("one", max_held=1),
     "scoped": Rights("scoped", (b"billing/",)),
     "two-prefixes": Rights("two-prefixes", (b"shop/", b"billing/"), 100, 100),
 }
@@ -80,6 +82,17 @@ ACQUIRES = {
     "W first of a set": (lambda session, key, _: session.acquire_group([key, SPARE], 5, LEASE), "G", "DD"),
     "W last of a set": (lambda session, key, _: session.acquire_group([SPARE, key], 5, LEASE), "G", "DD"),
     "W permit": (lambda session, key, _: session.acquire_group([key], 5, LEASE, limit=2), "P", "DD"),
+    "W permit, other limits": (
+        lambda session, key, _: session.acquire_group([key], 5, LEASE, 3, frames.Options(other_limits=True)),
+        "P",
+        "DD",
+    ),
+    "W reader": (lambda session, key, _: session.acquire_group([key], 5, LEASE, SHARED), "G", "DD"),
+    "W nested": (
+        lambda session, key, _: session.acquire_group([key], 5, LEASE, 0, frames.Options(holds=(1,))),
+        "G",
+        "DD",
+    ),
 }
 ON_GRANTS = {
     "R": (lambda session, key, grant: session.release(grant.token, key), "R", "DN"),
@@ -88,7 +101,7 @@ ON_GRANTS = {
 }
 REQUESTS = ACQUIRES | ON_GRANTS
 WITHOUT_KEY = {"H": frames.encode_hello(b"shop/a"), "\n": frames.KEEPALIVE}
-HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit")]
+HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit", "W reader")]
 
 
 def test_every_request_opcode_has_an_entry():
@@ -157,3 +170,19 @@ async def test_a_cancel_does_not_reach_its_owner_on_a_key_outside_the_scope(conn
     assert (await scoped.cancel(owner, SPARE)).what == "N"
     await full.release(grant.token, b"shop/a")
     assert (await waiting).what == "G"
+
+
+async def test_each_reader_counts_against_the_quota(connect):
+    session = await connect("one")
+    first = await session.acquire_group([b"a"], 5, LEASE, SHARED)
+    assert (await session.acquire_group([b"a"], 5, LEASE, SHARED)).what == "B"
+    await session.release(first.token, b"a")
+    assert (await session.acquire_group([b"a"], 5, LEASE, SHARED)).what == "G"
+
+
+async def test_a_key_among_the_options_is_not_locked(connect):
+    full, scoped = await connect("full"), await connect("scoped")
+    owner = fresh_owner()
+    frame = frames.encode_w(5, LEASE, owner, [SPARE + b"\r", b"shop/a"], 0, 1, 1)
+    assert (await scoped._request(True, owner, SPARE, frame)).what == "U"
+    assert (await full.acquire(b"shop/a", 0, LEASE)).what == "G"

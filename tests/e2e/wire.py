@@ -15,7 +15,7 @@ from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import Banner, ClientHandshake
 
-_ABOUT_ACQUIRES = b"AGTBVPKU"
+_ABOUT_ACQUIRES = b"AGTBVPKUJ"
 
 
 class Response(NamedTuple):
@@ -161,11 +161,11 @@ class WireSession(asyncio.Protocol):
         return self._request(True, owner, key, encode(wait, lease, owner, key))
 
     def acquire_group(
-        self, keys: list[bytes], wait: int, lease: int, limit: int = 0
+        self, keys: list[bytes], wait: int, lease: int, limit: int = 0, options: frames.Options | None = None
     ) -> asyncio.Future[Response]:
-        """Send a new `W` request for a key set or, with `limit`, for a permit."""
+        """Send a new `W` request for a key set or, with `limit`, for a permit or a reader."""
         owner, now_us = fresh_owner(), time.monotonic_ns() // 1000
-        frame = frames.encode_w(wait, lease, owner, keys, limit, now_us, now_us)
+        frame = frames.encode_w(wait, lease, owner, keys, limit, now_us, now_us, options)
         return self._request(True, owner, keys[0], frame)
 
     def release(self, token: int, key: bytes) -> asyncio.Future[Response]:
