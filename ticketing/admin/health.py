@@ -11,7 +11,7 @@ import msgspec
 
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
-from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus
+from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus, RetiredHost
 from ticketing.client.domain import AHEAD_MAX_S
 
 AHEAD_NOTICE_S = 120
@@ -111,6 +111,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_date_findings(leader, allowed=allow_future_domain),
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses),
+        *_node_list_findings(statuses),
         *_credential_findings(statuses),
         *_named_token_findings(statuses),
         *(finding for status in statuses for finding in _process_findings(status)),
@@ -262,8 +263,8 @@ def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: i
     if voters and wrong:
         yield Finding(
             "size_mismatch",
-            f"the number of voters is {voters}, but {wrong}; editing the node list does not resize a running cluster"
-            " (see docs/operations/resize.md)",
+            f"the number of voters is {voters}, but {wrong}; only `ticketing resize` changes it, so run or finish"
+            " that (see docs/operations/resize.md)",
         )
 
 
@@ -275,6 +276,30 @@ def _outdated_token_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding
             f"{name} has missed a change of tokens, so it cannot accept the new ones and avoids leading;"
             " run `ticketing config push`, or copy its current files to its host",
         )
+
+
+def _node_list_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """These are notices, because the nodes keep retired hosts out and use the newest list without help."""
+    hosts: dict[tuple[str, int], list[RetiredHost]] = {}
+    for status in statuses:
+        for host in status.membership.retired:
+            hosts.setdefault((host.place, host.generation), []).append(host)
+    for reports in hosts.values():
+        last = max(reports, key=lambda host: host.last_attempt_ms or 0)
+        now_ms = max(status.wall_ms or 0 for status in statuses)
+        ago_s = max(0, now_ms - (last.last_attempt_ms or 0)) // 1_000
+        message = (
+            f"a replaced or removed {last.place} at {last.address} tried to join and was refused"
+            f" (attempts: {sum(host.attempts for host in reports)}, the last {ago_s:.0f} s ago);"
+            " disable its service on that old host and delete its directory"
+        )
+        yield Finding("retired_host", message, "notice")
+    if outdated := [status.place for status in statuses if status.membership.config_outdated]:
+        message = (
+            f"node.toml on {', '.join(outdated)} has an outdated node list;"
+            " finish `ticketing node replace` or `ticketing resize`, or run `ticketing config push`"
+        )
+        yield Finding("config_outdated", message, "notice")
 
 
 def _credential_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -26,7 +26,8 @@ from ticketing.node.iteration import Iteration
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.address_book import AddressBook
 from ticketing.node.membership.messages import JoinAccepted
-from ticketing.node.membership.rejoin import start_refusal
+from ticketing.node.membership.node_lists import NodeLists
+from ticketing.node.membership.rejoin import REMOVED, start_refusal
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import PendingStops
@@ -76,6 +77,8 @@ class Node:
         self._records = records = DomainRecords(local, shell, self._begin_iteration)
         self.clients = clients = Clients(settings, shell, local.spec.client, journal)
         self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
+        self.node_lists = NodeLists(local, shell, peers)
+        self.node_lists.on_changed = self._nodes_changed
         self.clock = clock = ClockHealth(settings.delta_ns)
         self.checksums = Checksums()
         self.snapshots = snapshots = SnapshotManager(
@@ -113,6 +116,7 @@ class Node:
             leadership,
             snapshots,
             self.addresses,
+            self.node_lists,
             self.bootstrap,
             self.quarantine,
             self._disk_faults,
@@ -136,6 +140,8 @@ class Node:
         self.iteration.begin()
         if local.settings.standalone:
             self.bootstrap.form_standalone()
+        elif self.node_lists.retirement:
+            shell.stop(REMOVED, self.node_lists.retirement)
         elif (reason := start_refusal(local.settings)) is not None:
             shell.stop(2, reason)
         else:
@@ -218,6 +224,7 @@ class Node:
         if local.member is not None:
             self.rejoin.confirm_promotion(local.member, now_ns)
         self.addresses.advertise(now_ns)
+        self.node_lists.tick(now_ns)
         self.shutdown.step(now_ns)
 
     # --- joining and leaving a domain
@@ -225,6 +232,7 @@ class Node:
     def _formed(self, initial: InitialState, now_ns: int) -> None:
         own = initial.member(self.local.spec.name)
         member = self._become_member(own.node_id, *formed_state(initial, now_ns), now_ns)
+        self.node_lists.formed(now_ns)
         if own == initial.members[0]:
             member.raft.campaign(now_ns)  # A new domain has no leader, so one node can skip its timeout.
 
@@ -280,6 +288,7 @@ class Node:
     def _install(self, member: MemberState, snapshot: ReplicatedState) -> None:
         self._discard_state(member)
         member.state = snapshot
+        self._learn_nodes(member)
         self._members_changed(member)
 
     def _discard_state(self, member: MemberState) -> None:
@@ -287,10 +296,24 @@ class Node:
         self._discarded.append(member.state.table)
 
     def _configuration_applied(self, member: MemberState, now_ns: int) -> None:
+        # The list comes first, so that a retired learner exits with 12 and is not asked to restart.
+        self._learn_nodes(member)
         for record in member.state.take_removed():
             self.shell.log("audit", "member removed", of=record.place, node_id=record.node_id)
             self.router.member_removed(record, now_ns)
         self._members_changed(member)
+
+    def _learn_nodes(self, member: MemberState) -> None:
+        if member.state.members.nodes is not None:
+            self.node_lists.learn(member.state.members.nodes, self.shell.elapsed_ns())
+
+    def _nodes_changed(self, now_ns: int) -> None:
+        if self.node_lists.retirement:
+            self.shutdown.exit(REMOVED, self.node_lists.retirement)
+            return
+        self.rejoin.start_over()
+        self.addresses.set_targets()
+        self.bootstrap.nodes_changed(now_ns)
 
     def _members_changed(self, member: MemberState) -> None:
         self.router.known_members.clear()
@@ -378,7 +401,7 @@ class Node:
     def status(self) -> dict[str, Any]:
         """Return the node's part of `GET /v1/status`."""
         membership = self._status.membership(
-            self.bootstrap.protocol, self.rejoin.protocol, self.journal, self.router.exited
+            self.bootstrap.protocol, self.rejoin.protocol, self.journal, self.node_lists, self.router.exited
         )
         return self._status.overview() | {
             "stopping": self.shutdown.stopping,
@@ -387,9 +410,8 @@ class Node:
         }
 
     def reload(self, settings: NodeSettings) -> None:
-        """Use new client tokens and peer secrets. Only sessions whose scope shrank or was renamed are closed."""
-        self.iteration.begin()
-        self.local.settings = settings
+        """Use new tokens, peer secrets and nodes. Only sessions whose scope shrank or was renamed are closed."""
+        self.node_lists.reload(settings, self.iteration.begin())
         self.clients.reload(settings)
         for peer in self.peers.reachable():
             self.peers.send(

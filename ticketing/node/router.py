@@ -34,7 +34,8 @@ from ticketing.node.membership.messages import (
     decode_membership,
     decode_stop,
 )
-from ticketing.node.membership.rejoin import Stop
+from ticketing.node.membership.node_lists import NodeLists, retirement_text
+from ticketing.node.membership.rejoin import REMOVED, Stop
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.removal import RemovalNotices
 from ticketing.node.membership.shutdown import Shutdown
@@ -70,6 +71,7 @@ class PeerRouter:
     _leadership: Leadership
     _snapshots: SnapshotManager
     _addresses: AddressBook
+    _node_lists: NodeLists
     _bootstrap: BootstrapDriver
     _quarantine: Quarantine
     _disk_faults: DiskFaults
@@ -107,7 +109,22 @@ class PeerRouter:
         """Describe this process for a handshake."""
         local, settings, permit = self._local, self._local.settings, self._bootstrap.protocol.permit
         domain_id = "" if local.member is None else local.domain_id
-        return LinkIdentity(settings.place, *local.me, domain_id, settings.cluster, permit, settings.version)
+        return LinkIdentity(
+            settings.place,
+            local.me.node_id,
+            local.incarnation,
+            domain_id,
+            settings.cluster,
+            permit,
+            settings.version,
+            local.spec.generation,
+            settings.generation,
+            local.spec.peer,
+        )
+
+    def is_retired(self, facts: LinkIdentity) -> bool:
+        """Return whether a process belongs to an installation that was replaced or removed."""
+        return self._node_lists.is_retired(facts)
 
     def reported_state(self) -> ReportedState:
         """Return this process's term, vote and last index for a handshake."""
@@ -149,6 +166,7 @@ class PeerRouter:
         # This precedes every vote, so that no peer can lead before it knows our tokens.
         self._peers.send(peer.facts.incarnation, PeerKind.TOKENS, self._tokens.report(new_link=True))
         now_ns, member = self._shell.elapsed_ns(), self._local.member
+        self._node_lists.send_to(peer.facts.incarnation)
         self._clock.watch(peer.facts.incarnation, now_ns)
         self.probe_clocks(now_ns)
         if member is not None and (identity := _identify(peer, member)) is not None:
@@ -192,8 +210,12 @@ class PeerRouter:
             )
             raft.leader_gone(self._shell.elapsed_ns())
 
-    def handshake_failed(self, name: str, failure: LinkFailure) -> None:
+    def handshake_failed(self, name: str, failure: LinkFailure, remote: str) -> None:
         """Handle a failed handshake."""
+        if failure.reason == Refusal.RETIRED and failure.by_peer:
+            self._shutdown.exit(REMOVED, retirement_text(self._local.spec.name, name or "another node"))
+        elif failure.reason == Refusal.RETIRED and failure.peer is not None:
+            self._node_lists.refused(failure.peer.facts, remote, self._shell.elapsed_ns())
         if self._rejoin.protocol is not None:
             self._rejoin.protocol.link_refused(name, failure.text, self._shell.elapsed_ns())
         if failure.by_peer and self._local.member is not None and failure.reason == Refusal.REMOVED:
@@ -282,6 +304,8 @@ class PeerRouter:
                 self._membership_message(peer, link, decode_membership(payload), now_ns)
             case PeerKind.TOKENS:
                 self._tokens.receive(peer.place, payload)
+            case PeerKind.NODES:
+                self._node_lists.receive(payload, now_ns)
             case PeerKind.LEAVE:
                 self._stop_message(peer, decode_stop(payload), now_ns)
 
@@ -318,7 +342,7 @@ class PeerRouter:
             case JoinRequest() if coordinator is not None and message.place == local.spec.name:
                 # A voter forwards the request of this leader's own replacement.
                 if sender is not None and coordinator.view().configuration.is_voter(sender):
-                    coordinator.join_requested(message, now_ns)
+                    coordinator.join_requested(message, local.spec.generation, now_ns)
 
     def _stop_message(self, peer: LinkPeer, message: StopMessage, now_ns: int) -> None:
         member, coordinator = self._local.member, self._leadership.coordinator

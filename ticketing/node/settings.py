@@ -17,6 +17,8 @@ from ticketing.units import MS, SECOND
 NODES = "nodes.json"
 """The file in `state/` that holds the newest `NodeList`."""
 GENERATION_MAX = 2**31 - 1
+SIZES = (3, 5)
+"""The numbers of nodes that a cluster can have."""
 
 Generation = Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)]
 
@@ -28,7 +30,7 @@ class NodeSpec(NamedTuple):
     client: str
     peer: str
     admin: str
-    generation: int = 0
+    generation: Generation = 0
     """Identifies the installation. A replacement has a higher one than its predecessor."""
 
 
@@ -39,7 +41,7 @@ class NodeList(msgspec.Struct, frozen=True):
     """
 
     generation: Generation
-    nodes: Annotated[tuple[NodeSpec, ...], msgspec.Meta(min_length=1, max_length=5)]
+    nodes: tuple[NodeSpec, ...]
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -100,7 +102,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     place: str
     """This node's name, such as `node-2`."""
     places: tuple[NodeSpec, ...]
-    """All 1, 3 or 5 nodes in configuration order."""
+    """All 1, 3 or 5 nodes in configuration order. A newer list replaces them while the node runs."""
     generation: int = 0
     """The generation of the list in `places`."""
     stored_nodes: NodeList | None = None

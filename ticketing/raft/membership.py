@@ -33,11 +33,18 @@ def without_learner(configuration: Configuration, learner: Member) -> Configurat
 
 def swapping(configuration: Configuration, old: Member, new: Member) -> Configuration:
     """Return the joint configuration in which the learner `new` replaces the voter `old`."""
+    return moving_to(
+        configuration, tuple(new if member == old else member for member in configuration.voters)
+    )
+
+
+def moving_to(configuration: Configuration, voters: tuple[Member, ...]) -> Configuration:
+    """Return the joint configuration that leads to these voters, which are voters or learners now."""
     assert not configuration.joint, configuration
     return Configuration(
-        voters=tuple(new if member == old else member for member in configuration.voters),
+        voters=voters,
         outgoing=configuration.voters,
-        learners=tuple(member for member in configuration.learners if member != new),
+        learners=tuple(member for member in configuration.learners if member not in voters),
     )
 
 

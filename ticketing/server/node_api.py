@@ -68,7 +68,7 @@ class NodeApi(Protocol):
         """Request a new domain, or end a running quarantine with `first`. Return the reason for a refusal."""
 
     def reload(self, settings: NodeSettings) -> None:
-        """Use new client tokens and peer secrets."""
+        """Use new client tokens, peer secrets and nodes."""
 
     def admin_secret_removed(self, secret: str) -> bool:
         """Return whether a peer's newer files lack an admin token of this node."""

@@ -205,7 +205,7 @@ class Service:
         self._spawn(self.reload())
 
     async def reload(self, *, retry: bool = False) -> str | None:
-        """Reload tokens, secrets and certificates, all or nothing. Return the error message on failure.
+        """Reload tokens, secrets, certificates and the node list, all or nothing. Return the error message on failure.
 
         The sessions of a removed token stay open. `retry` marks an automatic retry, which does not log the same
         error twice.
@@ -227,6 +227,8 @@ class Service:
             changed = changed_names(self._loaded, loaded)
             node_settings = msgspec.structs.replace(
                 self.settings.node,
+                places=tuple(self._as_bound(spec) for spec in fresh.node.places),
+                generation=fresh.node.generation,
                 client_tokens=fresh.node.client_tokens,
                 named_tokens=fresh.node.named_tokens,
                 admin_secrets=fresh.node.admin_secrets,
@@ -248,6 +250,10 @@ class Service:
             self.log("audit", "reloaded", **({"token_names": changed} if changed else {}))
             await self._check_certificate()
             return None
+
+    def _as_bound(self, spec: NodeSpec) -> NodeSpec:
+        """Keep this node's own addresses, because its listeners do not move."""
+        return self.spec._replace(generation=spec.generation) if spec.name == self.spec.name else spec
 
     def _read_credentials(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
         """Read and validate the files, in a thread. Without a loader, only the certificates are read."""

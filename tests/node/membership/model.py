@@ -18,6 +18,7 @@ from ticketing.node.membership.replacement import (
     SendAccepted,
     Transfer,
 )
+from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.membership import leaving_joint, problem
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
@@ -72,7 +73,7 @@ class ModelCluster:
     def __init__(self, count: int = 3) -> None:
         voters = [record(n, n) for n in range(1, count + 1)]
         self.now = 10 * S
-        self.names = tuple(r.place for r in voters)
+        self.nodes = NodeList(0, tuple(NodeSpec(r.place, r.client, r.peer, r.admin) for r in voters))
         self.members = Members(voters)
         self.configuration = Configuration(tuple(r.member for r in voters))
         self.configuration_index = 1
@@ -107,7 +108,7 @@ class ModelCluster:
         for process in self.processes.values():
             process.heard_ns = max(process.heard_ns, self.now)
             process.answered_ns = 0
-        self.replacement = Replacement("0123456789abcdef", 1 << 40, 500 * MS, self.names, TIMEOUT)
+        self.replacement = Replacement("0123456789abcdef", 1 << 40, 500 * MS, TIMEOUT)
 
     def elect(self) -> bool:
         """Elect the first other live voter. Return False if there is no majority."""
@@ -141,6 +142,7 @@ class ModelCluster:
             self.commit_index,
             self.members,
             peers,
+            self.nodes,
             self.leaving,
         )
 

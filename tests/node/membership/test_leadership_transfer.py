@@ -4,6 +4,7 @@ import pytest
 
 from tests.node.fake_shell import formed
 from tests.node.membership.model import ModelCluster
+from tests.node.test_session_revisions import FIRST, SECOND_FILES, push, start
 from ticketing.node.peers.framing import PeerKind
 from ticketing.units import MS, SECOND
 
@@ -35,3 +36,14 @@ def test_transfer_skips_a_linked_voter_that_does_not_respond(cause):
     else:
         leader.call(leader.up.begin_stop if cause == "shutdown" else lambda: leader.up.transfer(None))
     cluster.world.until(lambda: cluster.serving() == [healthy], 500 * MS)
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_voter_with_the_current_tokens_comes_first(position):
+    cluster = start(FIRST, FIRST, FIRST)
+    leader, followers = cluster.leader, cluster.followers
+    push([leader, followers[position]], SECOND_FILES)
+    cluster.world.run(SECOND)
+    leader.call(lambda: leader.up.transfer(None))
+    cluster.world.run(500 * MS)
+    assert cluster.leader is followers[position]

@@ -11,7 +11,7 @@ from tests.node.fake_shell import Cluster, FakeLink, Machine, formed
 from ticketing.node.membership.messages import DialMe, JoinResponse, Verdict, encode
 from ticketing.node.membership.replacement import Replacement
 from ticketing.node.peers.framing import PeerKind, encode_frame
-from ticketing.node.settings import OperatorCommand
+from ticketing.node.settings import NodeSpec, OperatorCommand
 from ticketing.units import MS, SECOND
 
 Certify = Callable[[Machine, tuple[str, ...]], None]
@@ -38,14 +38,15 @@ def has_inbound_link(at: Machine, place: str) -> bool:
     )
 
 
-def moved(cluster: Cluster, place: str, host: str, number: int = 77) -> Machine:
+def moved(cluster: Cluster, place: str, host: str, number: int = 77, generation: int = 0) -> Machine:
     """Create a replacement for a node on another host, as `node replace --host` does."""
     home = next(machine for machine in cluster.machines if machine.spec.name == place)
     addresses = {
         name: getattr(home.spec, name).replace(place, host, 1) for name in ("client", "peer", "admin")
     }
     places = tuple(
-        known._replace(**addresses) if known.name == place else known for known in home.settings.places
+        known._replace(**addresses, generation=generation) if known.name == place else known
+        for known in home.settings.places
     )
     settings = msgspec.structs.replace(
         home.settings, places=places, permit="", operator_command=OperatorCommand(command_id=f"move {place}")
@@ -261,3 +262,35 @@ def test_hinted_leader_must_authenticate_like_any_peer(
     )
     refused = [facts for _, event, facts in other.lines if event == "peer link refused"]
     assert {(facts["remote"], facts["reason"]) for facts in refused} == {("stray:6225", "wrong_secret")}
+
+
+def test_retired_host_exits_although_its_certificate_is_no_longer_known(certify: Certify) -> None:
+    cluster = formed()
+    old = cluster.followers[0]
+    name = old.spec.name
+    old.kill()
+    new = moved(cluster, name, "elsewhere", generation=1)
+    certify(old, (name,))
+    certify(new, (name, "elsewhere"))
+    new.start()
+    cluster.world.until(lambda: cluster.leader.up.addresses.addresses_of(name) == ["elsewhere:6225"])
+    cluster.world.run(SECOND)
+    old.start()
+    cluster.world.until(lambda: old.node is None, SECOND)
+    assert old.stopped[0] == 12
+
+
+def test_only_a_planned_resize_makes_a_new_nodes_certificate_valid(certify: Certify) -> None:
+    cluster = formed()
+    leader = cluster.leader
+    added = [NodeSpec(name, f"{name}:5225", f"{name}:6225", f"{name}:7225", 1) for name in "de"]
+    places = (*leader.settings.places, *added)
+    new = Machine(
+        cluster.world, msgspec.structs.replace(leader.settings, place="d", places=places, permit=""), 9
+    )
+    certify(new, ("d",))
+    new.start()
+    cluster.world.run(2 * SECOND)
+    assert not has_inbound_link(leader, "d")
+    leader.call(lambda: leader.up.operations.resize(added, (), generation=1, who="kim", why=""))
+    cluster.world.until(lambda: new.up.raft is not None)

@@ -213,6 +213,8 @@ def test_member_and_clock_routes_of_a_standalone_node(on_loop: Run, tmp_path: Pa
             assert (await server.get("/v1/clock"))["gate"] == "open"
             for method, path in (
                 ("POST", "/v1/members/node-1/replace"),
+                ("POST", "/v1/resize"),
+                ("DELETE", "/v1/resize"),
                 ("GET", "/v1/can-stop?place=node-1"),
             ):
                 status, response = await request(server.admin, method, path, {} if method == "POST" else None)

@@ -1,11 +1,11 @@
-"""Admin commands: revoke a lock, replace or stop a node, transfer leadership.
+"""Admin commands: revoke a lock, replace or stop a node, resize, transfer leadership.
 
 A command that changes replicated state carries an id that is stored there, so repeating it on any node is harmless.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,17 +15,20 @@ from ticketing.locks.manager.step_down import LOST
 from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.queries import describe_announced
-from ticketing.node.admin.status import as_json
+from ticketing.node.admin.status import as_json, describe_resize
 from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership import resize
 from ticketing.node.membership.coordinator import Announced, Coordinator
-from ticketing.node.membership.liveness import redundancy
+from ticketing.node.membership.liveness import ClusterView, redundancy
 from ticketing.node.membership.messages import TEXT_MAX
+from ticketing.node.membership.replacement import ProposeChange, plan_resize, undo_resize
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import FIRST_SECOND_NS
 from ticketing.node.settings import NodeSpec
 from ticketing.node.shell import Shell
+from ticketing.node.state import features
 from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
 from ticketing.units import MS
@@ -126,6 +129,77 @@ class Operations:
         coordinator.announced.pop(name, None)
         return {"undone": True}
 
+    def resize(
+        self,
+        add: Sequence[NodeSpec],
+        remove: Sequence[str],
+        *,
+        generation: int,
+        who: str,
+        why: str,
+        check: bool = False,
+    ) -> dict[str, Any]:
+        """Plan a resize to the node list of this generation, or only validate it with `check`. It can be repeated."""
+        now_ns, coordinator = self._begin_iteration(), self._coordinator()
+        view, names = coordinator.view(), (tuple(spec.name for spec in add), tuple(remove))
+        running = resize.open_resize(view)
+        if running is not None:
+            if not resize.is_reached(running.target, add, remove):
+                raise CannotError("no_resize", "another resize is in progress; finish it, or undo it first")
+            return as_json({"resize": describe_resize(coordinator, now_ns)})
+        self._require_stable(view, now_ns)
+        if 0 < generation <= view.nodes.generation and resize.is_reached(view.nodes, add, remove):
+            return as_json({"resize": models.Resize("done", "the voters have changed", generation, *names)})
+        target = resize.planned_list(view, add, remove)
+        if isinstance(target, str):
+            raise CannotError("no_resize", target)
+        if generation != target.generation and (generation or not check):
+            message = f"the next node list has generation {target.generation}, not {generation}; start the resize again"
+            raise CannotError("no_resize", message)
+        busy = coordinator.replacement.busy(view, now_ns)
+        if refusal := resize.start_refusal(view, now_ns) or (busy and f"one change at a time: {busy}"):
+            raise CannotError("no_resize", refusal)
+        if not check:
+            self._propose(coordinator, plan_resize(target, who, why, view), now_ns)
+        text = "the resize can start" if check else "the plan is being committed"
+        return as_json({"resize": models.Resize("waiting", text, target.generation, *names)})
+
+    def undo_resize(self, *, generation: int, who: str, why: str) -> dict[str, Any]:
+        """Cancel a resize before its joint change. `generation` is needed only if its plan was lost with a domain."""
+        now_ns, coordinator = self._begin_iteration(), self._coordinator()
+        view = coordinator.view()
+        running, following = resize.open_resize(view), view.nodes.generation + 1
+        if running is not None and (
+            resize.is_proposed(running, view) or (running.remove and not running.planned)
+        ):
+            raise CannotError(
+                "no_undo", "the voters are already changing; let the resize finish, then resize again"
+            )
+        self._require_stable(view, now_ns)
+        if running is None and generation != following:
+            raise CannotError(
+                "no_undo", f"no resize is in progress; the nodes are {', '.join(view.nodes.names)}"
+            )
+        if running is not None and generation not in (0, running.target.generation):
+            raise CannotError("no_undo", "another resize is in progress; run `ticketing node list`")
+        if not all(
+            features.supports(member.incarnation, features.RESIZE) for member in view.configuration.members()
+        ):
+            raise CannotError("no_undo", "a node's version is too old to resize; upgrade every node first")
+        self._propose(coordinator, undo_resize(following, who, why, view), now_ns)
+        return {"undone": True}
+
+    @staticmethod
+    def _require_stable(view: ClusterView, now_ns: int) -> None:
+        """A new leader has not heard from every voter yet, and would report a healthy node as down."""
+        if not view.stable or now_ns - view.since_ns < FIRST_SECOND_NS:
+            raise CannotError("no_leader", "the leader or the membership has just changed; retry in a moment")
+
+    @staticmethod
+    def _propose(coordinator: Coordinator, proposal: ProposeChange, now_ns: int) -> None:
+        if (refusal := coordinator.propose(proposal, now_ns)) is not None:
+            raise CannotError("no_leader", f"the leader cannot change the membership now ({refusal}); retry")
+
     def can_stop(self, name: str) -> dict[str, Any]:
         """Return whether a node's stop would be approved now, and the redundancy after it. Changes nothing."""
         coordinator, now_ns = self._coordinator(name), self._shell.elapsed_ns()
@@ -170,11 +244,12 @@ class Operations:
         now_ns = self._begin_iteration()
         self._checksums.request(require_member(self._local).state, index, now_ns, done)
 
-    def _coordinator(self, name: str) -> Coordinator:
+    def _coordinator(self, name: str | None = None) -> Coordinator:
         require_leader(self._local, self._leadership)
         if self._leadership.coordinator is None:
             raise CannotError("standalone", "a standalone node has no other members")
-        self._spec(name)
+        if name is not None:
+            self._spec(name)
         return self._leadership.coordinator
 
     def _spec(self, name: str) -> NodeSpec:

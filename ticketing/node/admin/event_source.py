@@ -62,7 +62,7 @@ class EventSource:
         self._clock = clock
         self._leadership = leadership
         self._status = status
-        self._peer_log = PeerLog(local.settings.names, shell)
+        self._peer_log = PeerLog(shell)
         self._poll_ns = self._totals_ns = 0
         self._seen: dict[str, object] = {"stalls": 0, "sessions": (0, 0)}
         self._members: dict[tuple[str, str], str] = {}
@@ -78,7 +78,7 @@ class EventSource:
         self._poll_ns = now_ns + POLL_NS
         self._poll_leader()
         self._poll_clock()
-        self._peer_log.poll(self._peers.reachable())
+        self._peer_log.poll(self._local.settings.names, self._peers.reachable())
         if self._local.member is not None:
             self._poll_members(self._local.member.raft)
             self._poll_replacements(now_ns)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from ticketing.node.peers.handshake import LinkPeer
@@ -14,17 +15,19 @@ LOST_AFTER_POLLS = 3
 class PeerLog:
     """Tracks the reachability of each configured node."""
 
-    def __init__(self, names: Iterable[str], shell: Shell) -> None:
+    def __init__(self, shell: Shell) -> None:
         self._shell = shell
-        self._last_seen: dict[str, set[int]] = {name: set() for name in names}
-        self._absent_polls = dict.fromkeys(self._last_seen, 0)
+        self._last_seen: dict[str, set[int]] = {}
+        self._absent_polls: Counter[str] = Counter()
 
-    def poll(self, reachable: Sequence[LinkPeer]) -> None:
-        """Compare the reachable peers with those of the previous call."""
+    def poll(self, names: Iterable[str], reachable: Sequence[LinkPeer]) -> None:
+        """Compare the reachable peers among these nodes with those of the previous call."""
+        self._last_seen = {name: self._last_seen.get(name, set()) for name in names}
         for name, before in self._last_seen.items():
             now = {peer.facts.incarnation for peer in reachable if peer.place == name}
             self._last_seen[name] = now or before
             if not before:
+                del self._absent_polls[name]
                 continue
             was_lost = self._absent_polls[name] >= LOST_AFTER_POLLS
             self._absent_polls[name] = 0 if now else self._absent_polls[name] + 1

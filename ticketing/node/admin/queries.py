@@ -18,7 +18,7 @@ from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.preconditions import require_leader, require_member
-from ticketing.node.admin.status import StatusReporter, as_json
+from ticketing.node.admin.status import StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.coordinator import Announced
@@ -182,7 +182,7 @@ class Reports:
         )
 
     def members(self) -> dict[str, Any]:
-        """Return the members and their pending replacements. This needs the leader."""
+        """Return the members, the node list and the changes in progress. This needs the leader."""
         raft, coordinator = require_leader(self._local, self._leadership).raft, self._leadership.coordinator
         members, changes = require_member(self._local).state.members, []
         if coordinator is not None:
@@ -194,7 +194,14 @@ class Reports:
                     del coordinator.announced[name]
                 elif all(view.place != name for view in views):
                     changes.append(describe_announced(name, announced))
-        response = models.Members(self._status.raft(raft).members, highest_node_id=str(members.highest))
+        response = models.Members(
+            self._status.raft(raft).members,
+            highest_node_id=str(members.highest),
+            node_list=describe_nodes(
+                self._local.settings.node_list if coordinator is None else coordinator.view().current_nodes()
+            ),
+            resize=None if coordinator is None else describe_resize(coordinator, self._shell.elapsed_ns()),
+        )
         return as_json(response) | {"changes": changes}
 
     def _change(self, raft: Raft, view: ReplacementView) -> dict[str, Any]:

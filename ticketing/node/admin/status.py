@@ -22,9 +22,12 @@ from ticketing.node.clock.gate import ClockHealth, read_together
 from ticketing.node.clock.view import ClockView
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.liveness import redundancy
+from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import Rejoin
 from ticketing.node.membership.replacement import ReplacementView
+from ticketing.node.membership.resize import final_voters, is_proposed, open_resize
 from ticketing.node.peers.links import Peers
 from ticketing.node.settings import NodeList
 from ticketing.node.shell import Shell
@@ -120,7 +123,12 @@ class StatusReporter:
         )
 
     def membership(
-        self, bootstrap: Bootstrap, rejoin: Rejoin | None, journal: LeaseJournal, exited: Container[int]
+        self,
+        bootstrap: Bootstrap,
+        rejoin: Rejoin | None,
+        journal: LeaseJournal,
+        lists: NodeLists,
+        exited: Container[int],
     ) -> dict[str, Any]:
         """Return the progress of bootstrap, rejoin and replacements. `exited` holds incarnations."""
         local, now_ns = self._local, self._shell.elapsed_ns()
@@ -145,6 +153,11 @@ class StatusReporter:
             auto_recover=local.settings.auto_recover,
             cluster=local.settings.cluster,
             node_list=describe_nodes(local.settings.node_list),
+            config_outdated=lists.config_outdated,
+            retired=tuple(
+                models.RetiredHost(known.name, known.address, known.generation, known.total, known.last_ms)
+                for known in lists.attempts(now_ns)
+            ),
         )
         replacements = [] if coordinator is None else coordinator.replacements(now_ns)
         return as_json(status) | {
@@ -247,6 +260,22 @@ class StatusReporter:
 def describe_nodes(nodes: NodeList) -> models.NodeList:
     """Return a node list as the admin API shows it."""
     return models.NodeList(nodes.generation, tuple(models.ListedNode(*spec) for spec in nodes.nodes))
+
+
+def describe_resize(coordinator: Coordinator, now_ns: int) -> models.Resize | None:
+    """Return the progress of the open resize, if any."""
+    view = coordinator.view()
+    resize = open_resize(view)
+    if resize is None:
+        return None
+    if is_proposed(resize, view):
+        state, why = "swapping", "waiting for the old and new majorities to commit the change"
+    else:
+        joined = len(final_voters(resize, view)) == len(resize.target.nodes)
+        state = "catching_up" if joined and resize.add else "waiting"
+        obstacle = coordinator.replacement.resize_obstacle(resize, view, now_ns)
+        why = obstacle or coordinator.replacement.busy(view, now_ns) or "the voters change next"
+    return models.Resize(state, why, resize.target.generation, resize.add, resize.remove)
 
 
 def describe_replacement(view: ReplacementView) -> dict[str, Any]:

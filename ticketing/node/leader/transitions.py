@@ -125,12 +125,13 @@ class Leadership:
             clients.announce(None)
             self.coordinator = Coordinator(
                 member,
-                settings,
+                self._local,
                 self._shell,
                 self._peers,
                 self._snapshots,
                 self._stops,
                 groups.level_in_flight,
+                clients.tokens.outdated_among,
                 now_ns,
             )
         groups.level = (

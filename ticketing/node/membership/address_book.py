@@ -6,6 +6,7 @@ from ticketing.node.membership.messages import DialMe, JoinRequest, encode
 from ticketing.node.membership.rejoin import LeaderAt
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
+from ticketing.node.settings import NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.units import SECOND
@@ -17,7 +18,7 @@ DIAL_ME_NS = 1 * SECOND
 
 
 class AddressBook:
-    """Combines the configuration, the member records, a leader hint, and addresses that peers claim."""
+    """Combines the node list, a planned resize, the member records, a leader hint, and addresses that peers claim."""
 
     def __init__(self, local: LocalProcess, shell: Shell, peers: Peers) -> None:
         self._local, self._shell = local, shell
@@ -40,7 +41,7 @@ class AddressBook:
 
     def addresses_of(self, name: str) -> list[str]:
         """Return a node's trusted addresses. These exclude its own claims, because they decide certificate checks."""
-        found = [spec.peer for spec in self._local.settings.places if spec.name == name]
+        found = [spec.peer for spec in self._listed() if spec.name == name]
         found += [record.peer for record in self._local.member_records if record.place == name]
         found += [address for address, hinted in self._hinted_target().items() if hinted == name]
         return list(dict.fromkeys(found))
@@ -83,9 +84,14 @@ class AddressBook:
             if peer.format >= 2:
                 self._peers.send(peer.facts.incarnation, PeerKind.MEMBERSHIP, encode(request))
 
+    def _listed(self) -> tuple[NodeSpec, ...]:
+        settings, member = self._local.settings, self._local.member
+        plan = None if member is None else member.state.members.open_plan(settings.node_list)
+        return settings.places if plan is None else (*settings.places, *plan.nodes)
+
     def _known_targets(self) -> dict[str, str]:
         local = self._local
-        targets = {spec.peer: spec.name for spec in local.settings.places if spec != local.spec}
+        targets = {spec.peer: spec.name for spec in self._listed() if spec.name != local.spec.name}
         others = (record for record in local.member_records if record.incarnation != local.incarnation)
         return targets | {record.peer: record.place for record in others}
 

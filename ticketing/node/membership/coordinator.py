@@ -5,7 +5,7 @@ A coordinator lives for one leader term. It builds a fresh `ClusterView` for eac
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ticketing.node.membership.liveness import ClusterView, MemberView
@@ -21,11 +21,10 @@ from ticketing.node.membership.replacement import (
 from ticketing.node.membership.stop_approval import PendingStops, StopApprovals
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
-from ticketing.node.settings import NodeSettings
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state import features
-from ticketing.node.state.local import MemberState
+from ticketing.node.state.local import LocalProcess, MemberState
 from ticketing.raft.membership import ChangeRefused
 from ticketing.raft.progress import Flow
 from ticketing.raft.types import Member
@@ -50,30 +49,30 @@ class Coordinator:
     def __init__(
         self,
         member: MemberState,
-        settings: NodeSettings,
+        local: LocalProcess,
         shell: Shell,
         peers: Peers,
         snapshots: SnapshotManager,
         stops: PendingStops,
         level_in_flight: Callable[[], int],
+        outdated_among: Callable[[Iterable[str]], list[str]],
         now_ns: int,
     ) -> None:
         self._raft, self._state = member.raft, member.state  # A leader never installs a snapshot.
-        self._shell = shell
+        self._local, self._shell = local, shell
         self._peers = peers
         self._snapshots = snapshots
         self._stops = stops
         self._level_in_flight = level_in_flight
+        self._outdated_among = outdated_among
         self._since_ns = now_ns
         self.given_up: set[Member] = set()
         """Members for which Raft no longer retains the log."""
         self.announced: dict[str, Announced] = {}
         """By node name."""
         self.approvals = StopApprovals()
-        domain, timeout_ns = member.state.domain, settings.raft.election_timeout_max_ns
-        self.replacement = Replacement(
-            domain.domain_id, domain.first_token, domain.delta_ns, settings.names, timeout_ns
-        )
+        domain, timeout_ns = member.state.domain, local.settings.raft.election_timeout_max_ns
+        self.replacement = Replacement(domain.domain_id, domain.first_token, domain.delta_ns, timeout_ns)
 
     def view(self) -> ClusterView:
         """Return the current state of all members."""
@@ -93,7 +92,9 @@ class Coordinator:
             commit_index=raft.commit_index,
             members=self._state.members,
             peers=peers,
+            nodes=self._local.settings.node_list,
             level_in_use=self._level_in_use(),
+            outdated=self._outdated_among(record.place for record in self._state.members.records),
             leaving=self.approvals.approved(voters),
             stopping=tuple(voter for voter in voters if self._stops.wants_to_stop(voter, now_ns)),
         )
@@ -131,15 +132,19 @@ class Coordinator:
             progress=self._snapshots.progress(member),
             needs_snapshot=progress.state is Flow.SNAPSHOT,
             can_lead=self._peers.is_up(member.incarnation) and not progress.rolled_back,
+            generation=self._peers.generation_of(member.incarnation),
         )
 
     def step(self, now_ns: int, *, may_promote: bool) -> Transfer | None:
-        """Advance the current replacement. Return a leadership transfer for the caller to start.
+        """Advance the current replacement or resize. Return a leadership transfer for the caller to start.
 
         `may_promote` says that this leader's disk names the learners, so no recovery can overlook a new voter.
         """
-        raft, newest_swap = self._raft, self._state.members.newest_swap
-        if self.replacement.step_idle(raft.configuration, newest_swap, raft.commit_index, now_ns):
+        raft, members = self._raft, self._state.members
+        resizing = members.plan or len(self._local.settings.places) != len(raft.configuration.voters)
+        if not resizing and self.replacement.step_idle(
+            raft.configuration, members.newest_swap, raft.commit_index, now_ns
+        ):
             return None
         action = self.replacement.step(self.view(), now_ns)
         match action:
@@ -160,9 +165,11 @@ class Coordinator:
         self._shell.log("audit", proposal.audit)
         return None
 
-    def join_requested(self, request: JoinRequest, now_ns: int) -> JoinResponse | JoinAccepted:
-        """Return the response to a join request."""
-        return self.replacement.join_requested(request, self.view(), now_ns)
+    def join_requested(
+        self, request: JoinRequest, generation: int, now_ns: int
+    ) -> JoinResponse | JoinAccepted:
+        """Return the response to a join request from an installation of this generation."""
+        return self.replacement.join_requested(request, self.view(), now_ns, generation)
 
     def stop_requested(self, request: StopRequest, now_ns: int) -> None:
         """Respond to a member that wants to stop."""

@@ -34,7 +34,7 @@ class JoinRequests:
         if isinstance(request, DialMe):
             return
         if coordinator is not None:
-            response = coordinator.join_requested(request, now_ns)
+            response = coordinator.join_requested(request, link.logic.peer.facts.generation, now_ns)
         else:
             leader = None if self._local.member is None else self._local.member.leader_record
             if leader is not None and leader.place == request.place and request.operator:

@@ -8,9 +8,10 @@ stall.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import NamedTuple
 
+from ticketing.node.settings import NodeList
 from ticketing.node.state.members import Members
 from ticketing.raft.quorum import majority
 from ticketing.raft.types import Configuration, Member
@@ -42,6 +43,8 @@ class MemberView(NamedTuple):
     """It responds to heartbeats, but cannot acknowledge entries until it has a snapshot."""
     can_lead: bool = True
     """The leader's outbound link to it is up, and it has not shown a rolled-back log."""
+    generation: int | None = 0
+    """The generation of its installation, or None while the outbound link is down."""
 
 
 class ClusterView(NamedTuple):
@@ -61,12 +64,16 @@ class ClusterView(NamedTuple):
     members: Members
     peers: Mapping[Member, MemberView]
     """Every member except `me`."""
+    nodes: NodeList
+    """The node list in use."""
     leaving: tuple[Member, ...] = ()
     """Voters whose stop was approved, and the leader if it counts as lost."""
     stopping: tuple[Member, ...] = ()
     """Other voters that want to stop. They are alive, but would pass leadership on at once."""
     level_in_use: int = 0
     """The feature level of the grants that may be held or in flight. An older version could not follow the log."""
+    outdated: Container[str] = ()
+    """The nodes that have missed a change of tokens."""
 
     @property
     def stable(self) -> bool:
@@ -103,18 +110,32 @@ class ClusterView(NamedTuple):
         return [voter for voter in self.configuration.voters if not self.alive(voter, now_ns)]
 
     def successors(self, now_ns: int) -> list[Member]:
-        """Return the voters that can take over leadership and keep it, most up to date first.
+        """Return the voters that can take over leadership and keep it: current tokens first, then the longest log.
 
         Every transfer uses this rule: for an operator, a shutdown, a replacement or a wrong clock.
         """
         others = (voter for voter in self.configuration.voters if voter not in (self.me, *self.stopping))
         eligible = (voter for voter in others if self.alive(voter, now_ns) and self.peers[voter].can_lead)
-        return sorted(eligible, key=lambda voter: -self.peers[voter].match)
+        return sorted(
+            eligible, key=lambda voter: (self.name_of(voter) in self.outdated, -self.peers[voter].match)
+        )
 
     def name_of(self, member: Member) -> str:
         """Return a member's node name, or its id if it has no record."""
         record = self.members.find(member)
         return record.place if record is not None else str(member)
+
+    def names_of(self, members: Iterable[Member]) -> str:
+        """Return the node names for a message."""
+        return ", ".join(map(self.name_of, members))
+
+    def current_nodes(self) -> NodeList:
+        """Return the node list with the voters' real addresses. A node can move without a new generation."""
+        specs = []
+        for spec in self.nodes.nodes:
+            voter = self.members.voter_of(spec.name, self.configuration) or spec
+            specs.append(spec._replace(client=voter.client, peer=voter.peer, admin=voter.admin))
+        return NodeList(self.nodes.generation, tuple(specs))
 
     def describe(self, member: Member, now_ns: int) -> str:
         """Describe the leader's contact with a member."""

@@ -25,10 +25,14 @@ class RejoinDriver:
         self._left_domain = ""
 
     def reset(self) -> None:
-        """Start over, because this process is about to leave its domain for a new one."""
+        """Forget everything, because this process is about to leave its domain for a new one."""
         self._left_domain = self._local.domain_id or self._left_domain
-        self.protocol = self._addresses.leader_hint = None
+        self.start_over()
         self._report = AppliedReport()
+
+    def start_over(self) -> None:
+        """Forget the contacts, so that the next request takes them from the node list."""
+        self.protocol = self._addresses.leader_hint = None
 
     def request(self, now_ns: int) -> None:
         """Send a join request if one is due."""

@@ -4,12 +4,15 @@ Replacements run one at a time. The process becomes a learner with a new node id
 swaps it for the old voter. The replacement ends when the new voter has applied the final configuration. No step
 reduces redundancy, because only a learner that has caught up enters a majority.
 
+A resize takes the same steps with two learners, or with none. Voters can rejoin while it waits.
+
 Decisions are replicated and requests are repeated every second, so a new leader continues with an empty
 `Replacement`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from ticketing.node.membership.commit_history import CommitHistory
@@ -22,9 +25,11 @@ from ticketing.node.membership.messages import (
     JoinResponse,
     Verdict,
 )
+from ticketing.node.membership.resize import Resize, final_voters, open_resize
+from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state import features
-from ticketing.node.state.members import MemberRecord, MembersChange
-from ticketing.raft.membership import swapping, with_learner, without_learner
+from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
+from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
 from ticketing.units import SECOND
 
@@ -32,6 +37,7 @@ LEARNER_SILENT_NS = 10 * SECOND
 REQUEST_VALID_NS = 3 * SECOND
 """A join request expires unless it is repeated within this time."""
 TRANSFER_AGAIN_NS = 2 * SECOND
+RESIZING = "the cluster is being resized; finish or undo that first"
 
 
 class ProposeChange(NamedTuple):
@@ -39,7 +45,7 @@ class ProposeChange(NamedTuple):
 
     change: ConfigurationChange
     what: str
-    """`add`, `swap`, `give_up`, `undo`."""
+    """As in `MembersChange`."""
     place: str
     node_id: int
     audit: str
@@ -89,28 +95,21 @@ class ReplacementView(NamedTuple):
 class _Pending:
     """A join request and its expiry time."""
 
-    __slots__ = ("request", "until_ns")
+    __slots__ = ("generation", "request", "until_ns")
 
-    def __init__(self, request: JoinRequest, now_ns: int) -> None:
+    def __init__(self, request: JoinRequest, generation: int, now_ns: int) -> None:
         self.request = request
+        self.generation = generation
         self.until_ns = now_ns + REQUEST_VALID_NS
 
 
 class Replacement:
     """The replacement state of one leader term. Call `step` or `step_idle` on every tick."""
 
-    def __init__(
-        self,
-        domain_id: str,
-        first_token: int,
-        delta_ns: int,
-        names: tuple[str, ...],
-        election_timeout_ns: int,
-    ) -> None:
+    def __init__(self, domain_id: str, first_token: int, delta_ns: int, election_timeout_ns: int) -> None:
         self._domain_id = domain_id
         self._first_token = first_token
         self._delta_ns = delta_ns
-        self._names = names
         self._pending: dict[str, _Pending] = {}
         """At most one request per node name, in arrival order."""
         self._history = CommitHistory(election_timeout_ns)
@@ -125,9 +124,9 @@ class Replacement:
     # --- requests
 
     def join_requested(
-        self, request: JoinRequest, view: ClusterView, now_ns: int
+        self, request: JoinRequest, view: ClusterView, now_ns: int, generation: int = 0
     ) -> JoinResponse | JoinAccepted:
-        """Queue or refresh a join request, and return the response."""
+        """Queue or refresh a join request from an installation of this generation, and return the response."""
         members = view.members
         record = members.by_incarnation(request.incarnation)
         if record is not None and view.configuration.is_voter(record.member):
@@ -139,8 +138,8 @@ class Replacement:
             )
         if record is not None:
             return self._accepted(record)
-        if request.place not in self._names:
-            return _response(request, Verdict.DENIED, f"{request.place} is not a node of this cluster")
+        if (denial := _unlisted(request, generation, view)) is not None:
+            return _response(request, Verdict.DENIED, denial)
         if request.operator and request.command_id in members.undone:
             return _response(
                 request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
@@ -161,7 +160,7 @@ class Replacement:
             del self._pending[request.place]
             pending = None
         if pending is None:
-            pending = self._pending[request.place] = _Pending(request, now_ns)
+            pending = self._pending[request.place] = _Pending(request, generation, now_ns)
         pending.until_ns = now_ns + REQUEST_VALID_NS
         return _response(request, Verdict.WAITING, self._waits_for(pending, view, now_ns))
 
@@ -179,7 +178,7 @@ class Replacement:
                 "a membership change is being committed; retry in a moment (a swap can no longer be undone)"
             )
         configuration = view.configuration
-        for learner in configuration.learners:
+        for learner in _replacing(view):
             record = view.members.find(learner)
             if record is not None and record.place == name:
                 change = MembersChange(
@@ -212,7 +211,7 @@ class Replacement:
 
     def refusal(self, name: str, view: ClusterView, now_ns: int) -> str | None:
         """Return why an operator cannot start replacing this node now, or None."""
-        busy = self.busy(view, now_ns)
+        busy = RESIZING if open_resize(view) else self.busy(view, now_ns)
         if busy is not None:
             return f"one change at a time: {busy}"
         pending = self._pending.get(name)
@@ -242,26 +241,31 @@ class Replacement:
     def step(self, view: ClusterView, now_ns: int) -> Action | None:
         """Return the next action, if any. A proposal repeats until the view shows its effect."""
         self._history.note(now_ns, view.commit_index)
-        for name in [name for name, pending in self._pending.items() if pending.until_ns < now_ns]:
-            del self._pending[name]
+        for name, pending in list(self._pending.items()):
+            if pending.until_ns < now_ns or _unlisted(pending.request, pending.generation, view):
+                del self._pending[name]
         # Raft finishes an open change by itself, under any leader.
         if not view.stable:
             return None
         if view.me not in view.configuration.voters:
             # A learner can win an election if its log is the longest. It cannot judge its own promotion.
             return self._transfer(f"{view.name_of(view.me)}: the leader is a learner", view, now_ns)
-        if view.configuration.learners:
-            return self._step_learner(view.configuration.learners[0], view, now_ns)
+        for learner in view.configuration.learners:
+            if (action := self._step_learner(learner, view, now_ns)) is not None:
+                return action
+        if _replacing(view):
+            return None
         unfinished = self._unfinished(view, now_ns)
         if unfinished is not None:
             return self._complete(unfinished, view)
-        return self._begin(view, now_ns)
+        return self._begin(view, now_ns) or self._step_resize(view, now_ns)
 
     def _step_learner(self, learner: Member, view: ClusterView, now_ns: int) -> Action | None:
         record = view.members.find(learner)
         assert record is not None, f"learner {learner} is committed without a record"
         if learner.node_id not in self._notified:
-            self._notified = {learner.node_id}
+            self._notified &= {member.node_id for member in view.configuration.learners}
+            self._notified.add(learner.node_id)
             self._pending.pop(record.place, None)
             return SendAccepted(record.incarnation, self._accepted(record))
         name = record.place
@@ -270,13 +274,15 @@ class Replacement:
             change = MembersChange("give_up", name, learner.node_id, why=reason)
             without = without_learner(view.configuration, learner)
             return _propose(without, change, f"{name}: learner {learner} removed: {reason}")
-        if self._swap_obstacle(record, view, now_ns) is not None:
+        if _is_added(name, view) or self._swap_obstacle(record, view, now_ns) is not None:
             return None
         old = view.members.voter_of(name, view.configuration)
         assert old is not None, name
         if old.member == view.me:
             return self._transfer(f"{name}: the voter to replace is the leader", view, now_ns)
         change = MembersChange("swap", name, learner.node_id, command_id=record.command_id)
+        if (nodes := _list_after_swap(record, view)) is not None:
+            change = ListChange("swap", name, learner.node_id, command_id=record.command_id, nodes=nodes)
         joint = swapping(view.configuration, old.member, learner)
         return _propose(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
 
@@ -286,21 +292,38 @@ class Replacement:
                 continue
             request = pending.request
             old = view.members.voter_of(request.place, view.configuration)
-            assert old is not None, request.place
-            if old.member == view.me:
+            if old is not None and old.member == view.me:
                 return self._transfer(f"{request.place}: the voter to replace is the leader", view, now_ns)
             record = request.record(view.members.next_node_id(view.configuration))
             change = MembersChange(
                 "add", request.place, record.node_id, (record,), request.command_id, request.who, request.why
             )
             cause = f"operator's command {request.command_id}" if request.operator else "rejoin"
+            purpose = (
+                "for the resize"
+                if old is None
+                else f"to replace {old.member} ({cause}; {attribution(request.who, request.why)})"
+            )
             return _propose(
                 with_learner(view.configuration, record.member),
                 change,
-                f"{request.place}: {record.member} at {request.peer} is added as a learner to replace "
-                f"{old.member} ({cause}; {attribution(request.who, request.why)})",
+                f"{request.place}: {record.member} at {request.peer} is added as a learner {purpose}",
             )
         return None
+
+    def _step_resize(self, view: ClusterView, now_ns: int) -> Action | None:
+        resize = open_resize(view)
+        if resize is None or self.resize_obstacle(resize, view, now_ns) is not None:
+            return None
+        voters = final_voters(resize, view)
+        if view.me not in voters:
+            return self._transfer(
+                f"{view.name_of(view.me)}: the node to remove is the leader", view, now_ns, voters
+            )
+        audit = f"resize: the voters become {view.names_of(voters)}"
+        return _propose(
+            moving_to(view.configuration, voters), ListChange("resize", "", 0, nodes=resize.target), audit
+        )
 
     def _complete(self, record: MemberRecord, view: ClusterView) -> Done | None:
         member = record.member
@@ -312,10 +335,12 @@ class Replacement:
             record.place, record.node_id, witnessed, f"{record.place}: replaced, {member} is its voter now"
         )
 
-    def _transfer(self, why: str, view: ClusterView, now_ns: int) -> Transfer | None:
+    def _transfer(
+        self, why: str, view: ClusterView, now_ns: int, among: tuple[Member, ...] = ()
+    ) -> Transfer | None:
         if self._transferred_ns is not None and now_ns - self._transferred_ns < TRANSFER_AGAIN_NS:
             return None
-        best = next(iter(view.successors(now_ns)), None)
+        best = next((voter for voter in view.successors(now_ns) if not among or voter in among), None)
         if best is None:
             return None
         self._transferred_ns = now_ns
@@ -359,9 +384,11 @@ class Replacement:
             return f"it did not respond for {LEARNER_SILENT_NS // SECOND} s"
         if name in self._pending and view.gone(learner, now_ns):
             return "its process exited and a new one wants to join"
+        if peer.generation is not None and view.nodes.retires(name, peer.generation, 0):
+            return "its installation was replaced or removed"
         old = view.members.voter_of(name, view.configuration)
         if old is None:
-            return f"{name} has no voter to replace"
+            return None if _is_added(name, view) else f"{name} has no voter to replace"
         alive = view.alive(old.member, now_ns)
         if alive and not record.command_id:
             return f"the old voter {old.member} is responding again"
@@ -372,15 +399,38 @@ class Replacement:
                     return f"{other_name} is not responding and must rejoin first"
         return None
 
-    def _swap_obstacle(self, record: MemberRecord, view: ClusterView, now_ns: int) -> str | None:
-        """Return why a learner cannot be promoted yet, or None."""
-        peer = view.peers.get(record.member)
+    def _lag(self, member: Member, view: ClusterView, now_ns: int) -> str | None:
+        """Return why a member does not count as caught up, or None."""
+        peer = view.peers.get(member)
         lagged = self._history.lagged(now_ns)
         if peer is None or lagged is None:
             return "the leader observes it for one election timeout first"
         at_ns, index = lagged
         if peer.match < index or peer.answered_ns <= at_ns or not peer.linked:
             return peer.progress or f"it is catching up: {peer.match} of {index}"
+        return "the leader has no link to it" if peer.generation is None else None
+
+    def resize_obstacle(self, resize: Resize, view: ClusterView, now_ns: int) -> str | None:
+        """Return why the joint change of a resize cannot be proposed yet, or None."""
+        voters = final_voters(resize, view)
+        if absent := [name for name in resize.add if name not in map(view.name_of, voters)]:
+            return f"waiting for {' and '.join(absent)} to start and join"
+        for voter in voters:
+            if voter in view.stopping or voter in view.leaving:
+                return f"{view.name_of(voter)} is stopping"
+            if voter != view.me and (lag := self._lag(voter, view, now_ns)) is not None:
+                return f"{view.name_of(voter)}: {lag}"
+        outgoing = [voter for voter in view.configuration.voters if voter not in voters]
+        if not resize.planned and not all(view.gone(voter, now_ns) for voter in outgoing):
+            # Without an operator's request, a mistake in one node's file must not remove live voters.
+            return f"the node list lacks {view.names_of(outgoing)}, which may still be running"
+        return None
+
+    def _swap_obstacle(self, record: MemberRecord, view: ClusterView, now_ns: int) -> str | None:
+        """Return why a learner cannot be promoted yet, or None."""
+        lag = self._lag(record.member, view, now_ns)
+        if lag is not None or _is_added(record.place, view):
+            return lag
         old = view.members.voter_of(record.place, view.configuration)
         if old is None:
             return f"{record.place} has no voter"
@@ -394,8 +444,7 @@ class Replacement:
         missing = [voter for voter in view.not_alive(now_ns) if voter != old]
         if not missing or view.silent(old, now_ns):
             return None
-        names = ", ".join(view.name_of(member) for member in missing)
-        return f"{names} is not responding; start or replace it first"
+        return f"{view.names_of(missing)} is not responding; start or replace it first"
 
     def admissible(self, view: ClusterView, now_ns: int) -> list[int]:
         """Return the incarnations of the waiting processes whose node's voter could be replaced now."""
@@ -412,10 +461,20 @@ class Replacement:
         return self._voter_obstacle(request, view, now_ns)
 
     def _voter_obstacle(self, request: JoinRequest, view: ClusterView, now_ns: int) -> str | None:
+        resize = open_resize(view)
+        if resize is not None and not features.supports(request.incarnation, features.RESIZE):
+            return "this version is too old for the resize in progress; upgrade the node, or undo the resize"
+        if resize is not None and request.place in resize.add:
+            if request.place in map(view.name_of, view.configuration.learners):
+                return f"an earlier process of {request.place} is still a learner"
+            missing_voters = view.not_alive(now_ns)
+            return f"{view.names_of(missing_voters)} must rejoin first" if missing_voters else None
         old = view.members.voter_of(request.place, view.configuration)
         if old is None:
             return f"{request.place} has no voter to replace"
         if self._by_operator(request, view):
+            if resize is not None and resize.planned:
+                return f"one change at a time: {RESIZING}"
             missing = self._other_voter_missing(old.member, view, now_ns)
             if missing is None and self._has_to_lead(old.member, view, now_ns):
                 return f"the current voter {old.member} leads, and no other voter can take over now"
@@ -451,11 +510,12 @@ class Replacement:
             return "the leader was just elected"
         configuration = view.configuration
         if configuration.joint:
-            return "a voter is being swapped"
+            swaps = len(configuration.voters) == len(configuration.outgoing)
+            return "a voter is being swapped" if swaps else "a resize is being committed"
         if not view.committed:
             return "a membership change is being committed"
-        if configuration.learners:
-            return f"{view.name_of(configuration.learners[0])} is being replaced"
+        if replacing := _replacing(view):
+            return f"{view.name_of(replacing[0])} is being replaced"
         unfinished = self._unfinished(view, now_ns)
         if unfinished is None:
             return None
@@ -471,9 +531,8 @@ class Replacement:
         The leader's own replacement does not count while it has no successor. Otherwise it would deadlock with the
         voters that want to stop.
         """
-        configuration = view.configuration
-        if view.stable and configuration.learners:
-            waits = view.name_of(configuration.learners[0]) == view.name_of(view.me)
+        if view.stable and (replacing := _replacing(view)):
+            waits = view.name_of(replacing[0]) == view.name_of(view.me)
             if waits and not view.successors(now_ns):
                 return None
         return self.busy(view, now_ns)
@@ -481,14 +540,12 @@ class Replacement:
     # --- reports
 
     def views(self, view: ClusterView, now_ns: int) -> list[ReplacementView]:
-        """Return the running replacement, then the waiting ones in order."""
-        views = []
-        under_way = self._view_under_way(view, now_ns)
-        if under_way is not None:
-            views.append(under_way)
+        """Return the processes that are joining, then the waiting ones in order."""
+        views = [found for found in self._views_under_way(view, now_ns) if found is not None]
+        under_way = {found.incarnation for found in views}
         for pending in self._pending.values():
             request = pending.request
-            if under_way is not None and request.incarnation == under_way.incarnation:
+            if request.incarnation in under_way:
                 continue
             text = self._waits_for(pending, view, now_ns)
             views.append(
@@ -498,29 +555,23 @@ class Replacement:
             )
         return views
 
-    def _view_under_way(self, view: ClusterView, now_ns: int) -> ReplacementView | None:
+    def _views_under_way(self, view: ClusterView, now_ns: int) -> Iterator[ReplacementView | None]:
         configuration = view.configuration
-        if configuration.joint:
-            incoming = [member for member in configuration.voters if member not in configuration.outgoing]
-            record = view.members.find(incoming[0]) if incoming else None
-            return _view(record, "swapping", "waiting for the old and new majorities to commit the change")
-        if configuration.learners:
-            learner = configuration.learners[0]
-            record = view.members.find(learner)
-            if record is None:
-                pending = (
-                    a.request for a in self._pending.values() if a.request.incarnation == learner.incarnation
-                )
-                request = next(pending, None)
-                return (
-                    None
-                    if request is None
-                    else _view(request.record(learner.node_id), "joining", "being added")
-                )
-            return _view(record, "catching_up", self._swap_obstacle(record, view, now_ns) or "caught up")
-        return _view(
-            self._unfinished(view, now_ns), "completing", "waiting for the new voter to apply the change"
-        )
+        for voter in configuration.voters if configuration.joint else ():
+            if voter not in configuration.outgoing:
+                text = "waiting for the old and new majorities to commit the change"
+                yield _view(view.members.find(voter), "swapping", text)
+        for learner in configuration.learners:
+            if (record := view.members.find(learner)) is not None:
+                yield _view(record, "catching_up", self._swap_obstacle(record, view, now_ns) or "caught up")
+                continue
+            for pending in self._pending.values():
+                if pending.request.incarnation == learner.incarnation:
+                    yield _view(pending.request.record(learner.node_id), "joining", "being added")
+        if not configuration.joint and not _replacing(view):
+            yield _view(
+                self._unfinished(view, now_ns), "completing", "waiting for the new voter to apply the change"
+            )
 
     def _accepted(self, record: MemberRecord) -> JoinAccepted:
         return JoinAccepted(
@@ -531,6 +582,58 @@ class Replacement:
             self._first_token,
             self._delta_ns,
         )
+
+
+def _is_added(name: str, view: ClusterView) -> bool:
+    """Return whether a resize adds this node, so that its learner replaces no voter."""
+    resize = open_resize(view)
+    return resize is not None and name in resize.add
+
+
+def _replacing(view: ClusterView) -> list[Member]:
+    """Return the learners that are to replace a voter. There is at most one."""
+    return [learner for learner in view.configuration.learners if not _is_added(view.name_of(learner), view)]
+
+
+def _unlisted(request: JoinRequest, generation: int, view: ClusterView) -> str | None:
+    """Return why neither the node list nor a resize admits this installation, or None."""
+    name, resize = request.place, open_resize(view)
+    if resize is not None and name in resize.add:
+        spec = NodeSpec(name, request.client, request.peer, request.admin, generation)
+        return (
+            None if spec == resize.target.find(name) else f"the resize expects another installation of {name}"
+        )
+    if name not in view.nodes.names:
+        return f"{name} is not a node of this cluster"
+    return f"this installation of {name} was replaced" if view.nodes.retires(name, generation, 0) else None
+
+
+def _list_after_swap(learner: MemberRecord, view: ClusterView) -> NodeList | None:
+    """Return the list that retires the learner's predecessor, or None if it is the same installation."""
+    nodes, generation = view.current_nodes(), view.peers[learner.member].generation or 0
+    listed = nodes.find(learner.place)
+    if listed is None or generation <= listed.generation:
+        return None
+    new = NodeSpec(learner.place, learner.client, learner.peer, learner.admin, generation)
+    specs = tuple(new if spec is listed else spec for spec in nodes.nodes)
+    return NodeList(max(nodes.generation + 1, generation), specs)
+
+
+def plan_resize(target: NodeList, who: str, why: str, view: ClusterView) -> ProposeChange:
+    """Return the proposal that starts a resize."""
+    who, why = who[:TEXT_MAX], why[:TEXT_MAX]
+    audit = f"resize to {', '.join(target.names)} planned ({attribution(who, why)})"
+    return _propose(view.configuration, ListChange("plan", "", 0, who=who, why=why, nodes=target), audit)
+
+
+def undo_resize(generation: int, who: str, why: str, view: ClusterView) -> ProposeChange:
+    """Return the proposal that keeps the current voters in a list of this generation, which retires the new nodes."""
+    who, why, configuration = who[:TEXT_MAX], why[:TEXT_MAX], view.configuration
+    names = set(map(view.name_of, configuration.voters))
+    nodes = NodeList(generation, tuple(spec for spec in view.current_nodes().nodes if spec.name in names))
+    without = Configuration(configuration.voters, learners=tuple(_replacing(view)))
+    change = ListChange("undo", "", 0, who=who, why=why, nodes=nodes)
+    return _propose(without, change, f"resize undone ({attribution(who, why)})")
 
 
 def attribution(who: str, why: str) -> str:

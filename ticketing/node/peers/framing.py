@@ -37,6 +37,7 @@ class PeerKind(IntEnum):
     LEAVE = 6
     RECOVERY = 7
     TOKENS = 8
+    NODES = 9
     DISK = 12
 
 

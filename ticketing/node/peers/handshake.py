@@ -77,6 +77,8 @@ class Refusal(StrEnum):
     """The dialler's certificate does not name a host of the node it claims to be."""
     CHANGED = "changed"
     """The sender's membership changed during the handshake. Dialling again resolves this."""
+    RETIRED = "retired"
+    """The other end's installation was replaced or removed, so it must exit."""
 
 
 class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
@@ -90,6 +92,11 @@ class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
     """A digest of the configuration that all nodes share."""
     permit: Text
     version: Text
+    generation: U64 = 0
+    """The installation's generation. Older versions neither send nor read the fields from here on."""
+    list_generation: U64 = 0
+    address: Annotated[str, msgspec.Meta(max_length=128)] = ""
+    """The process's own peer address. It is used only in reports."""
 
 
 class LinkPeer(msgspec.Struct, frozen=True, kw_only=True):
@@ -169,6 +176,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
     facts: LinkIdentity
     nonce: Nonce
     reported_state: ReportedState
+    retired: bool = False
+    """The dialler will be refused as retired. It must authenticate first, even if it would refuse the link itself."""
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -183,9 +192,25 @@ class Verdict(msgspec.Struct, frozen=True, array_like=True, tag=4):
     reason: Text = ""
 
 
-_encode = msgspec.msgpack.Encoder().encode
 _Message = Hello | Welcome | Proof | Verdict
 _decode = msgspec.msgpack.Decoder(_Message).decode
+
+
+def _encode(message: _Message) -> bytes:
+    """Encode a message without its unused optional fields, which leaves the released bytes."""
+    if isinstance(message, Proof | Verdict):
+        return msgspec.msgpack.encode(message)
+    fields = [_used_fields(field) if field is message.facts else field for field in _used_fields(message)]
+    return msgspec.msgpack.encode([message.__struct_config__.tag, *fields])
+
+
+def _used_fields(struct: msgspec.Struct) -> list[object]:
+    fields = list(msgspec.structs.astuple(struct))
+    for default in reversed(struct.__struct_defaults__):
+        if fields[-1] != default:
+            break
+        fields.pop()
+    return fields
 
 
 class PeerHandshake:
@@ -206,10 +231,12 @@ class PeerHandshake:
         purpose: str = "",
         to: str = "",
         uncertified: Callable[[str], str | None] | None = None,
+        is_retired: Callable[[LinkIdentity], bool] = lambda _facts: False,
     ) -> None:
         """`uncertified` returns why the connection's certificate does not match a node name, or None if it does.
 
         Only an acceptor needs it, because TLS has already checked the host that a dialler dialled.
+        `is_retired` precedes all other checks, because a retired host may fail them too and must learn to exit.
         """
         assert role in (DIALLER, ACCEPTOR), role
         assert (purpose in PURPOSES) == (role == DIALLER), (role, purpose)
@@ -225,6 +252,7 @@ class PeerHandshake:
         self._purpose = purpose
         self._to = to
         self._uncertified = uncertified
+        self._is_retired = is_retired
         self._format = FORMAT
         self._facts: LinkIdentity | None = None
         self._baseline: Baseline = {}
@@ -308,7 +336,8 @@ class PeerHandshake:
         self._format = min(FORMAT, message.format)
         self._facts = self._host.facts()
         self._baseline = self._host.baseline()
-        return self._sign(Welcome(self._format, self._facts, self._nonce, self._host.reported_state()))
+        state, retired = self._host.reported_state(), self._is_retired(message.facts)
+        return self._sign(Welcome(self._format, self._facts, self._nonce, state, retired))
 
     def _on_welcome(self, message: _Message) -> bytes:
         if not isinstance(message, Welcome):
@@ -324,7 +353,7 @@ class PeerHandshake:
             format=self._format,
             reported_state=message.reported_state,
         )
-        reason = self._check_peer(self._peer, self._to, message.facts.place)
+        reason = None if message.retired else self._check_peer(self._peer, self._to, message.facts.place)
         if reason:
             return self._sign(Verdict(reason)) + self._refuse(reason)
         return self._sign(Proof(self._host.reported_state()))
@@ -343,7 +372,7 @@ class PeerHandshake:
             reported_state=message.reported_state,
         )
         foreign = self._uncertified(hello.facts.place) if self._uncertified is not None else None
-        if foreign is not None:
+        if foreign is not None and not self._is_retired(hello.facts):
             response = self._sign(Verdict(Refusal.OTHER_CERTIFICATE))
             return response + self._fail(Refusal.OTHER_CERTIFICATE, foreign)
         reason = self._check_peer(self._peer, hello.to, self._own().place)
@@ -369,6 +398,8 @@ class PeerHandshake:
         own = self._own()
         if peer.facts.incarnation == own.incarnation:
             return Refusal.OWN_PROCESS
+        if self._is_retired(peer.facts):
+            return Refusal.RETIRED
         if wanted and wanted != found:
             return Refusal.OTHER_PLACE
         if self._host.facts() != own:

@@ -6,7 +6,7 @@ it accepted (inbound). Peers are keyed by incarnation, which a process has even 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
 from typing import Protocol
@@ -19,6 +19,7 @@ from ticketing.node.peers.handshake import (
     NONCE_BYTES,
     LinkFailure,
     LinkHost,
+    LinkIdentity,
     LinkPeer,
     PeerHandshake,
     Refusal,
@@ -80,8 +81,12 @@ class PeerHost(LinkHost, Protocol):
         """Handle a frame from an authenticated peer. `now_ns` was sampled after its bytes were read."""
         ...
 
-    def handshake_failed(self, place: str, failure: LinkFailure) -> None:
-        """A handshake has failed."""
+    def handshake_failed(self, place: str, failure: LinkFailure, remote: str) -> None:
+        """A handshake with this remote address has failed. `place` is empty on an inbound link."""
+        ...
+
+    def is_retired(self, facts: LinkIdentity) -> bool:
+        """Return whether a process belongs to an installation that was replaced or removed."""
         ...
 
     def addresses_of(self, place: str) -> list[str]:
@@ -197,6 +202,16 @@ class Peers:
         self._shell.hang_up(link)
         self.link_down(link, refused=False, now_ns=now_ns)
 
+    def dismiss(self, selects: Callable[[LinkIdentity], bool], now_ns: int) -> set[int]:
+        """Close the peer links of the selected processes, and return their incarnations."""
+        dismissed = set()
+        for link in (*(target.link for target in self._targets.values()), *self._inbound):
+            peer: LinkPeer | None = None if link is None else link.logic.peer
+            if link is not None and peer is not None and selects(peer.facts):
+                dismissed.add(peer.facts.incarnation)
+                self.close(link, now_ns)
+        return dismissed
+
     def dial_snapshot(self, address: str) -> Link:
         """Open a separate link for a snapshot. `snapshot_link_up` or `snapshot_link_down` follows."""
         link = self._shell.dial(address, "snapshot")
@@ -223,6 +238,7 @@ class Peers:
             purpose="" if link.inbound else link.purpose,
             to=state.target.place if state.target is not None else "",
             uncertified=partial(self._uncertified, link) if link.inbound else None,
+            is_retired=self._host.is_retired,
         )
         if not link.inbound:
             self._shell.send(link, state.handshake.start())
@@ -380,7 +396,7 @@ class Peers:
             if found != target.expected:
                 former, target.expected = target.expected, None
                 self._gone(former)
-        self._host.handshake_failed(place, failure)
+        self._host.handshake_failed(place, failure, link.address)
         self.close(link, now_ns)
         if (
             target is not None
@@ -507,6 +523,11 @@ class Peers:
             and target.peer is not None
             and now_ns - target.dialled_ns >= ONE_WAY_NS
         ]
+
+    def generation_of(self, incarnation: int) -> int | None:
+        """Return the generation of a process's installation, or None if the outbound link is down."""
+        target = self._own.get(incarnation)
+        return None if target is None or target.peer is None else target.peer.facts.generation
 
     def format_to(self, incarnation: int) -> int:
         """Return the outbound link's format, or the oldest supported format if the link is down."""

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from ticketing.node.settings import NodeList
 from ticketing.node.state.initial import InitialMember
 from ticketing.raft.types import Configuration, ConfigurationChange, Member
 
@@ -42,7 +43,9 @@ class MembersChange(msgspec.Struct, frozen=True, array_like=True):
     """The state machine's part of a configuration entry."""
 
     what: str
-    """`add` a learner, `swap` it for its node's voter, `give_up` on it, or `undo` for an operator."""
+    """`add` a learner, `swap` it for its node's voter, `give_up` on it, `undo` for an operator, or `plan` and
+    `resize` for the first and last step of a resize.
+    """
     place: str
     node_id: int
     """The learner's node id."""
@@ -57,6 +60,12 @@ class MembersChange(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
 
+class ListChange(MembersChange, frozen=True):
+    """A change that also makes a new node list. Older versions read only the inherited fields."""
+
+    nodes: NodeList | None = None
+
+
 class _Image(msgspec.Struct, frozen=True, array_like=True):
     """The snapshot encoding of `Members`."""
 
@@ -67,14 +76,22 @@ class _Image(msgspec.Struct, frozen=True, array_like=True):
     undone: tuple[str, ...]
 
 
-_change_decoder = msgspec.msgpack.Decoder(MembersChange)
-_image_decoder = msgspec.msgpack.Decoder(_Image)
+class _ImageWithLists(_Image, frozen=True):
+    """The encoding once a domain has made a node list."""
+
+    nodes: NodeList | None = None
+    incoming: NodeList | None = None
+    plan: NodeList | None = None
+
+
+_change_decoder = msgspec.msgpack.Decoder(ListChange)
+_image_decoder = msgspec.msgpack.Decoder(_ImageWithLists)
 
 
 class Members:
     """The records of the applied configuration, and the ids already used. Equal on all nodes at equal indexes."""
 
-    __slots__ = ("_records", "highest", "newest_swap", "undone", "used")
+    __slots__ = ("_records", "highest", "incoming", "newest_swap", "nodes", "plan", "undone", "used")
 
     def __init__(self, records: Iterable[MemberRecord | InitialMember] = ()) -> None:
         known = (record if isinstance(record, MemberRecord) else MemberRecord(*record) for record in records)
@@ -89,6 +106,16 @@ class Members:
         """
         self.undone: tuple[str, ...] = ()
         """Undone commands, oldest first. Their processes are refused."""
+        self.nodes: NodeList | None = None
+        """The newest node list that this domain has made."""
+        self.incoming: NodeList | None = None
+        """The list of an open joint change. It must wait for the end, because it retires the outgoing voters."""
+        self.plan: NodeList | None = None
+        """The list that an operator's resize asks for."""
+
+    def open_plan(self, nodes: NodeList) -> NodeList | None:
+        """Return the plan, unless the list in use has overtaken it."""
+        return self.plan if self.plan is not None and self.plan.generation > nodes.generation else None
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:
@@ -135,13 +162,19 @@ class Members:
         """
         if change.context:
             self._apply_context(_change_decoder.decode(change.context))
+        if self.incoming is not None and not change.configuration.joint:
+            self.nodes, self.incoming, self.plan = self.incoming, None, None
         members = change.configuration.members()
         removed = [record for record in self._records.values() if record.member not in members]
         for record in removed:
             del self._records[record.node_id]
         return removed
 
-    def _apply_context(self, change: MembersChange) -> None:
+    def _apply_context(self, change: ListChange) -> None:
+        if change.what == "plan":
+            self.plan = change.nodes
+        else:
+            self.incoming = change.nodes
         for record in change.records:
             assert record.node_id > self.highest, f"NodeId {record.node_id} used again ({self.highest})"
             self._records[record.node_id] = record
@@ -154,9 +187,9 @@ class Members:
 
     def encode(self) -> bytes:
         """Encode the state. Equal states give equal bytes."""
-        return msgspec.msgpack.encode(
-            _Image(self.records, self.highest, self.newest_swap, self.used, self.undone)
-        )
+        fields = (self.records, self.highest, self.newest_swap, self.used, self.undone)
+        lists = (self.nodes, self.incoming, self.plan)
+        return msgspec.msgpack.encode(_ImageWithLists(*fields, *lists) if any(lists) else _Image(*fields))
 
     @classmethod
     def decode(cls, image: bytes | memoryview) -> Members:
@@ -167,6 +200,7 @@ class Members:
         members.newest_swap = decoded.newest_swap
         members.used = decoded.used
         members.undone = decoded.undone
+        members.nodes, members.incoming, members.plan = decoded.nodes, decoded.incoming, decoded.plan
         return members
 
 

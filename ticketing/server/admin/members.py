@@ -1,11 +1,13 @@
-"""The routes that list, replace and stop members, and transfer leadership."""
+"""The routes that list, replace and stop members, resize the cluster and transfer leadership."""
 
 from __future__ import annotations
 
 import secrets
 
+import msgspec
 from aiohttp import web
 
+from ticketing.node.settings import Generation, NodeSpec
 from ticketing.server.admin.commands import (
     ID_CHARS_MAX,
     CommandBody,
@@ -49,6 +51,29 @@ class UndoBody(CommandBody):
     command_id: str = ""
 
 
+class NewNode(msgspec.Struct, forbid_unknown_fields=True):
+    """A node that a resize adds."""
+
+    place: str
+    client: str
+    peer: str
+    admin: str
+
+
+class UndoResizeBody(CommandBody):
+    """The body of `DELETE /v1/resize`."""
+
+    generation: Generation = 0
+
+
+class ResizeBody(UndoResizeBody):
+    """The body of `POST /v1/resize`."""
+
+    add: tuple[NewNode, ...] = ()
+    remove: tuple[str, ...] = ()
+    check: bool = False
+
+
 class LeaveBody(CommandBody):
     """The body of `POST /v1/leave`."""
 
@@ -59,7 +84,7 @@ class LeaveBody(CommandBody):
 
 
 class MemberRoutes:
-    """The handlers of `/v1/members`, `/v1/can-stop`, `/v1/leave` and `/v1/transfer`."""
+    """The handlers of `/v1/members`, `/v1/resize`, `/v1/can-stop`, `/v1/leave` and `/v1/transfer`."""
 
     def __init__(self, node: NodeApi, commands: CommandRunner) -> None:
         self._node = node
@@ -70,6 +95,8 @@ class MemberRoutes:
         router.add_get("/v1/members", self._members)
         router.add_post("/v1/members/{place}/replace", self._replace)
         router.add_delete("/v1/members/{place}/replace", self._undo)
+        router.add_post("/v1/resize", self._resize)
+        router.add_delete("/v1/resize", self._undo_resize)
         router.add_get("/v1/can-stop", self._can_stop)
         router.add_post("/v1/leave", self._leave)
         router.add_post("/v1/transfer", self._transfer)
@@ -107,6 +134,36 @@ class MemberRoutes:
                 command_id=body.command_id,
                 who=operator_of(request),
                 why=body.reason,
+            )
+
+        return await self._commands.run(request, body, action)
+
+    async def _resize(self, request: web.Request) -> web.Response:
+        body = await read_body(request, ResizeBody)
+        add = [NodeSpec(node.place, node.client, node.peer, node.admin) for node in body.add]
+        for name in (*body.remove, *(spec.name for spec in add)):
+            check_text("a node name", name, ID_CHARS_MAX)
+
+        async def action() -> Result:
+            return self._node.operations.resize(
+                add,
+                body.remove,
+                generation=body.generation,
+                who=operator_of(request),
+                why=body.reason,
+                check=body.check,
+            )
+
+        if body.check:  # A check must not be remembered as the result of its id.
+            return json_response(await action())
+        return await self._commands.run(request, body, action)
+
+    async def _undo_resize(self, request: web.Request) -> web.Response:
+        body = await read_body(request, UndoResizeBody)
+
+        async def action() -> Result:
+            return self._node.operations.undo_resize(
+                generation=body.generation, who=operator_of(request), why=body.reason
             )
 
         return await self._commands.run(request, body, action)

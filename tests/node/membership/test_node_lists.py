@@ -1,0 +1,416 @@
+"""Whole nodes keep retired installations out, and change between three and five voters."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from tests.node.fake_shell import OWNER, Cluster, Machine
+from ticketing.admin.client import Reply
+from ticketing.admin.health import cluster_health
+from ticketing.node.errors import CannotError
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.settings import NODES, NodeList, NodeSpec, OperatorCommand, cluster_digest
+from ticketing.protocol import frames
+from ticketing.units import MS, SECOND
+
+WHO = {"who": "kim", "why": "a test"}
+
+
+def formed(count=3):
+    cluster = Cluster(count)
+    for machine in cluster.machines:
+        configure(machine, machine.settings.node_list)
+    cluster.start()
+    cluster.settle()
+    cluster.world.run(SECOND)
+    return cluster
+
+
+def configure(machine, nodes):
+    digest = cluster_digest(nodes.nodes, delta_ms=500, first_token=0)
+    machine.settings = msgspec.structs.replace(
+        machine.settings, places=nodes.nodes, generation=nodes.generation, cluster=digest
+    )
+
+
+def spec_at(name, host, generation):
+    return NodeSpec(name, f"{host}:5225", f"{host}:6225", f"{host}:7225", generation)
+
+
+def install(cluster, name, nodes, command_id=""):
+    """Return a new machine with an empty disk."""
+    command = OperatorCommand(command_id=command_id) if command_id else None
+    settings = msgspec.structs.replace(
+        cluster.machines[0].settings, place=name, places=nodes.nodes, permit="", operator_command=command
+    )
+    blank = {"earlier_domain": "", "earlier_first_token": 0, "earlier_formed_token": 0, "stored_nodes": None}
+    machine = Machine(cluster.world, msgspec.structs.replace(settings, **blank), len(cluster.machines))
+    configure(machine, nodes)
+    cluster.machines.append(machine)
+    return machine
+
+
+def in_use(machine):
+    return machine.up.local.settings.node_list
+
+
+def votes(machine):
+    raft = machine.node and machine.node.raft
+    return bool(raft) and raft.me in raft.committed_configuration.voters and not raft.configuration.joint
+
+
+def status_of_exit(cluster, machine):
+    cluster.world.until(lambda: machine.node is None, 10 * SECOND)
+    return machine.stopped[0]
+
+
+def running(cluster):
+    return [machine for machine in cluster.machines if machine.node is not None]
+
+
+def command(cluster, name, *arguments, **options):
+    """Run an admin command on the leader, retrying as the admin client does."""
+    for _ in range(20):
+        cluster.world.until(cluster.serving)
+        leader = cluster.leader
+        try:
+            return getattr(leader.up.operations, name)(*arguments, **WHO, **options)
+        except CannotError as error:
+            if error.code != "no_leader":
+                raise
+        finally:
+            leader.end_iteration()
+        cluster.world.run(200 * MS)
+    raise AssertionError("no stable leader")
+
+
+def form_again(cluster, machines):
+    """Lose the domain, and form one from these machines without touching their configuration."""
+    for machine in running(cluster):
+        machine.kill()
+    for machine in machines:
+        machine.start()
+    cluster.world.run(2 * SECOND)
+    (proposer,) = (m for m in running(cluster) if m.spec.name == in_use(m).names[0])
+    proposer.call(lambda: proposer.up.form(first=True, first_token=0))
+    cluster.world.until(cluster.serving)
+
+
+# --- replaced hosts
+
+
+def replace(cluster, old, host):
+    """Replace a stopped node. Only the new machine's configuration knows of it."""
+    old.kill()
+    nodes, name = in_use(running(cluster)[0]), old.spec.name
+    spec = spec_at(name, host, nodes.generation + 1)
+    prepared = NodeList(nodes.generation, tuple(spec if n.name == name else n for n in nodes.nodes))
+    new = install(cluster, name, prepared, f"command-{spec.generation}")
+    new.start()
+    cluster.world.until(lambda: votes(new))
+    cluster.world.run(100 * MS)
+    new.settings = msgspec.structs.replace(new.settings, operator_command=None)
+    return new
+
+
+@pytest.mark.parametrize("host", ["b", "elsewhere"])
+@pytest.mark.parametrize("since", ["nothing", "restarts", "lost disks", "a new domain"])
+def test_replaced_host_cannot_take_the_seat_of_its_stopped_successor(host, since):
+    cluster = formed()
+    a, old, c = cluster.machines
+    new = replace(cluster, old, host)
+    if since == "a new domain":
+        form_again(cluster, [a, new, c])
+    elif since != "nothing":
+        for machine in (a, c):
+            machine.kill()
+            if since == "lost disks":
+                machine.disk.clear()
+            machine.start()
+            cluster.world.until(lambda machine=machine: votes(machine))
+            cluster.world.run(SECOND)
+    new.kill()
+    cluster.world.run(2 * SECOND)
+    old.start()
+    assert status_of_exit(cluster, old) == 12
+    assert "was replaced or removed" in old.stopped[1]
+    new.start()
+    cluster.world.until(lambda: votes(new))
+
+
+def test_status_reports_the_attempts_of_a_replaced_host():
+    cluster = formed()
+    old = cluster.machines[1]
+    replace(cluster, old, "elsewhere")
+
+    def findings():
+        replies = [Reply(m.spec.name, m.spec.admin, m.up.status(), None) for m in running(cluster)]
+        return {finding.code: finding for finding in cluster_health(replies).findings}
+
+    assert "retired_host" not in findings()
+    old.start()
+    status_of_exit(cluster, old)
+    assert "b at b:6225 tried to join" in findings()["retired_host"].message
+    assert {finding.level for finding in findings().values()} == {"notice"}
+    assert "config_outdated" in findings()
+    for machine in running(cluster):
+        configure(machine, in_use(machine))
+        machine.up.reload(machine.settings)
+    assert "config_outdated" not in findings()
+
+
+def test_old_host_that_slept_through_a_new_domain_exits():
+    cluster = formed()
+    a, old, c = cluster.machines
+    old.pause()
+    old.cut = True
+    new = install(cluster, "b", NodeList(0, (a.spec, spec_at("b", "elsewhere", 1), c.spec)), "command")
+    new.start()
+    cluster.world.until(lambda: votes(new))
+    cluster.world.run(100 * MS)
+    cluster.machines.remove(old)
+    form_again(cluster, [a, new, c])
+    old.cut = False
+    old.resume()
+    assert status_of_exit(cluster, old) == 12
+
+
+def test_each_replacement_retires_all_earlier_ones():
+    cluster = formed()
+    first = cluster.machines[1]
+    second = replace(cluster, first, "second")
+    replace(cluster, second, "third").kill()
+    for old in (first, second):
+        old.start()
+        assert status_of_exit(cluster, old) == 12
+
+
+def test_prepared_replacement_retires_nobody_before_it_votes():
+    cluster = formed()
+    a, old, c = cluster.machines
+    new = install(cluster, "b", NodeList(0, (a.spec, spec_at("b", "elsewhere", 1), c.spec)), "command")
+    new.drops = lambda _name, kind, _payload: kind == PeerKind.SNAPSHOT
+    new.start()
+    cluster.world.run(3 * SECOND)
+    command(cluster, "undo", "b", command_id="command")
+    cluster.world.run(SECOND)
+    assert votes(old)
+    assert all(NODES not in machine.disk for machine in (a, old, c))
+
+
+def test_operator_retires_a_destroyed_host_without_a_leader():
+    """Reloading one survivor's file is enough, and the files alone keep the old host out."""
+    cluster = formed()
+    a, old, c = cluster.machines
+    old.kill()
+    c.kill()
+    c.start()
+    nodes = NodeList(1, (a.spec, spec_at("b", "elsewhere", 1), c.spec))
+    configure(a, nodes)
+    a.call(lambda: a.up.reload(a.settings))
+    cluster.world.until(lambda: in_use(c) == nodes)
+    a.disk.pop(NODES, None)
+    form_again(cluster, [a, old, install(cluster, "b", nodes), c])
+    assert old.stopped[0] == 12
+
+
+def test_a_list_that_was_edited_by_mistake_removes_nobody():
+    cluster = formed(5)
+    a = cluster.machines[0]
+    a.call(lambda: a.up.transfer("b"))
+    cluster.world.run(SECOND)
+    a.kill()
+    configure(a, NodeList(0, a.settings.places[:3]))
+    a.start()
+    cluster.world.until(lambda: votes(a))
+    cluster.world.run(SECOND)
+    cluster.leader.call(lambda: cluster.leader.up.transfer("a"))
+    cluster.world.run(5 * SECOND)
+    assert cluster.leader is a
+    assert all(map(votes, cluster.machines))
+
+
+@pytest.mark.parametrize("names", ["ab", "abcd", "aab"])
+def test_invalid_list_from_a_peer_changes_nothing(names):
+    cluster = formed()
+    a, b, _ = cluster.machines
+    nodes = NodeList(9, tuple(spec_at(name, f"host{n}", 9) for n, name in enumerate(names)))
+    b.up.peers.send(a.up.incarnation, PeerKind.NODES, msgspec.msgpack.encode(nodes))
+    cluster.world.run(100 * MS)
+    assert a.logged("a peer's message cannot be read")
+    assert in_use(a).generation == 0
+
+
+# --- resize
+
+
+def plan_growth(cluster, names="de"):
+    nodes = in_use(cluster.leader)
+    added = [spec_at(name, f"{name}{nodes.generation}", nodes.generation + 1) for name in names]
+    command(cluster, "resize", added, (), generation=nodes.generation + 1)
+    return [install(cluster, name, NodeList(nodes.generation, (*nodes.nodes, *added))) for name in names]
+
+
+def grow(cluster, names="de"):
+    added = plan_growth(cluster, names)
+    for machine in added:
+        machine.start()
+    cluster.world.until(lambda: all(map(votes, added)))
+    cluster.world.run(100 * MS)
+    return added
+
+
+def shrink(cluster, *machines):
+    names = [machine.spec.name for machine in machines]
+    command(cluster, "resize", (), names, generation=in_use(cluster.leader).generation + 1)
+    assert [status_of_exit(cluster, machine) for machine in machines] == [12, 12]
+    cluster.settle()
+    cluster.world.run(100 * MS)
+
+
+def resize_of(cluster):
+    return cluster.leader.up.reports.members()["resize"]
+
+
+def test_resize_keeps_the_holder_and_the_queue():
+    cluster = formed()
+    leader = cluster.leader
+    holder, *waiters = (cluster.connect(leader) for _ in range(3))
+    token = cluster.request(holder, frames.encode_q(0, 200, OWNER, b"k"), b"G")[1]
+    for number, waiter in enumerate(waiters, 1):
+        waiter.send(frames.encode_q(200, 5, OWNER + number, b"k"))
+        cluster.world.run(10 * MS)
+    added = grow(cluster)
+    assert len(leader.up.raft.configuration.voters) == 5
+    shrink(cluster, added[0], cluster.followers[0])
+    assert len(leader.up.raft.configuration.voters) == 3
+    assert leader.up.state.table.held.get(b"k").token == token
+    queue = leader.up.reports.key(b"k", None, 9)["waiters"]
+    assert [waiter["owner"] for waiter in queue] == [str(OWNER + 1), str(OWNER + 2)]
+    assert resize_of(cluster) is None
+
+
+def test_removed_nodes_stay_out_even_when_their_names_return():
+    cluster = formed(5)
+    removed = [cluster.leader, cluster.followers[0]]
+    shrink(cluster, *removed)
+    for returned in (False, True):
+        if returned:
+            grow(cluster, [machine.spec.name for machine in removed])[0].kill()
+        for machine in removed:
+            machine.disk.pop(NODES, None)
+            machine.start()
+            assert status_of_exit(cluster, machine) == 12
+
+
+def test_one_new_node_waits_as_a_learner_while_voters_and_learners_restart():
+    cluster = formed()
+    d, e = plan_growth(cluster)
+    d.start()
+    for victim in (cluster.leader, d):
+        cluster.world.run(3 * SECOND)
+        victim.kill()
+        victim.start()
+    cluster.world.run(5 * SECOND)
+    configuration = cluster.leader.up.raft.configuration
+    assert (len(configuration.voters), configuration.learners) == (3, (d.up.member,))
+    assert all(map(votes, cluster.machines[:3]))
+    assert resize_of(cluster)["why"] == "waiting for e to start and join"
+    with pytest.raises(CannotError, match="being resized"):
+        command(cluster, "replace", "a", command_id="command")
+    e.start()
+    cluster.world.until(lambda: votes(d) and votes(e))
+
+
+def test_undo_retires_the_new_nodes_until_the_voters_change():
+    cluster = formed()
+    d, e = plan_growth(cluster)
+    d.start()
+    cluster.world.run(3 * SECOND)
+    command(cluster, "undo_resize", generation=1)
+    assert status_of_exit(cluster, d) == 12
+    e.start()
+    assert status_of_exit(cluster, e) == 12
+    assert resize_of(cluster) is None
+    for machine in plan_growth(cluster):
+        machine.start()
+    cluster.world.until(lambda: cluster.leader.up.raft.configuration.joint)
+    assert resize_of(cluster)["state"] == "swapping"
+    with pytest.raises(CannotError, match="already changing"):
+        command(cluster, "undo_resize", generation=2)
+
+
+@pytest.mark.parametrize(
+    ("add", "remove", "generation", "reason"),
+    [
+        ("d", "", 1, "3 or 5 nodes, not 4"),
+        ("", "bc", 1, "3 or 5 nodes, not 1"),
+        ("de", "bc", 1, "either adds"),
+        ("", "xy", 1, "no node x"),
+        ("cd", "", 1, "used twice"),
+        ("de", "", 7, "generation 1, not 7"),
+    ],
+)
+def test_invalid_request_is_refused(add, remove, generation, reason):
+    cluster = formed()
+    with pytest.raises(CannotError, match=reason):
+        command(cluster, "resize", [spec_at(n, f"new-{n}", 0) for n in add], remove, generation=generation)
+    assert resize_of(cluster) is None
+
+
+def test_resize_is_refused_while_a_node_is_down_or_too_old():
+    cluster = formed()
+    follower = cluster.followers[0]
+    follower.kill()
+    cluster.world.run(100 * MS)
+    with pytest.raises(CannotError, match=f"{follower.spec.name} is down"):
+        plan_growth(cluster)
+    follower.start().pose_as_older_version(1)
+    cluster.world.until(lambda: votes(follower))
+    with pytest.raises(CannotError, match=f"{follower.spec.name} is too old"):
+        plan_growth(cluster)
+
+
+@pytest.mark.parametrize("knowing", ["", "a", "d"])
+def test_growth_completes_after_a_quorum_loss(knowing):
+    """`knowing` is the only node whose disk got the new list. The new nodes come back last."""
+    cluster = formed()
+    old, added = cluster.machines[:], grow(cluster)
+    for machine in cluster.machines:
+        if machine.spec.name != knowing:
+            del machine.disk[NODES]
+    form_again(cluster, cluster.machines if knowing == "a" else old)
+    if knowing != "a":
+        for machine in added:
+            machine.start()
+        command(cluster, "resize", [machine.spec for machine in added], (), generation=1)
+    cluster.world.until(lambda: all(map(votes, cluster.machines)))
+    state = command(cluster, "resize", [machine.spec for machine in added], (), generation=1)["resize"][
+        "state"
+    ]
+    assert state in ("swapping", "done")
+
+
+def test_survivors_of_a_growth_form_a_domain_without_a_restart():
+    cluster = formed()
+    grow(cluster)
+    a, _, *lost = cluster.machines
+    for machine in lost:
+        machine.kill()
+    for machine in lost:
+        machine.start()
+    cluster.world.run(32 * SECOND)
+    a.call(lambda: a.up.form(first=True, first_token=0))
+    cluster.world.until(lambda: cluster.serving() and all(map(votes, cluster.machines)))
+
+
+def test_shrunk_cluster_forms_again_without_its_first_node():
+    cluster = formed(5)
+    a, b, *kept = cluster.machines
+    shrink(cluster, a, b)
+    for machine in (a, b, *kept[:2]):
+        machine.disk.pop(NODES, None)
+    form_again(cluster, cluster.machines)
+    assert len(cluster.leader.up.raft.configuration.voters) == 3
+    assert (a.stopped[0], b.stopped[0]) == (12, 12)

@@ -1,0 +1,223 @@
+"""Keep the newest node list, pass it on, and keep retired installations out.
+
+Invariant: a node passes on, stores and judges by *settled* lists only. A list is settled once the membership change
+that made it is committed, or once an operator has written it for a cluster without a leader. The configuration of a
+node that has yet to join is not settled, because its change can still be undone.
+
+The list outlives processes and domains, which the replicated state does not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.handshake import LinkIdentity
+from ticketing.node.peers.links import Peers
+from ticketing.node.settings import NODES, SIZES, NodeList, NodeSettings, cluster_digest
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
+from ticketing.protocol.fields import address_problem
+from ticketing.units import MS, SECOND
+
+REPEAT_NS = 2 * SECOND
+LEADERLESS_NS = 3 * SECOND
+"""Longer than an election, which reopening the links would disturb."""
+ATTEMPTS_MAX = 16
+ATTEMPTS_KEPT_NS = 24 * 3600 * SECOND
+
+_decoder = msgspec.msgpack.Decoder(NodeList)
+
+
+class Attempts(NamedTuple):
+    """The connection attempts of one retired installation."""
+
+    name: str
+    address: str
+    generation: int
+    total: int
+    last_ms: int
+    last_ns: int
+
+
+def list_problem(nodes: NodeList) -> str | None:
+    """Return why a cluster cannot have these nodes, or None."""
+    if len(nodes.nodes) not in SIZES:
+        return f"a cluster has 3 or 5 nodes, not {len(nodes.nodes)}"
+    users: dict[str, str] = {}
+    for spec in nodes.nodes:
+        if not 0 < len(spec.name) <= 64 or nodes.names.count(spec.name) > 1:
+            return f"the node name {spec.name!r} is empty, too long or used twice"
+        for address in (spec.client, spec.peer, *filter(None, (spec.admin,))):
+            if (problem := address_problem(address)) is not None:
+                return f"{spec.name}: {problem}"
+            if users.setdefault(address, spec.name) != spec.name:
+                return f"{users[address]} and {spec.name} both use {address}"
+    return None
+
+
+class NodeLists:
+    """Chooses the node list in `local.settings` from the configuration, `state/`, the log and the peers."""
+
+    def __init__(self, local: LocalProcess, shell: Shell, peers: Peers) -> None:
+        """Apply the stored list at once, so build this before the parts that read the nodes."""
+        self._local, self._shell = local, shell
+        self._peers = peers
+        self._configured = local.settings.node_list
+        self._settled: NodeList | None = None
+        self._attempts: dict[tuple[str, int], Attempts] = {}
+        self._dismissed: set[int] = set()
+        """Incarnations that were linked when the list retired them. They redial once, which is not worth a report."""
+        self._repeat_ns = 0
+        self.retirement = ""
+        """Why this process must not run, or ""."""
+        self.on_changed: Callable[[int], None] = lambda _now_ns: None
+        """Called with the time after the list or `retirement` has changed."""
+        if self._is_settled(self._configured):
+            self._settled = self._configured
+        stored = local.settings.stored_nodes
+        if stored is not None and not local.settings.standalone and list_problem(stored) is None:
+            self._take(stored)
+        self._linked_digest = local.settings.cluster
+        """The digest that the handshakes of the open links may have stated."""
+        self._led_ns = 0
+
+    @property
+    def config_outdated(self) -> bool:
+        """Whether the configuration file has an older list than the one in use."""
+        return self._configured.generation < self._local.settings.generation
+
+    # --- sources
+
+    def learn(self, nodes: NodeList, now_ns: int) -> None:
+        """Use a settled list if it is newer than the current one."""
+        if not self._take(nodes):
+            return
+        self._shell.store(NODES, msgspec.json.encode(nodes), lambda: None)
+        self._shell.log(
+            "audit", "node list changed", generation=nodes.generation, nodes=", ".join(nodes.names)
+        )
+        self._announce(nodes, now_ns)
+        self._dismissed = self._peers.dismiss(self.is_retired, now_ns)
+        self.on_changed(now_ns)
+
+    def receive(self, payload: bytes, now_ns: int) -> None:
+        """Handle a peer's list. Raises `msgspec.DecodeError` if it is invalid."""
+        nodes = _decoder.decode(payload)
+        if (problem := list_problem(nodes)) is not None:
+            raise msgspec.DecodeError(f"invalid node list: {problem}")
+        self.learn(nodes, now_ns)
+
+    def reload(self, settings: NodeSettings, now_ns: int) -> None:
+        """Take reloaded settings. Their list applies if it is newer, or if it only changes addresses."""
+        current, configured = self._local.settings, settings.node_list
+        self._configured = configured
+        self._local.settings = msgspec.structs.replace(
+            settings, places=current.places, generation=current.generation, cluster=current.cluster
+        )
+        if current.standalone or list_problem(configured) is not None or not self._is_settled(configured):
+            return
+        known = self._settled
+        if known is None or _generations(known) != _generations(configured):
+            self.learn(configured, now_ns)
+        elif known != configured:
+            self._use(configured)
+            self.on_changed(now_ns)
+
+    def formed(self, now_ns: int) -> None:
+        """Settle the list of a prepared replacement that has become an initial voter instead of joining."""
+        own, settings = self._local.spec, self._local.settings
+        listed = None if self._settled is None else self._settled.find(own.name)
+        if own.generation > (0 if listed is None else listed.generation):
+            self.learn(NodeList(max(own.generation, settings.generation + 1), settings.places), now_ns)
+
+    def _is_settled(self, configured: NodeList) -> bool:
+        own = configured.find(self._local.spec.name)
+        prepared = self._settled is None and self._local.settings.operator_command is not None
+        return not prepared and (own is None or own.generation <= configured.generation)
+
+    def _take(self, nodes: NodeList) -> bool:
+        """Use a list, or retire this process by it. Return False if it is not news."""
+        own, generation = self._local.spec, self._local.settings.generation
+        if self.retirement or nodes.generation < generation + (self._settled is not None):
+            return False
+        if nodes.retires(own.name, own.generation, generation):
+            self._settled = nodes
+            self.retirement = retirement_text(own.name, f"the node list of generation {nodes.generation}")
+            return True
+        if nodes.find(own.name) is None:
+            return False  # This node is yet to be added.
+        self._use(nodes)
+        return True
+
+    def _use(self, nodes: NodeList) -> None:
+        local, settings = self._local, self._local.settings
+        self._settled = nodes
+        places = tuple(local.spec if spec.name == local.spec.name else spec for spec in nodes.nodes)
+        digest = cluster_digest(
+            places, delta_ms=settings.delta_ns // MS, first_token=settings.first_token_floor
+        )
+        local.settings = msgspec.structs.replace(
+            settings, places=places, generation=nodes.generation, cluster=digest
+        )
+
+    # --- peers
+
+    def send_to(self, incarnation: int) -> None:
+        """Send the list to a peer. Generation 0 is never news."""
+        if self._settled is not None and self._settled.generation:
+            self._peers.send(incarnation, PeerKind.NODES, msgspec.msgpack.encode(self._settled))
+
+    def tick(self, now_ns: int) -> None:
+        """Repeat the list, because a full link drops messages, and refresh the links if a bootstrap may follow."""
+        member, digest = self._local.member, self._local.settings.cluster
+        if member is not None and member.raft.leader is not None:
+            self._led_ns = now_ns
+        elif digest != self._linked_digest and (member is None or now_ns - self._led_ns > LEADERLESS_NS):
+            self._linked_digest = digest
+            self._peers.redial(now_ns)  # Bootstrap compares the digests of the handshakes.
+        if now_ns >= self._repeat_ns and self._settled is not None:
+            self._announce(self._settled, now_ns)
+
+    def _announce(self, nodes: NodeList, now_ns: int) -> None:
+        self._repeat_ns = now_ns + REPEAT_NS
+        for peer in self._peers.reachable() if nodes.generation else ():
+            self.send_to(peer.facts.incarnation)
+
+    def is_retired(self, facts: LinkIdentity) -> bool:
+        """Return whether a process belongs to an installation that was replaced or removed."""
+        nodes = self._settled
+        return nodes is not None and nodes.retires(facts.place, facts.generation, facts.list_generation)
+
+    def refused(self, facts: LinkIdentity, remote: str, now_ns: int) -> None:
+        """Count an attempt of a retired installation. Older versions do not state their address."""
+        if facts.incarnation in self._dismissed:
+            return
+        key, address = (facts.place, facts.generation), facts.address or remote
+        known = self._attempts.pop(key, None)
+        total = 1 if known is None else known.total + 1
+        self._attempts[key] = Attempts(facts.place, address, facts.generation, total, self._wall_ms(), now_ns)
+        if len(self._attempts) > ATTEMPTS_MAX:
+            del self._attempts[next(iter(self._attempts))]
+
+    def attempts(self, now_ns: int) -> list[Attempts]:
+        """Return the retired installations that tried to connect in the last day."""
+        return [known for known in self._attempts.values() if now_ns - known.last_ns < ATTEMPTS_KEPT_NS]
+
+    def _wall_ms(self) -> int:
+        return self._shell.wall_ns() // MS
+
+
+def retirement_text(name: str, source: str) -> str:
+    """Explain the exit of a retired installation."""
+    return (
+        f"removed from the cluster: according to {source}, this installation of {name} was replaced or removed;"
+        " disable its service and delete its directory"
+    )
+
+
+def _generations(nodes: NodeList) -> tuple[int, list[tuple[str, int]]]:
+    return nodes.generation, [(spec.name, spec.generation) for spec in nodes.nodes]
