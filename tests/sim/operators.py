@@ -4,21 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
+from tests.sim.membership import Membership
 from tests.sim.world import MS, S, Violation
 from ticketing.node.errors import CannotError
-from ticketing.node.settings import NodeSpec, OperatorCommand
-from ticketing.node.state_files import RECORD, REPLACE
+from ticketing.node.state_files import RECORD
 
 if TYPE_CHECKING:
     from tests.sim.faults import Faults
     from tests.sim.process import Process
-    from tests.sim.scenario import Machine, Scenario
+    from tests.sim.scenario import Scenario
 
 REVOKE_TRIES = 4
-MOVES_MAX = 3
-"""The limit on nodes that move to a new machine in one run."""
 ASK_AGAIN_NS = 5 * S
 DISTURBED_MAX = 2
 
@@ -30,18 +26,13 @@ class Operator:
         self._rng = scenario.world.rng
         self._commands = 0
         self._revoking: dict[int, None] = {}
-        self.moved: list[Machine] = []
-        """Machines prepared as replacements."""
-        self.undone: dict[str, None] = {}
-        """Replacement commands that may have been undone."""
+        self.membership = Membership(scenario)
         self._forming = False
         self.formed = False
         """Whether the operator has run `form`."""
         self._domains_before = 0
         self.disturbed: list[str] = []
         """Machines whose process was killed during that bootstrap."""
-        self._settled: dict[str, NodeSpec] = {}
-        """The new addresses of each moved node, as later configurations list them."""
 
     def begin(self, faults: Faults) -> None:
         """Issue random commands until the healing phase."""
@@ -49,11 +40,9 @@ class Operator:
         faults.every(swarm.revokes, self._revoke)
         faults.every(swarm.transfers, self._transfer)
         faults.every(swarm.overtakes, self._bounce_leadership)
-        faults.every(swarm.replaces, self._replace)
-        if swarm.replaces:
-            self.world.after(S, self._finish_moves)
+        self.membership.begin(faults)
 
-    def _next_command(self) -> str:
+    def next_command(self) -> str:
         self._commands += 1
         return f"command-{self._commands}"
 
@@ -71,7 +60,7 @@ class Operator:
         key = key.partition(b" ")[0]  # Operators name a permit by its semaphore.
         token = grant.token if self._rng.random() < 0.9 else grant.token - 1
         self._scenario.history.revoked.setdefault(token, self.world.now)
-        self._try_to_revoke(key, token, self._next_command(), 1)
+        self._try_to_revoke(key, token, self.next_command(), 1)
 
     def _try_to_revoke(self, key: bytes, token: int, command: str, tries: int) -> None:
         leader = self._scenario.leader()
@@ -109,7 +98,7 @@ class Operator:
 
     # --- members
 
-    def _command(self, process: Process, what: str, act: Any) -> None:
+    def command(self, process: Process, what: str, act: Any) -> None:
         def run() -> None:
             try:
                 act(process.node.operations)
@@ -122,8 +111,8 @@ class Operator:
     def _transfer(self) -> None:
         leader = self._scenario.leader()
         if leader is not None:
-            spec = self._rng.choice([None, *(spec.name for spec in self._scenario.places)])
-            self._command(leader, "transfer", lambda operations: operations.transfer(spec))
+            spec = self._rng.choice([None, *leader.node.local.settings.names])
+            self.command(leader, "transfer", lambda operations: operations.transfer(spec))
 
     def _bounce_leadership(self) -> None:
         """Transfer leadership away and back while a third node's response to the old term is delayed."""
@@ -139,85 +128,15 @@ class Operator:
         path = others[0].machine, leader.machine
         target, home = scenario.machines[others[1].machine].spec, scenario.machines[leader.machine].spec
         scenario.network.latency[path] = (200 * MS, 700 * MS)
-        self._command(leader, "transfer", lambda operations: operations.transfer(target.name))
+        self.command(leader, "transfer", lambda operations: operations.transfer(target.name))
 
         def back() -> None:
             scenario.network.latency.pop(path, None)
             interim = scenario.leader()
             if interim is not None and interim is not leader:
-                self._command(interim, "transfer", lambda operations: operations.transfer(home.name))
+                self.command(interim, "transfer", lambda operations: operations.transfer(home.name))
 
         self.world.after(rng.choice((20, 60, 150)) * MS, back)
-
-    def _replace(self) -> None:
-        """Move a node to a new machine, even if its voter is alive. Sometimes undo the move."""
-        scenario, rng = self._scenario, self._rng
-        if len(self.moved) >= MOVES_MAX:
-            return
-        name = rng.choice([spec.name for spec in scenario.places])
-        if any(machine.spec.name == name for machine in self.moved):
-            return
-        host = f"{name}-new"
-        spec = NodeSpec(name, f"{host}:5225", f"{host}:6225", f"{host}:7225")
-        command = self._next_command()
-        leader = scenario.leader()
-        if leader is not None:
-            self._command(
-                leader,
-                "replace",
-                lambda operations: operations.replace(
-                    name,
-                    command_id=command,
-                    who="somebody",
-                    why="a reason",
-                    addresses=(spec.client, spec.peer),
-                ),
-            )
-        machine = scenario.new_machine(host, spec)
-        order = OperatorCommand(command_id=command, who="somebody", why="a reason")
-        machine.disk.files[REPLACE] = msgspec.json.encode(order)
-        machine.command = command
-        self.moved.append(machine)
-        self.world.after(self.world.between(0, 3 * S), lambda: scenario.start(machine))
-        if rng.random() < 0.3:
-            self.undone[command] = None
-            self.world.after(self.world.between(0, 6 * S), lambda: self._undo(name, command))
-
-    def at(self, spec: NodeSpec) -> NodeSpec:
-        """Return a node's current addresses."""
-        return self._settled.get(spec.name, spec)
-
-    def _finish_moves(self) -> None:
-        """After a move, retire the old machine and update the other configurations."""
-        self.world.after(S, self._finish_moves)
-        scenario = self._scenario
-        for machine in self.moved:
-            process = machine.process
-            raft = process.node.raft if process is not None and process.alive else None
-            if raft is None or machine.spec.name in self._settled or not raft.configuration.is_voter(raft.me):
-                continue
-            if raft.configuration.joint or raft.configuration_index > raft.applied_index:
-                continue
-            self._settled[machine.spec.name] = machine.spec
-            for other in scenario.machines.values():
-                if other is not machine and other.spec.name == machine.spec.name:
-                    other.retired = True
-                    waits = other.process is not None and other.process.node.raft is None
-                    if other.process is not None and other.process.alive and waits:
-                        other.process.kill(
-                            power=False
-                        )  # A member exits by itself when it learns of its removal.
-            if scenario.healing:
-                scenario.restart_with_new_addresses()
-
-    def _undo(self, spec: str, command: str) -> None:
-        leader = self._scenario.leader()
-        if leader is not None and not self._scenario.healing:
-            self._command(
-                leader,
-                "undo",
-                lambda operations: operations.undo(spec, command_id=command, who="somebody", why="a reason"),
-            )
 
     # --- quorum loss
 
@@ -273,14 +192,14 @@ class Operator:
         before = self._domains_before = len(scenario.invariants.domains)
         self._forming = self.formed = True
         scenario.history.apart |= first
-        proposer = scenario.machines[scenario.places[0].name]
         floor = self._rng.choice((0, 0, 1 << 59))
 
         def ask() -> None:
             if len(scenario.invariants.domains) > before and scenario.majority_alive():
                 self._forming = False
                 return
-            process = proposer.process
+            self.membership.stop_unfinished_moves()
+            process = scenario.machine_at(self.membership.newest().nodes[0].client).process
             if process is not None and process.alive and not process.stopping:
 
                 def act() -> None:

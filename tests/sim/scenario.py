@@ -21,6 +21,7 @@ from tests.sim.faults import Faults
 from tests.sim.history import History
 from tests.sim.history.serving import Serving, ServingRecorder
 from tests.sim.invariants.checker import Invariants
+from tests.sim.invariants.installations import is_retired
 from tests.sim.network import CLIENT_TIMEOUT_NS, KERNEL_BYTES, PEER_TIMEOUT_NS, Network
 from tests.sim.operators import DISTURBED_MAX, Operator
 from tests.sim.process import LoopProfile, Process
@@ -32,7 +33,15 @@ from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
 from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
 from ticketing.node.peers import links as peers
-from ticketing.node.settings import NODES, Limits, NodeList, NodeSettings, NodeSpec, OperatorCommand
+from ticketing.node.settings import (
+    NODES,
+    Limits,
+    NodeList,
+    NodeSettings,
+    NodeSpec,
+    OperatorCommand,
+    cluster_digest,
+)
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
@@ -54,6 +63,8 @@ GATE_STALE_NS = 1010 * MS
 """How long a leader may keep serving without a majority: an 800 ms quorum check, polled every 50 ms, plus an
 undetected stall of up to 150 ms.
 """
+LOST_IN_A_CHANGE = 0.15
+"""The share of runs with a move or a resize whose domain ends, at any step of the change."""
 REMOVED = 12
 START_AGAIN = 13
 WIDE = KERNEL_BYTES, snapshots.BUFFERED_MAX, peers.BUFFERED_MAX
@@ -72,8 +83,12 @@ class Machine:
     def __init__(self, name: str, spec: NodeSpec, clock: Clock) -> None:
         self.name = name
         self.spec = spec
+        self.nodes: NodeList | None = None
+        """The node list in its configuration, unless that is the first one."""
         self.command = ""
         """The operator command that makes this machine a replacement."""
+        self.removals = 0
+        """How often its process has exited with 12."""
         self.retired = False
         """Its process is not restarted."""
         self.clock = clock
@@ -125,6 +140,7 @@ class Scenario:
             every_index=not swarm.long and world.chance(0.1),
             snapshot_ns=swarm.snapshot_ns,
         )
+        self.invariants.installations.spec_at = lambda address: self.machine_at(address).spec
         self._serving_recorder = ServingRecorder(world, self.history.serving)
         self._majority_ns = swarm.nodes // 2 * swarm.snapshot_ns
         """The total snapshot time needed to bring a majority up to date."""
@@ -152,6 +168,7 @@ class Scenario:
         self.faults = Faults(self)
         self.invariants.on_change_proposed = self.faults.change_proposed
         self.operator = Operator(self)
+        self.membership = self.operator.membership
         self.unhealed = Unhealed(self)
         self._progress = Progress(self)
         world.say("world", "swarm", str(swarm))
@@ -262,6 +279,10 @@ class Scenario:
         self._client_addresses[spec.client] = name
         return machine
 
+    def machine_at(self, address: str) -> Machine:
+        """Return the machine with this client or peer address."""
+        return self.machines[self._machine_of[address]]
+
     # --- processes
 
     def _node_settings(self, machine: Machine) -> NodeSettings:
@@ -270,17 +291,18 @@ class Scenario:
         record = msgspec.json.decode(files[RECORD]) if RECORD in files else None
         floor = msgspec.json.decode(files[FLOOR]) if FLOOR in files else {"first_token": "0"}
         command = msgspec.json.decode(files[REPLACE], type=OperatorCommand) if REPLACE in files else None
-        own = machine.spec
+        own, nodes = machine.spec, machine.nodes or NodeList(0, self.places)
         return NodeSettings(
             place=own.name,
-            places=self._specs_for(machine),
+            places=nodes.nodes,
+            generation=nodes.generation,
             standalone=self.swarm.standalone,
             legacy_resend=self.swarm.legacy_resend,
             operator_command=command,
             client_tokens=(SECRET,),
             named_tokens=((ScopedClient.secret, ScopedClient.rights),),
             peer_secrets=(b"a secret of the simulator's",),
-            cluster="cluster",
+            cluster=cluster_digest(nodes.nodes, delta_ms=self.swarm.delta_ns // MS, first_token=0),
             permit=permit["permit"],
             permit_made_ms=permit["made_ms"],
             earlier_first_token=max(int(floor["first_token"]), int(record["first_token"]) if record else 0),
@@ -295,11 +317,6 @@ class Scenario:
             limits=self._limits(),
             snapshot_bytes_per_s=self.swarm.snapshot_bytes_per_s,
         )
-
-    def _specs_for(self, machine: Machine) -> tuple[NodeSpec, ...]:
-        """Return the node list in this machine's current configuration."""
-        own = machine.spec
-        return tuple(own if spec.name == own.name else self.operator.at(spec) for spec in self.places)
 
     def start(self, machine: Machine) -> None:
         """Power the machine on and start its process, unless it runs or must stay down."""
@@ -325,7 +342,7 @@ class Scenario:
             self._exited,
         )
         if machine.lives > 1 and not self.healing and self.world.chance(self.swarm.older_versions):
-            machine.process.node.pose_as_older_version()
+            machine.process.node.pose_as_older_version(self.world.rng.choice((0, 1)))
         machine.process.on_iteration = self._serving_recorder.after_iteration
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
         machine.process.shell.snapshot_fills = self.swarm.snapshot_fills
@@ -333,25 +350,11 @@ class Scenario:
             machine.process.shell.write_buffer_bytes, machine.process.shell.slow_ns = NARROW_WRITES
         self.operator.started(machine.process)
 
-    def restart_with_new_addresses(self) -> None:
-        """Restart non-members whose configured peers have all moved, so that they read new addresses."""
-        for machine in list(self.machines.values()):
-            process = machine.process
-            if process is None or not process.alive or process.node.raft is not None:
-                continue
-            known = set(process.node.settings.places) - {machine.spec}
-            if known and known.isdisjoint(self._specs_for(machine)):
-                process.kill(power=False)
-                self.start(machine)
-
     def _exited(self, process: Process, status: int, reason: str) -> None:
         self._check_exit(process, status, reason)
         machine = self.machines[process.machine]
-        moved = [other for other in self.operator.moved if other.spec.name == machine.spec.name]
-        if status == REMOVED and (
-            machine.command in self.operator.undone or any(m is not machine for m in moved)
-        ):
-            machine.retired = True
+        if status == REMOVED:
+            self.membership.removed(machine)
             return
         self.world.after(self.world.between(100 * MS, 5 * S), lambda: self.start(machine))
 
@@ -369,10 +372,12 @@ class Scenario:
         raise Violation("exit", f"{process.name} ends with {status}: {reason}")
 
     def _may_be_removed(self, process: Process) -> bool:
-        """Only a former voter or an undone replacement may exit with `REMOVED`."""
+        """Only a former voter, a retired installation or an undone replacement may exit with `REMOVED`."""
+        machine = self.machines[process.machine]
         voters = [domain.voters for domain in self.invariants.domains.values()]
-        undone = self.machines[process.machine].command in self.operator.undone
-        return undone or any(process.node.member in known for known in voters)
+        retired = any(is_retired(machine.spec, nodes) for nodes in self.invariants.committed_lists())
+        undone = machine.command in self.membership.undone
+        return retired or undone or any(process.node.member in known for known in voters)
 
     def _is_voter(self, process: Process) -> bool:
         return process.node.member in self._committed(process).voters
@@ -445,7 +450,7 @@ class Scenario:
         self.faults.begin()
         self.operator.begin(self.faults)
         world.run(world.now + swarm.phase_ns)
-        if swarm.form:
+        if swarm.form or (self.membership.changed and not swarm.spared and world.chance(LOST_IN_A_CHANGE)):
             self.operator.end_domain()
         self._heal()
         self.until(lambda: not self._any_stopping(), STOPPED_WITHIN_NS)
@@ -458,6 +463,7 @@ class Scenario:
         if swarm.spared and not self.majority_alive():
             raise Violation("graceful stops keep the domain", "graceful stops alone lost the majority")
         if self.majority_alive() or self._form_successor():
+            self.membership.require_settled()
             self._progress.require()
         if len(self.invariants.domains) > 1 and not self.swarm.standalone and not self.operator.formed:
             raise Violation("one domain", "a second domain formed without `form`")
@@ -487,7 +493,7 @@ class Scenario:
 
     def _can_restart(self) -> bool:
         """Bootstrap needs healthy nodes with equal addresses. `form --first` and bad rates void the guarantee."""
-        healthy = not self.operator.moved and not any(map(self.unhealed.is_faulty, self.machines))
+        healthy = not self.membership.changed and not any(map(self.unhealed.is_faulty, self.machines))
         return healthy and self.swarm.rates_hold and not self.history.apart
 
     def until(self, done: Callable[[], bool], within_ns: int) -> None:
@@ -514,21 +520,21 @@ class Scenario:
         row_ns = {spec.name: number * apart_ns for number, spec in enumerate(self.places)}
         for machine in list(self.machines.values()):
             self.network.power_on(machine.name)
-            machine.clock.set_wall(row_ns[machine.spec.name])
+            machine.clock.set_wall(row_ns.get(machine.spec.name, 0))
             if abs(machine.clock.rate_ppb) > RHO_PPB // 2:
                 machine.clock.set_rate(0)
             if machine.process is not None:
                 machine.process.resume()
             self.start(machine)
-        self.restart_with_new_addresses()
+        self.membership.rescue_isolated()
         self.unhealed.inject()
         self.healthy_client = self._client(len(self.clients), Behaviour.well_behaved(self.world))
         self.clients.append(self.healthy_client)
 
     def _form_successor(self) -> bool:
-        """Form a successor domain. Return False if `form` alone cannot do that."""
-        if self.swarm.standalone or self.operator.moved:
-            return False  # Bootstrap needs equal configurations.
+        """Form a successor domain. Return False on a standalone node, which does so by itself."""
+        if self.swarm.standalone:
+            return False
         for machine in self.machines.values():
             machine.clock.set_wall(0)  # Bootstrap needs all clocks within Δ.
         first = self.swarm.form_first or not self.swarm.form

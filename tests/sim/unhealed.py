@@ -38,7 +38,13 @@ class Unhealed:
         """Choose them when healing begins, leaving a majority of every relevant configuration."""
         scenario, world = self._scenario, self._scenario.world
         swarm = scenario.swarm
-        if swarm.standalone or swarm.form or swarm.row or scenario.operator.moved or not world.chance(0.5):
+        if (
+            swarm.standalone
+            or swarm.form
+            or swarm.row
+            or scenario.membership.changed
+            or not world.chance(0.5)
+        ):
             return
         names = list(scenario.machines)
         world.rng.shuffle(names)

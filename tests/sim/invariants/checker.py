@@ -13,6 +13,7 @@ from tests.sim.history.calls import Call
 from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.invariants.applied import STAMP_SLACK_NS, Applied, check_configuration, check_groups
 from tests.sim.invariants.clocks import Clocks
+from tests.sim.invariants.installations import Installations
 from tests.sim.invariants.log_size import check_compacted, check_kept, check_uncommitted
 from tests.sim.invariants.majorities import Majorities, check_pre_vote
 from tests.sim.invariants.observations import Domain, Observation
@@ -24,6 +25,7 @@ from ticketing.locks.codec import decode_commands
 from ticketing.locks.commands import ANY_RENEWAL, ChangeOwner, Grant, LockCommand, Revoke
 from ticketing.locks.table.record import LockRecord
 from ticketing.node.leader.state import ServingLeader
+from ticketing.node.settings import NodeList
 from ticketing.node.state.replicated import ReplicatedState
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
@@ -68,6 +70,7 @@ class Invariants:
         self._acks = Acknowledgements()
         self._majorities = Majorities(self._processes, self._acks)
         self.stops = StopChecks(self._processes)
+        self.installations = Installations()
         self._clocks = Clocks(delta_ns)
         self._applied = Applied(
             world, rates_hold=rates_hold, every_index=every_index, snapshot_ns=snapshot_ns
@@ -113,7 +116,15 @@ class Invariants:
         """Check the state after one entry."""
         state = process.node.state
         assert state is not None
-        self._applied.applied(process, self._domain_of(process, state), state, entry)
+        domain = self._domain_of(process, state)
+        self._applied.applied(process, domain, state, entry)
+        if domain is next(reversed(self.domains.values())) and (entry.kind != EntryKind.COMMANDS):
+            self.installations.check(process)
+
+    def committed_lists(self) -> list[NodeList]:
+        """Return every committed node list, also one whose entry a process is applying right now."""
+        states = filter(None, (process.node.state for process in self._processes.values()))
+        return [*self.installations.committed, *filter(None, (state.members.nodes for state in states))]
 
     def after_output(self, process: Process) -> None:
         """Record the checksum that a newly started snapshot must have."""
@@ -246,6 +257,7 @@ class Invariants:
         first_token = state.domain.first_token
         domain = self.domains[state.domain.domain_id] = Domain(first_token, self.world.now)
         domain.voters = dict.fromkeys(record.member for record in state.members.records)
+        self.installations.domain_formed(process.node.local.settings.node_list)
         for earlier in self.domains.values():
             if earlier is not domain and earlier.highest_token >= first_token:
                 raise Violation(
@@ -384,8 +396,8 @@ class Invariants:
         """Check that a key is not freed while an eligible request waits. `owner` is the outgoing holder.
 
         A legacy resend from that owner is exempt. It may have been waiting for a barrier when the release was
-        decided, and be back in the queue now. Keys that sets use are also exempt: a key is freed for a waiting set,
-        which can leave the queue before this check runs.
+        decided, and be back in the queue now. Keys that sets or readers use are also exempt: a key is freed for them,
+        and they can leave the queue before this check runs.
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
         state = lead.lock_manager.keys.states.get(change.key)
@@ -400,7 +412,9 @@ class Invariants:
                 and waiter.owner != asked_again
                 and waiter.owner_id not in lead.lock_manager.proposals.cancelling
                 and waiter.owner_id not in lead.lock_manager._table.cancelled
-                and not any(len(call.keys) > 1 and change.key in call.keys for call in self._calls)
+                and not any(
+                    (len(call.keys) > 1 or call.limit) and change.key in call.keys for call in self._calls
+                )
             ):
                 raise Violation(
                     "no key free in a hand-over",
