@@ -33,10 +33,8 @@ OWN = (
     Mutant(
         "end-too-late",
         "ticketing/client/acquire.py",
-        "by_request = sent_ns + (lease_ns + waited_ms * MS) * 998 // 1000\n"
-        "    by_response = read_ns + lease_ns * 998 // 1000",
-        "by_request = sent_ns + (lease_ns + waited_ms * MS) * 15 // 10\n"
-        "    by_response = read_ns + lease_ns * 15 // 10",
+        "    return min(by_request, by_response)\n",
+        "    return min(by_request, by_response) + lease_ns // 2\n",
         "the library overestimates its lease by 50 %",
         "one holder",
     ),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.chaos.mutants import MUTANTS as CHAOS_MUTANTS
 from tests.mutants import seeds
 from tests.mutants.catalog import MUTANTS
 from tests.mutants.mutant import ROOT
@@ -20,6 +21,10 @@ def worker():
 
 def test_names_are_unique():
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
+
+
+def test_the_chaos_mutants_match_the_source():
+    assert [mutant.name for mutant in CHAOS_MUTANTS if not mutant.matches(ROOT)] == []
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
