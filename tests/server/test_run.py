@@ -26,8 +26,8 @@ from tests.server.scripted import ScriptedNode, settings_for
 from ticketing.cli.local.cluster import free_ports
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.node.admin.commands import Operations
-from ticketing.node.admin.queries import Reports
+from ticketing.node.admin.commands import Commands
+from ticketing.node.admin.queries import Queries
 from ticketing.node.settings import NodeSpec
 from ticketing.protocol.fields import split_address
 from ticketing.server.exception_handler import ExceptionHandler, is_fatal
@@ -375,10 +375,10 @@ def test_only_exceptions_from_our_code_are_fatal() -> None:
 
 def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
     with pytest.raises(AttributeError) as reading:
-        Reports.members(None)
+        Queries.members(None)
     assert not is_fatal(reading.value)
     with pytest.raises(AttributeError) as acting:
-        Operations.transfer(None, None)
+        Commands.transfer(None, None)
     assert is_fatal(acting.value)
 
 

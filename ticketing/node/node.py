@@ -9,9 +9,9 @@ from typing import Any
 
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
-from ticketing.node.admin.commands import Operations
+from ticketing.node.admin.commands import Commands
 from ticketing.node.admin.event_source import EventSource
-from ticketing.node.admin.queries import Reports
+from ticketing.node.admin.queries import Queries
 from ticketing.node.admin.status import StatusReporter
 from ticketing.node.apply import Applier
 from ticketing.node.bootstrap.disk_faults import DiskFaults
@@ -128,8 +128,8 @@ class Node:
         peers.attach(self.router)
         self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership)
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
-        self.reports = Reports(local, shell, clients, leadership, snapshots, status, self.event_source)
-        self.operations = Operations(local, shell, leadership, self.shutdown, self.checksums, iteration.begin)
+        self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
+        self.operations = Commands(local, shell, leadership, self.shutdown, self.checksums, iteration.begin)
 
     # --- iterations and time
 

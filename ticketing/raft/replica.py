@@ -17,6 +17,7 @@ from ticketing.raft.messages import (
     decode_change,
 )
 from ticketing.raft.types import Base, Entry, EntryKind, Member, RaftSettings
+from ticketing.units import RATE_PER_MILLE
 
 _CONFIGURATION = EntryKind.CONFIGURATION
 
@@ -149,7 +150,7 @@ class Replica:
             index += 1
             # The age was measured before sending, and clock rates differ by at most 0.2 %. Going back by 0.998 of
             # it (998 ns per microsecond) therefore never passes the sender's timestamp.
-            stamp = now_ns - entry.age_us * 998
+            stamp = now_ns - entry.age_us * RATE_PER_MILLE
             if floor is not None and stamp < floor:
                 stamp = floor
             floor = stamp

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from ticketing.node.admin.commands import Operations
-from ticketing.node.admin.queries import Reports
+from ticketing.node.admin.commands import Commands
+from ticketing.node.admin.queries import Queries
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
 from ticketing.node.settings import NodeSettings
@@ -80,8 +80,8 @@ class NodeApi(Protocol):
         """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
 
     events: EventLog
-    reports: Reports
-    operations: Operations
+    reports: Queries
+    operations: Commands
 
     def clock_source(self, *, synchronised: bool, detail: str) -> None:
         """Take an external time source's verdict on the wall clock."""

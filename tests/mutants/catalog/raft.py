@@ -144,7 +144,7 @@ MUTANTS = (
     Mutant(
         "stamp-before-grant",
         "ticketing/raft/replica.py",
-        "stamp = now_ns - entry.age_us * 998",
+        "stamp = now_ns - entry.age_us * RATE_PER_MILLE",
         "stamp = now_ns - entry.age_us * 1010",
         "a follower overestimates the age of a resent entry",
         "no timestamp precedes its proposal",

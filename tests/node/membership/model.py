@@ -7,17 +7,11 @@ one, and a live learner catches up after a fixed delay.
 from __future__ import annotations
 
 from tests.node.clock.machines import S
+from ticketing.node.membership.actions import Action, Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.liveness import ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse
 from ticketing.node.membership.rejoin import AppliedReport
-from ticketing.node.membership.replacement import (
-    Action,
-    Done,
-    ProposeChange,
-    Replacement,
-    SendAccepted,
-    Transfer,
-)
+from ticketing.node.membership.replacement import Replacement
 from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state.members import MemberRecord, Members
 from ticketing.raft.membership import leaving_joint, problem

@@ -6,9 +6,10 @@ import pytest
 
 from tests.node.clock.machines import S
 from tests.node.membership.model import TICK, ModelCluster, join_request
+from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.commit_history import CommitHistory
 from ticketing.node.membership.messages import JoinAccepted, JoinResponse, Verdict
-from ticketing.node.membership.replacement import Done, ProposeChange, SendAccepted, Transfer, not_leading
+from ticketing.node.membership.replacement import not_leading
 from ticketing.node.state.members import MemberRecord
 from ticketing.raft.types import Member
 from ticketing.units import MS

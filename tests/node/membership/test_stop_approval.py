@@ -6,9 +6,9 @@ import pytest
 
 from tests.node.clock.machines import S
 from tests.node.membership.model import TICK, ModelCluster, join_request
+from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted
 from ticketing.node.membership.liveness import redundancy
 from ticketing.node.membership.messages import StopRequest, StopResponse
-from ticketing.node.membership.replacement import Done, ProposeChange, SendAccepted
 from ticketing.node.membership.stop_approval import (
     STAYED_NS,
     RequestApproval,

@@ -20,10 +20,10 @@ from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership import resize
+from ticketing.node.membership.actions import ProposeChange
 from ticketing.node.membership.coordinator import Announced, Coordinator
 from ticketing.node.membership.liveness import ClusterView, redundancy
 from ticketing.node.membership.messages import TEXT_MAX
-from ticketing.node.membership.replacement import ProposeChange, plan_resize, undo_resize
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import FIRST_SECOND_NS
 from ticketing.node.settings import NodeSpec
@@ -41,7 +41,7 @@ _TRANSFER_REFUSALS = {
 
 
 @dataclass(eq=False)
-class Operations:
+class Commands:
     """Executes admin commands. Each method raises `CannotError` if this node cannot run the command now."""
 
     _local: LocalProcess
@@ -160,7 +160,7 @@ class Operations:
         if refusal := resize.start_refusal(view, now_ns) or (busy and f"one change at a time: {busy}"):
             raise CannotError("no_resize", refusal)
         if not check:
-            self._propose(coordinator, plan_resize(target, who, why, view), now_ns)
+            self._propose(coordinator, resize.plan_resize(target, who, why, view), now_ns)
         text = "the resize can start" if check else "the plan is being committed"
         return as_json({"resize": models.Resize("waiting", text, target.generation, *names)})
 
@@ -186,7 +186,7 @@ class Operations:
             features.supports(member.incarnation, features.RESIZE) for member in view.configuration.members()
         ):
             raise CannotError("no_undo", "a node's version is too old to resize; upgrade every node first")
-        self._propose(coordinator, undo_resize(following, who, why, view), now_ns)
+        self._propose(coordinator, resize.undo_resize(following, who, why, view), now_ns)
         return {"undone": True}
 
     @staticmethod

@@ -21,8 +21,9 @@ from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.status import StatusReporter, as_json, describe_nodes, describe_resize
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.membership.actions import attribution
 from ticketing.node.membership.coordinator import Announced
-from ticketing.node.membership.replacement import ReplacementView, attribution
+from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess
@@ -76,7 +77,7 @@ class KeyListing:
 
 
 @dataclass(eq=False)
-class Reports:
+class Queries:
     """Responds to read-only admin requests with JSON values."""
 
     _local: LocalProcess

@@ -19,7 +19,7 @@ from ticketing.node.clock.samples import READING_ERROR_NS, SAMPLE_VALID_NS, Peer
 from ticketing.node.clock.view import ClockView
 from ticketing.raft.quorum import majority
 from ticketing.raft.types import Member
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 PROBE_EVERY_NS = 1 * SECOND
 PROBE_AGAIN_NS = 250 * MS
@@ -33,7 +33,6 @@ STEP_MIN_NS = 1 * MS
 
 _READ_TOGETHER_TRIES = 10_000
 """At least a second of attempts. A machine that is interrupted in every one cannot tell the time."""
-_FAR = 1 << 62
 
 
 class ClocksApartError(Exception):
@@ -347,7 +346,7 @@ class ClockHealth:
 
     def _sampled_ns(self, peer: int) -> int:
         sampled_ns = self._peers[peer].sampled_ns
-        return -_FAR if sampled_ns is None else sampled_ns
+        return -NEVER_NS if sampled_ns is None else sampled_ns
 
 
 def read_together(

@@ -8,16 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from ticketing.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.liveness import ClusterView, MemberView
 from ticketing.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse, StopRequest, encode
-from ticketing.node.membership.replacement import (
-    Done,
-    ProposeChange,
-    Replacement,
-    ReplacementView,
-    SendAccepted,
-    Transfer,
-)
+from ticketing.node.membership.replacement import Replacement, ReplacementView
 from ticketing.node.membership.stop_approval import PendingStops, StopApprovals
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers

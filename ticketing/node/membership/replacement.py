@@ -15,6 +15,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ticketing.node.membership.actions import (
+    Action,
+    Done,
+    ProposeChange,
+    SendAccepted,
+    Transfer,
+    attribution,
+    proposal,
+)
 from ticketing.node.membership.commit_history import CommitHistory
 from ticketing.node.membership.liveness import SILENT_NS, ClusterView
 from ticketing.node.membership.messages import (
@@ -25,12 +34,12 @@ from ticketing.node.membership.messages import (
     JoinResponse,
     Verdict,
 )
-from ticketing.node.membership.resize import Resize, final_voters, open_resize
+from ticketing.node.membership.resize import Resize, final_voters, is_added, open_resize, replacing_learners
 from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state import features
 from ticketing.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.raft.membership import moving_to, swapping, with_learner, without_learner
-from ticketing.raft.types import Configuration, ConfigurationChange, Member
+from ticketing.raft.types import Configuration, Member
 from ticketing.units import SECOND
 
 LEARNER_SILENT_NS = 10 * SECOND
@@ -38,45 +47,6 @@ REQUEST_VALID_NS = 3 * SECOND
 """A join request expires unless it is repeated within this time."""
 TRANSFER_AGAIN_NS = 2 * SECOND
 RESIZING = "the cluster is being resized; finish or undo that first"
-
-
-class ProposeChange(NamedTuple):
-    """Propose this change. If Raft refuses it, a later step returns it again."""
-
-    change: ConfigurationChange
-    what: str
-    """As in `MembersChange`."""
-    place: str
-    node_id: int
-    audit: str
-    """The audit line to write once Raft has accepted it."""
-
-
-class SendAccepted(NamedTuple):
-    """Send this message to the process with that incarnation."""
-
-    incarnation: int
-    message: JoinAccepted
-
-
-class Transfer(NamedTuple):
-    """Transfer leadership, because the leader cannot run this replacement itself."""
-
-    target: Member
-    audit: str
-
-
-class Done(NamedTuple):
-    """The final configuration is committed, and the new voter has applied it."""
-
-    place: str
-    node_id: int
-    witnessed: bool
-    """False if the replacement was already complete when this leader took over."""
-    audit: str
-
-
-Action = ProposeChange | SendAccepted | Transfer | Done
 
 
 class ReplacementView(NamedTuple):
@@ -178,14 +148,14 @@ class Replacement:
                 "a membership change is being committed; retry in a moment (a swap can no longer be undone)"
             )
         configuration = view.configuration
-        for learner in _replacing(view):
+        for learner in replacing_learners(view):
             record = view.members.find(learner)
             if record is not None and record.place == name:
                 change = MembersChange(
                     "undo", name, record.node_id, command_id=record.command_id, who=who, why=why
                 )
                 without = without_learner(configuration, learner)
-                return _propose(without, change, f"{name}: replacement by {learner} undone by {who}: {why}")
+                return proposal(without, change, f"{name}: replacement by {learner} undone by {who}: {why}")
         pending = self._pending.get(name)
         if pending is None:
             return f"{name} is not being replaced"
@@ -193,7 +163,7 @@ class Replacement:
             return f"{name} is rejoining by itself; stop its process instead"
         del self._pending[name]
         change = MembersChange("undo", name, 0, command_id=pending.request.command_id, who=who, why=why)
-        return _propose(configuration, change, f"{name}: waiting replacement undone by {who}: {why}")
+        return proposal(configuration, change, f"{name}: waiting replacement undone by {who}: {why}")
 
     def undo_command(
         self, name: str, command_id: str, who: str, why: str, view: ClusterView
@@ -207,7 +177,7 @@ class Replacement:
         if command_id in view.members.undone:
             return f"this command for {name} was undone already"
         change = MembersChange("undo", name, 0, command_id=command_id, who=who, why=why)
-        return _propose(view.configuration, change, f"{name}: command {command_id} undone by {who}: {why}")
+        return proposal(view.configuration, change, f"{name}: command {command_id} undone by {who}: {why}")
 
     def refusal(self, name: str, view: ClusterView, now_ns: int) -> str | None:
         """Return why an operator cannot start replacing this node now, or None."""
@@ -253,7 +223,7 @@ class Replacement:
         for learner in view.configuration.learners:
             if (action := self._step_learner(learner, view, now_ns)) is not None:
                 return action
-        if _replacing(view):
+        if replacing_learners(view):
             return None
         unfinished = self._unfinished(view, now_ns)
         if unfinished is not None:
@@ -273,8 +243,8 @@ class Replacement:
         if reason is not None:
             change = MembersChange("give_up", name, learner.node_id, why=reason)
             without = without_learner(view.configuration, learner)
-            return _propose(without, change, f"{name}: learner {learner} removed: {reason}")
-        if _is_added(name, view) or self._swap_obstacle(record, view, now_ns) is not None:
+            return proposal(without, change, f"{name}: learner {learner} removed: {reason}")
+        if is_added(name, view) or self._swap_obstacle(record, view, now_ns) is not None:
             return None
         old = view.members.voter_of(name, view.configuration)
         assert old is not None, name
@@ -284,7 +254,7 @@ class Replacement:
         if (nodes := _list_after_swap(record, view)) is not None:
             change = ListChange("swap", name, learner.node_id, command_id=record.command_id, nodes=nodes)
         joint = swapping(view.configuration, old.member, learner)
-        return _propose(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
+        return proposal(joint, change, f"{name}: {learner} has caught up and replaces {old.member}")
 
     def _begin(self, view: ClusterView, now_ns: int) -> Action | None:
         for pending in self._pending.values():
@@ -304,7 +274,7 @@ class Replacement:
                 if old is None
                 else f"to replace {old.member} ({cause}; {attribution(request.who, request.why)})"
             )
-            return _propose(
+            return proposal(
                 with_learner(view.configuration, record.member),
                 change,
                 f"{request.place}: {record.member} at {request.peer} is added as a learner {purpose}",
@@ -321,7 +291,7 @@ class Replacement:
                 f"{view.name_of(view.me)}: the node to remove is the leader", view, now_ns, voters
             )
         audit = f"resize: the voters become {view.names_of(voters)}"
-        return _propose(
+        return proposal(
             moving_to(view.configuration, voters), ListChange("resize", "", 0, nodes=resize.target), audit
         )
 
@@ -388,7 +358,7 @@ class Replacement:
             return "its installation was replaced or removed"
         old = view.members.voter_of(name, view.configuration)
         if old is None:
-            return None if _is_added(name, view) else f"{name} has no voter to replace"
+            return None if is_added(name, view) else f"{name} has no voter to replace"
         alive = view.alive(old.member, now_ns)
         if alive and not record.command_id:
             return f"the old voter {old.member} is responding again"
@@ -429,7 +399,7 @@ class Replacement:
     def _swap_obstacle(self, record: MemberRecord, view: ClusterView, now_ns: int) -> str | None:
         """Return why a learner cannot be promoted yet, or None."""
         lag = self._lag(record.member, view, now_ns)
-        if lag is not None or _is_added(record.place, view):
+        if lag is not None or is_added(record.place, view):
             return lag
         old = view.members.voter_of(record.place, view.configuration)
         if old is None:
@@ -514,7 +484,7 @@ class Replacement:
             return "a voter is being swapped" if swaps else "a resize is being committed"
         if not view.committed:
             return "a membership change is being committed"
-        if replacing := _replacing(view):
+        if replacing := replacing_learners(view):
             return f"{view.name_of(replacing[0])} is being replaced"
         unfinished = self._unfinished(view, now_ns)
         if unfinished is None:
@@ -531,7 +501,7 @@ class Replacement:
         The leader's own replacement does not count while it has no successor. Otherwise it would deadlock with the
         voters that want to stop.
         """
-        if view.stable and (replacing := _replacing(view)):
+        if view.stable and (replacing := replacing_learners(view)):
             waits = view.name_of(replacing[0]) == view.name_of(view.me)
             if waits and not view.successors(now_ns):
                 return None
@@ -568,7 +538,7 @@ class Replacement:
             for pending in self._pending.values():
                 if pending.request.incarnation == learner.incarnation:
                     yield _view(pending.request.record(learner.node_id), "joining", "being added")
-        if not configuration.joint and not _replacing(view):
+        if not configuration.joint and not replacing_learners(view):
             yield _view(
                 self._unfinished(view, now_ns), "completing", "waiting for the new voter to apply the change"
             )
@@ -582,17 +552,6 @@ class Replacement:
             self._first_token,
             self._delta_ns,
         )
-
-
-def _is_added(name: str, view: ClusterView) -> bool:
-    """Return whether a resize adds this node, so that its learner replaces no voter."""
-    resize = open_resize(view)
-    return resize is not None and name in resize.add
-
-
-def _replacing(view: ClusterView) -> list[Member]:
-    """Return the learners that are to replace a voter. There is at most one."""
-    return [learner for learner in view.configuration.learners if not _is_added(view.name_of(learner), view)]
 
 
 def _unlisted(request: JoinRequest, generation: int, view: ClusterView) -> str | None:
@@ -619,28 +578,6 @@ def _list_after_swap(learner: MemberRecord, view: ClusterView) -> NodeList | Non
     return NodeList(max(nodes.generation + 1, generation), specs)
 
 
-def plan_resize(target: NodeList, who: str, why: str, view: ClusterView) -> ProposeChange:
-    """Return the proposal that starts a resize."""
-    who, why = who[:TEXT_MAX], why[:TEXT_MAX]
-    audit = f"resize to {', '.join(target.names)} planned ({attribution(who, why)})"
-    return _propose(view.configuration, ListChange("plan", "", 0, who=who, why=why, nodes=target), audit)
-
-
-def undo_resize(generation: int, who: str, why: str, view: ClusterView) -> ProposeChange:
-    """Return the proposal that keeps the current voters in a list of this generation, which retires the new nodes."""
-    who, why, configuration = who[:TEXT_MAX], why[:TEXT_MAX], view.configuration
-    names = set(map(view.name_of, configuration.voters))
-    nodes = NodeList(generation, tuple(spec for spec in view.current_nodes().nodes if spec.name in names))
-    without = Configuration(configuration.voters, learners=tuple(_replacing(view)))
-    change = ListChange("undo", "", 0, who=who, why=why, nodes=nodes)
-    return _propose(without, change, f"resize undone ({attribution(who, why)})")
-
-
-def attribution(who: str, why: str) -> str:
-    """Format the operator and the reason of a command."""
-    return f"{who or 'no operator named'}: {why or 'no reason given'}"
-
-
 def not_leading(request: JoinRequest, leader: MemberRecord | None) -> JoinResponse:
     """Return a non-leader's response to a join request."""
     if leader is None:
@@ -658,10 +595,4 @@ def _view(record: MemberRecord | None, stage: str, text: str) -> ReplacementView
         return None
     return ReplacementView(
         record.place, record.incarnation, record.node_id, stage, text, bool(record.command_id)
-    )
-
-
-def _propose(configuration: Configuration, change: MembersChange, audit: str) -> ProposeChange:
-    return ProposeChange(
-        ConfigurationChange(configuration, change.encode()), change.what, change.place, change.node_id, audit
     )

@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ticketing.node.membership.actions import ProposeChange, attribution, proposal
 from ticketing.node.membership.liveness import ClusterView
+from ticketing.node.membership.messages import TEXT_MAX
 from ticketing.node.membership.node_lists import list_problem
 from ticketing.node.settings import SIZES, NodeList, NodeSpec
 from ticketing.node.state import features
-from ticketing.raft.types import Member
+from ticketing.node.state.members import ListChange
+from ticketing.raft.types import Configuration, Member
 
 
 class Resize(NamedTuple):
@@ -80,3 +83,31 @@ def final_voters(resize: Resize, view: ClusterView) -> tuple[Member, ...]:
 def is_proposed(resize: Resize, view: ClusterView) -> bool:
     """Return whether the joint change is in the leader's log, after which the resize cannot be undone."""
     return len(view.configuration.voters) == len(resize.target.nodes)
+
+
+def is_added(name: str, view: ClusterView) -> bool:
+    """Return whether a resize adds this node, so that its learner replaces no voter."""
+    resize = open_resize(view)
+    return resize is not None and name in resize.add
+
+
+def replacing_learners(view: ClusterView) -> list[Member]:
+    """Return the learners that are to replace a voter. There is at most one."""
+    return [learner for learner in view.configuration.learners if not is_added(view.name_of(learner), view)]
+
+
+def plan_resize(target: NodeList, who: str, why: str, view: ClusterView) -> ProposeChange:
+    """Return the proposal that starts a resize."""
+    who, why = who[:TEXT_MAX], why[:TEXT_MAX]
+    audit = f"resize to {', '.join(target.names)} planned ({attribution(who, why)})"
+    return proposal(view.configuration, ListChange("plan", "", 0, who=who, why=why, nodes=target), audit)
+
+
+def undo_resize(generation: int, who: str, why: str, view: ClusterView) -> ProposeChange:
+    """Return the proposal that keeps the current voters in a list of this generation, which retires the new nodes."""
+    who, why, configuration = who[:TEXT_MAX], why[:TEXT_MAX], view.configuration
+    names = set(map(view.name_of, configuration.voters))
+    nodes = NodeList(generation, tuple(spec for spec in view.current_nodes().nodes if spec.name in names))
+    without = Configuration(configuration.voters, learners=tuple(replacing_learners(view)))
+    change = ListChange("undo", "", 0, who=who, why=why, nodes=nodes)
+    return proposal(without, change, f"resize undone ({attribution(who, why)})")

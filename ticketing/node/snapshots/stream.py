@@ -16,7 +16,7 @@ from ticketing.node.shell import Link, Shell
 from ticketing.node.state.members import Members
 from ticketing.node.state.replicated import DomainInfo, ReplicatedState
 from ticketing.raft.types import BLANK, Base, Member
-from ticketing.units import SECOND
+from ticketing.units import RATE_PER_MILLE, SECOND
 
 FORMAT = 1
 SLICE_RECORDS = 500
@@ -177,7 +177,7 @@ class SnapshotReceiver:
             self.base = message.base
             self._loader = SnapshotLoader(message.table, now_ns, message.sender_clock_ns)
             age_ns = max(0, message.sender_clock_ns - message.quarantine_stamp_ns)
-            self._quarantine_stamp_ns = now_ns - age_ns * 998 // 1000
+            self._quarantine_stamp_ns = now_ns - age_ns * RATE_PER_MILLE // 1000
         elif self._loader is None or self._ended:
             raise BadSnapshot("a slice outside a snapshot")
         elif isinstance(message, Slice):

@@ -1,0 +1,60 @@
+"""What a membership decision asks the `Coordinator` to do."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.node.membership.messages import JoinAccepted
+from ticketing.node.state.members import MembersChange
+from ticketing.raft.types import Configuration, ConfigurationChange, Member
+
+
+class ProposeChange(NamedTuple):
+    """Propose this change. If Raft refuses it, a later step returns it again."""
+
+    change: ConfigurationChange
+    what: str
+    """As in `MembersChange`."""
+    place: str
+    node_id: int
+    audit: str
+    """The audit line to write once Raft has accepted it."""
+
+
+class SendAccepted(NamedTuple):
+    """Send this message to the process with that incarnation."""
+
+    incarnation: int
+    message: JoinAccepted
+
+
+class Transfer(NamedTuple):
+    """Transfer leadership, because the leader cannot run this replacement itself."""
+
+    target: Member
+    audit: str
+
+
+class Done(NamedTuple):
+    """The final configuration is committed, and the new voter has applied it."""
+
+    place: str
+    node_id: int
+    witnessed: bool
+    """False if the replacement was already complete when this leader took over."""
+    audit: str
+
+
+Action = ProposeChange | SendAccepted | Transfer | Done
+
+
+def proposal(configuration: Configuration, change: MembersChange, audit: str) -> ProposeChange:
+    """Return the action that proposes a configuration together with its change of the member records."""
+    return ProposeChange(
+        ConfigurationChange(configuration, change.encode()), change.what, change.place, change.node_id, audit
+    )
+
+
+def attribution(who: str, why: str) -> str:
+    """Format the operator and the reason of a command."""
+    return f"{who or 'no operator named'}: {why or 'no reason given'}"
