@@ -158,9 +158,10 @@ def test_semaphore_admits_its_limit_and_refuses_another_limit(ticketing):
     [
         "run loop -- sh -c 'echo >> rounds; exec sleep 60'",
         "acquire loop -- sh -c 'trap \"exit 130\" INT; echo >> rounds; sleep 60'",
+        "run loop -- timeout 200 sh -c 'echo >> rounds; exec sleep 200'",
         "run loop --hold-at-least 1h -- sh -c 'echo $PPID >> rounds'",
     ],
-    ids=["job dies", "job exits 130", "during the hold"],
+    ids=["job dies", "job exits 130", "job in another group", "during the hold"],
 )
 def test_ctrl_c_stops_a_shell_loop(ticketing, tmp_path, line):
     rounds = tmp_path / "rounds"

@@ -35,6 +35,7 @@ class Child:
         """The guard killed the job at its deadline."""
         self._tree: ProcessTree | None = None
         self._empty = False
+        self._reading = False
         adopt_orphans()
         self._unrelated = _inherited_descendants()
         their_orders, self._orders = os.pipe()
@@ -58,7 +59,24 @@ class Child:
                 hint="check this machine's free memory and process limit, then run the command again",
             )
         self._tree = ProcessTree(self._guard.pid, FRAME.unpack(frame)[1], own_group=launch.own_group)
-        self._loop.add_reader(self._reports, self._read, self._tree)
+        self._reading = True
+        os.set_blocking(self._reports, False)
+        self._loop.add_reader(self._reports, self.read_reports)
+
+    def read_reports(self) -> None:
+        """Apply what the guard has reported. Each report is one atomic write."""
+        with contextlib.suppress(BlockingIOError):
+            while self._reading and self._tree is not None:
+                if frame := os.read(self._reports, FRAME.size):
+                    self._handle(self._tree, *FRAME.unpack(frame))
+                else:
+                    self._take_over(self._tree)
+
+    def shares_our_group(self) -> bool:
+        """Return whether the command gets the terminal's signals. One like timeout(1) leaves our process group."""
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            return self._tree is None or os.getpgid(self._tree.first) == os.getpgrp()
+        return False
 
     def set_deadline(self, deadline_ns: int) -> None:
         """Move the time at which the guard kills the job. A lost message leaves the earlier deadline in force."""
@@ -93,7 +111,7 @@ class Child:
 
     def dismiss_guard(self) -> None:
         """Stop guarding the job, and leave its background processes alone."""
-        self._loop.remove_reader(self._reports)
+        self._stop_reading()
         self._tree = None
         self._guard.kill()
         self._guard.wait()
@@ -102,17 +120,12 @@ class Child:
         """Free the pipes. The guard then stops whatever is left of the job."""
         if not self.any_running():
             self.dismiss_guard()
-        self._loop.remove_reader(self._reports)
+        self._stop_reading()
         os.close(self._orders)
         os.close(self._reports)
         adopt_orphans(False)
 
-    def _read(self, tree: ProcessTree) -> None:
-        frame = read_exactly(self._reports, FRAME.size)
-        if not frame:
-            self._take_over(tree)
-            return
-        message, number = FRAME.unpack(frame)
+    def _handle(self, tree: ProcessTree, message: int, number: int) -> None:
         if message == Message.FAILED:
             self.start_error = OSError(number, os.strerror(number))
         elif message == Message.EXPIRED:
@@ -122,11 +135,15 @@ class Child:
             self.exited.set_result(number)
         elif message == Message.EMPTY:
             self._empty = True
-            self._loop.remove_reader(self._reports)
+            self._stop_reading()
+
+    def _stop_reading(self) -> None:
+        self._reading = False
+        self._loop.remove_reader(self._reports)
 
     def _take_over(self, tree: ProcessTree) -> None:
         """The guard was killed, so the job's processes are now our own descendants."""
-        self._loop.remove_reader(self._reports)
+        self._stop_reading()
         self._guard.wait()
         tree.root, tree.skip = os.getpid(), self._unrelated
         if not self.exited.done():

@@ -89,7 +89,7 @@ class Supervisor:
         if number == signal.SIGHUP and os.getsid(0) == os.getpid():
             from_terminal = False  # A terminal that hangs up signals only the session leader.
         # A child in our process group has already received the terminal's signals.
-        if not (self._terminal and (from_terminal or number == signal.SIGWINCH)):
+        if not ((from_terminal or number == signal.SIGWINCH) and self._child.shares_our_group()):
             self._child.send(number)
 
     def _interrupt_release(self, number: int, _from_terminal: bool) -> None:
@@ -149,6 +149,7 @@ class Supervisor:
         """Wait for the command. Unless it exits normally, stop the processes that it started and wait for them too."""
         child, watch, kills, timed_out = self._child, self._watch, 0, False
         while True:
+            child.read_reports()  # After a suspension, our timer can fire before the event loop reads them.
             if child.expired and not watch.terminating:
                 watch.expired = True
                 warn(f"the lease ran out while this process was suspended or blocked: killed {self._name}")
