@@ -1,4 +1,4 @@
-"""The client keeps nothing for released keys. `benchmarks.client_memory` is the long version."""
+"""The client keeps nothing for released keys."""
 
 import asyncio
 import gc

@@ -21,7 +21,8 @@ class Ticket:
 
     def __init__(self, driver: Driver, number: int, result: dict[str, Any]) -> None:
         self._driver = driver
-        self._number = number
+        self.number = number
+        self.shared: bool | None = result.get("shared")
         self.token = int(result["token"])
         self.key: str = result["key"]
         self.keys: list[str] | None = result.get("keys")
@@ -30,7 +31,7 @@ class Ticket:
 
     def begin(self, do: str, **arguments: Any) -> Call:
         """Start a call on this ticket."""
-        return self._driver.begin(do, ticket=self._number, **arguments)
+        return self._driver.begin(do, ticket=self.number, **arguments)
 
     async def released(self) -> bool:
         """Release the ticket and return whether it was held."""
@@ -119,10 +120,10 @@ class Broker:
     ) -> Ticket:
         return await self.acquire(key, wait, lease, budget).ticket()
 
-    def lock(self, *keys: str, limit: int | None = None, wait: float = 60) -> Acquire:
-        """Start `lock`, `lock_all` or, with a limit, `semaphore`."""
+    def lock(self, *keys: str, limit: int | None = None, wait: float = 60, **options: Any) -> Acquire:
+        """Start `lock`, `lock_all` or, with a limit, `semaphore`. `options` are optional fields of the call."""
         times = {"wait_ms": milliseconds(wait), "lease_ms": 120_000, "budget_ms": 0}
-        return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times))
+        return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times, **options))
 
     async def ready(self, within_s: float = 15) -> bool:
         ready: bool = (await self.begin("wait_ready", timeout_ms=milliseconds(within_s)).answer())["ready"]

@@ -30,6 +30,39 @@ def seconds(milliseconds: int) -> int | float:
     return milliseconds / 1000 if rest else whole
 
 
+class Caller:
+    """Runs calls one after another in one task, so that the library sees them as nested."""
+
+    def __init__(self) -> None:
+        self._queue: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
+        self._task = asyncio.create_task(self._work(), name=SERVING)
+
+    async def _work(self) -> None:
+        while True:
+            await (await self._queue.get())()
+
+    async def run(self, call: Callable[[], Awaitable[Ticket]]) -> Ticket:
+        result: asyncio.Future[Ticket] = asyncio.get_running_loop().create_future()
+
+        async def step() -> None:
+            try:
+                ticket = await call()
+            except TicketError as error:
+                result.set_exception(error)
+            else:
+                result.set_result(ticket)
+
+        self._queue.put_nowait(step)
+        try:
+            return await asyncio.shield(result)
+        except asyncio.CancelledError:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            if result.done():
+                return result.result()
+            raise
+
+
 class Driver:
     """The brokers, tickets and calls of one process."""
 
@@ -42,6 +75,7 @@ class Driver:
         """The program is exiting, and the loop cancels its tasks."""
         self._tickets: dict[int, Ticket] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
+        self._callers: dict[int, Caller] = {}
         self._dropped: set[int] = set()
         self._handlers: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
             "connect": self._connect,
@@ -127,14 +161,20 @@ class Driver:
         broker, keys = self._broker(call), call["keys"]
         wait, lease, budget = (seconds(call[name]) for name in ("wait_ms", "lease_ms", "budget_ms"))
         options = {"wait": wait, "lease": lease, "min_work_budget": budget, "auto_extend": False}
+        options |= {name: True for name in ("shared", "allow_other_limits") if call.get(name)}
         if call.get("limit") is not None:
             lock = broker.semaphore(keys[0], call["limit"], **options)
         else:
             lock = broker.lock(keys[0], **options) if len(keys) == 1 else broker.lock_all(keys, **options)
-        ticket = await (
-            asyncio.to_thread(lock.acquire_sync) if call["broker"] in self._blocking else lock.acquire()
-        )
-        return {**self._granted(call, ticket), "keys": list(ticket.keys), "slot": ticket.slot}
+        if call["broker"] in self._blocking:
+            ticket = await asyncio.to_thread(lock.acquire_sync)
+        else:
+            caller = self._callers[call["id"]] = (
+                self._callers[call["inside"]] if "inside" in call else Caller()
+            )
+            ticket = await caller.run(lock.acquire)
+        described = {"keys": list(ticket.keys), "slot": ticket.slot, "shared": ticket.shared}
+        return self._granted(call, ticket) | described
 
     def _granted(self, call: Call, ticket: Ticket) -> dict[str, Any]:
         self._tickets[call["id"]] = ticket

@@ -317,6 +317,20 @@ MUTANTS = (
         "pass",
     ),
     Mutant(
+        "holds-not-sent",
+        "a_nested_lock_names_what_its_caller_holds",
+        "client/lock_call.py",
+        "self._holdings.tokens(runtime)",
+        "()",
+    ),
+    Mutant(
+        "reader-sent-to-an-older-node",
+        "an_older_server_gets_no_options",
+        "client/net/session.py",
+        "return self.banner.readers",
+        "return True",
+    ),
+    Mutant(
         "owner-ids-not-random",
         "owners_are_unique_and_random_with_the_top_bit_set",
         "client/net/session.py",

@@ -97,6 +97,7 @@ class Session(asyncio.Protocol):
         head = "TICKETING/1"
         if server.extended:
             head += "+x+w" if server.scheduling else "+x"
+            head += "+r" if server.readers else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -184,6 +185,7 @@ class Server:
         self.extended = True
         """False models a legacy (0.3.0) server, whose banner has no `+x`."""
         self.scheduling = False
+        self.readers = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

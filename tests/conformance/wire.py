@@ -30,6 +30,8 @@ class Frame(NamedTuple):
     limit: int = 0
     age_s: float = 0
     """How long the call behind a `W` has waited."""
+    options: tuple[str, ...] | None = None
+    """The words after a `W`'s carriage return, or None if it has none."""
 
 
 def frames(buffer: bytearray) -> list[Frame]:
@@ -55,8 +57,11 @@ def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
         return Frame(opcode, raw, text, owner, wait, lease)
     if opcode == "W":
         wait, lease, owner, limit, first_us, now_us = struct.unpack_from(">HHQHQQ", raw, 1)
-        keys = tuple(text.split(b" "))
-        return Frame(opcode, raw, keys[0], owner, wait, lease, keys, limit, (now_us - first_us) / 1e6)
+        text, separator, words = text.partition(b"\r")
+        keys, options = tuple(text.split(b" ")), tuple(words.decode().split()) if separator else None
+        return Frame(
+            opcode, raw, keys[0], owner, wait, lease, keys, limit, (now_us - first_us) / 1e6, options
+        )
     if opcode == "X":
         token, lease = struct.unpack_from(">QH", raw, 1)
         return Frame(opcode, raw, text, token, 0, lease)
@@ -93,6 +98,11 @@ def granted_waited(token: int, owner: int, waited_ms: int, key: bytes) -> bytes:
 def permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes) -> bytes:
     """`P` of a server."""
     return b"P" + struct.pack(">QQII", token, owner, slot, waited_ms) + key + b"\n"
+
+
+def conflict_limit(owner: int, limit: int, key: bytes) -> bytes:
+    """`J` of a server."""
+    return b"J" + struct.pack(">QH", owner, limit) + key + b"\n"
 
 
 def text(opcode: str, words: str) -> bytes:

@@ -36,14 +36,16 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     WAIT_OVER,
     Acquire,
+    Claim,
 )
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventKind, failure_detail
-from ticketing.protocol.fields import escaped
+from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
     AUTH_FAILED,
     BUSY,
     CONFLICT,
+    CONFLICT_LIMIT,
     DENIED,
     NOT_LEADING,
     TIMEOUT,
@@ -123,7 +125,7 @@ def conclude(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
         request.read_ns,
     )
     if claim is not None:
-        lease.keys, lease.slot = claim.keys, request.slot
+        lease.keys, lease.slot, lease.shared = claim.keys, request.slot, claim.limit == SHARED
     return lease
 
 
@@ -188,6 +190,27 @@ def refusal_error(dispatcher: Dispatcher) -> TicketError:
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 
 
+def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
+    """`in_use` is 0 for a lock, and None if the node is too old to say."""
+    advice = "match that or use another name"
+    if limit in (0, SHARED):
+        usage = f"a semaphore with limit {in_use}" if in_use else "a semaphore"
+    elif in_use:
+        usage = f"a semaphore with limit {in_use}, not {limit}"
+        advice = "match that, or pass allow_other_limits=True in every client while the limit changes"
+    else:
+        usage = "a lock" if in_use == 0 else f"a lock or with a limit other than {limit}"
+    error = LockConflict(f"cannot acquire '{key}': the name is in use as {usage}; {advice}")
+    error.limit = in_use or None
+    return error
+
+
+def _feature(claim: Claim | None) -> str:
+    if claim and claim.options.other_limits:
+        return "allow_other_limits"
+    return "shared locks" if claim and claim.limit == SHARED else "key sets and semaphores"
+
+
 def _failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
     wait_ns = request.wait_ns
     outcome, key = request.outcome, describe_keys(request.claim.keys if request.claim else (request.key,))
@@ -196,22 +219,17 @@ def _failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
         return LockTimeout(
             f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
         )
-    if outcome == CONFLICT and request.claim:
-        usage = (
-            f"a lock or with a limit other than {request.claim.limit}"
-            if request.claim.limit
-            else "a semaphore"
-        )
-        return LockConflict(
-            f"cannot acquire '{key}': the name is in use as {usage}; match that or use another name"
+    if outcome in (CONFLICT, CONFLICT_LIMIT) and request.claim:
+        return _conflict(
+            key, request.claim.limit, request.limit_in_use if outcome == CONFLICT_LIMIT else None
         )
     if outcome == UNSUPPORTED:
         return Unsupported(
-            f"cannot acquire '{key}': a node is too old for key sets and semaphores; upgrade all nodes"
+            f"cannot acquire '{key}': a node is too old for {_feature(request.claim)}; upgrade all nodes"
         )
     if outcome == DENIED:
         return AccessDenied(f"cannot acquire '{key}': {OUT_OF_SCOPE}")
-    if outcome in (BUSY, CONFLICT):
+    if outcome in (BUSY, CONFLICT, CONFLICT_LIMIT):
         semaphore = "" if request.claim else "it names a semaphore, "
         return ServerBusy(
             f"the server refused the acquire of '{key}': {semaphore}the client token is at its quota, "

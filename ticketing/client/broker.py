@@ -35,7 +35,7 @@ from ticketing.client.threads import GlobalLock
 from ticketing.client.ticket import Ticket, note_origin
 from ticketing.client.tls import TlsMode
 from ticketing.clock import Clock, best_effort_elapsed_ns
-from ticketing.protocol.fields import LEASE_MAX
+from ticketing.protocol.fields import LEASE_MAX, SHARED
 from ticketing.units import NEVER_NS, SECOND
 
 _starting = GlobalLock()
@@ -163,6 +163,7 @@ class TicketBroker:
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
+        shared: bool = False,
     ) -> Lock:
         """Return a lock for use in `with`, in `async with` or as a decorator.
 
@@ -179,13 +180,16 @@ class TicketBroker:
             cancel_on_loss: Cancel an async block as soon as its lease is lost.
             on_retry: Called with the error when a request is lost and will be replaced.
             reentrant: If this thread or task already holds the key, reuse its ticket instead of queueing.
+            shared: Hold the key together with other readers. Writers use the default, and all share one queue.
+                Entering raises `Unsupported` if a node is too old for readers.
 
         Raises:
             InvalidInputError: An argument is out of range.
 
         """
+        limit = SHARED if shared else 0
         return self._lock(
-            (key,), on_retry, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+            (key,), on_retry, limit, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
         )
 
     def lock_all(
@@ -222,15 +226,26 @@ class TicketBroker:
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
+        allow_other_limits: bool = False,
     ) -> Lock:
         """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
 
         Entering raises `LockConflict` if the name is in use as a lock or with another limit, and `Unsupported` if a
-        node is too old for semaphores.
+        node is too old for semaphores. With `allow_other_limits`, another limit is no conflict: the request waits until
+        its own limit and every holder's allow it.
         """
         limit = arguments.permit_limit(limit)
         return self._lock(
-            (name,), on_retry, limit, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+            (name,),
+            on_retry,
+            limit,
+            wait,
+            lease,
+            min_work_budget,
+            auto_extend,
+            cancel_on_loss,
+            reentrant,
+            allow_other_limits,
         )
 
     def _lock(self, keys: Keys, on_retry: Callable[[TicketError], object] | None, *given: Any) -> Lock:
@@ -437,11 +452,14 @@ def _lock_options(
     auto_extend: bool | Seconds,
     cancel_on_loss: bool,
     reentrant: bool,
+    other_limits: bool = False,
 ) -> LockOptions:
     wait_ns = NEVER_NS if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
     lease_s = arguments.lease_seconds(lease)
     budget_ns = arguments.budget_ns(budget, lease_s)
-    return LockOptions(limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, reentrant)
+    return LockOptions(
+        limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, reentrant, other_limits
+    )
 
 
 # A program uses few combinations, and creates a `Lock` for almost every block.

@@ -39,7 +39,7 @@ class TicketErrorKind(StrEnum):
     CONFLICT = "conflict"
     """Not acquired: the name is in use with another limit, or as a lock instead of a semaphore or vice versa."""
     UNSUPPORTED = "unsupported"
-    """Not acquired: some node is too old for key sets and semaphores."""
+    """Not acquired: some node is too old for this kind of request."""
     LEASE_LOST = "lease_lost"
     """The lease was lost inside a `broker.lock()` block."""
 
@@ -123,10 +123,12 @@ class LockConflict(_FixedKindError):  # noqa: N818
     """The name is in use with another limit, or as a lock instead of a semaphore or vice versa."""
 
     kind = TicketErrorKind.CONFLICT
+    limit: int | None = None
+    """The limit in use. None if the name is in use as a lock, or the node is too old to say."""
 
 
 class Unsupported(_FixedKindError):  # noqa: N818
-    """Some node is too old for key sets and semaphores."""
+    """Some node is too old for this kind of request."""
 
     kind = TicketErrorKind.UNSUPPORTED
 

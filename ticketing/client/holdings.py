@@ -9,6 +9,7 @@ from threading import get_ident
 
 from ticketing.client.futures import running_loop
 from ticketing.client.lease import LeaseState
+from ticketing.protocol.fields import HOLDS_MAX
 
 
 class Holdings:
@@ -35,6 +36,16 @@ class Holdings:
             held = self.leases.pop((runtime, key), ())
             if held and held != (lease,):
                 self.leases[runtime, key] = tuple(each for each in held if each is not lease)
+
+    def tokens(self, runtime: object) -> tuple[int, ...]:
+        """Return the oldest fencing tokens, as many as a request can name."""
+        tokens: dict[int, None] = {}
+        for (owner, _), held in self.leases.copy().items():
+            for lease in held if owner is runtime else ():
+                tokens[lease.token] = None
+                if len(tokens) == HOLDS_MAX:
+                    return tuple(tokens)
+        return tuple(tokens)
 
     def on(self, runtime: object, keys: tuple[bytes, ...]) -> list[LeaseState]:
         """Return the grants on any of these keys."""

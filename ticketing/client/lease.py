@@ -56,6 +56,7 @@ class LeaseState:
         "release",
         "release_started",
         "released",
+        "shared",
         "slot",
         "ticket",
         "token",
@@ -82,6 +83,7 @@ class LeaseState:
         self.nested_blocks = 0
         """How many more re-entrant blocks have started than ended."""
         self.slot: int | None = None
+        self.shared = False
         self.detached = False
         """Neither auto-extension nor garbage collection may touch the grant."""
         self.token = token

@@ -32,8 +32,8 @@ from ticketing.client.net.requests import UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
 from ticketing.client.ticket import Ticket
-from ticketing.protocol.fields import WAIT_MAX, escaped
-from ticketing.protocol.frames import DENIED
+from ticketing.protocol.fields import SHARED, WAIT_MAX, escaped
+from ticketing.protocol.frames import DENIED, Options
 from ticketing.units import SECOND
 
 GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
@@ -50,6 +50,7 @@ class LockOptions(NamedTuple):
     extend_ns: int
     cancel_on_loss: bool
     reentrant: bool
+    other_limits: bool
     on_retry: Callable[[TicketError], object] | None = None
 
 
@@ -80,23 +81,30 @@ class LockCall:
         self._deadline_ns = 0
         self._nested = ""
         self._holdings = callers_holdings()
-        if self._holdings.leases:
+        if self._holdings.leases or options.other_limits:
+            # The leader lets this request pass a waiter that is waiting for one of the caller's grants.
+            self._claim.options = Options(options.other_limits, self._holdings.tokens(runtime))
             self._check_nesting(self._holdings.on(runtime, keys))
 
     def _check_nesting(self, held: list[LeaseState]) -> None:
         options, keys = self._options, self._claim.keys
+        reading = options.limit == SHARED
+        permits = 0 if reading else options.limit
         # A lock and a semaphore of one name never wait for each other: the server refuses the request.
-        held = [lease for lease in held if (lease.slot is None) == (not options.limit)]
-        if options.reentrant and (covering := [each for each in held if set(keys) <= set(each.keys)]):
+        held = [lease for lease in held if (lease.slot is None) == (not permits)]
+        covering = [each for each in held if set(keys) <= set(each.keys) and (reading or not each.shared)]
+        if options.reentrant and covering:
             self.reentered = self._reenter(covering[-1])
             if self.reentered is not None:
                 return
-        held = [lease for lease in held if not lease.is_lost()]
-        if len(held) >= (options.limit or 1):
+        held = [lease for lease in held if not (lease.is_lost() or (reading and lease.shared))]
+        if len(held) >= (permits or 1):
             key = escaped(next(key for key in keys if key in held[0].keys))
+            advice = (
+                "or pass reentrant=True to reuse the ticket" if covering else "or take the wider lock first"
+            )
             self._nested = (
-                f"this thread or task already holds '{key}', so it waits for itself; "
-                "release the key first, or pass reentrant=True if the outer lock covers the inner one"
+                f"this thread or task already holds '{key}', so it waits for itself; release it, {advice}"
             )
             if options.wait_ns:
                 self._runtime.settings.logger.warning("nested lock: %s", self._nested)

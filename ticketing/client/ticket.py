@@ -137,6 +137,11 @@ class Ticket:
         return self._lease.slot
 
     @property
+    def shared(self) -> bool:
+        """Whether this is a reader's ticket, which other readers may hold at the same time."""
+        return self._lease.shared
+
+    @property
     def lost(self) -> Lost:
         """True once the lease is over or cannot be proved valid. Also awaitable."""
         return Lost(self)

@@ -71,6 +71,31 @@ async def a_queue_is_served_in_order_with_growing_tokens(ctx: Context) -> None:
     assert await ticket.released()
 
 
+@scenario("overview")
+async def readers_share_a_key_and_a_nested_read_passes_the_waiting_writer(ctx: Context) -> None:
+    cluster = await ctx.cluster()
+    broker = await connected(ctx, cluster)
+    readers = [await broker.lock("page", shared=True).ticket() for _ in range(2)]
+    writer = broker.lock("page")
+    await until_queued(cluster, "page", 1)
+    assert await broker.lock("page", shared=True, wait=0).kind() == "timeout"
+    readers.append(await broker.lock("page", shared=True, inside=readers[0].number).ticket())
+    for reader in readers:
+        assert not writer.done
+        assert await reader.released()
+    assert (await writer.ticket()).token > readers[-1].token
+
+
+@scenario("overview")
+async def a_semaphore_changes_its_limit_while_it_is_busy(ctx: Context) -> None:
+    broker = await connected(ctx, await ctx.cluster())
+    old = await broker.lock("deploy", limit=1, allow_other_limits=True).ticket()
+    assert "limit 1" in (await broker.lock("deploy", limit=2).failure()).message
+    new = [broker.lock("deploy", limit=2, allow_other_limits=True) for _ in range(2)]
+    assert await old.released()
+    assert {(await each.ticket()).slot for each in new} == {0, 1}
+
+
 @scenario("fields")
 async def a_held_key_times_out_other_acquires(ctx: Context) -> None:
     cluster = await ctx.cluster()

@@ -65,8 +65,7 @@ class Dispatcher:
         if self.closing:
             request.settle(CLOSED)
         elif session := pool.leader_session or pool.choose(leader_only=request.leader_only):
-            claim = request.claim
-            if claim and (claim.limit or len(claim.keys) > 1) and not session.banner.scheduling:
+            if request.claim and not session.supports(request.claim):
                 request.settle(UNSUPPORTED)
             else:
                 session.submit(request, now)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ticketing.client.futures import complete
-from ticketing.protocol.frames import DENIED, EXTEND
+from ticketing.protocol.frames import DENIED, EXTEND, Options
 from ticketing.units import RATE_PER_MILLE, SECOND
 
 # States of an acquire.
@@ -35,6 +35,9 @@ UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
 
 
+_NO_OPTIONS = Options()
+
+
 class Carrier(Protocol):
     """The session that a request is queued on or was sent on."""
 
@@ -56,7 +59,8 @@ class Claim:
 
     keys: tuple[bytes, ...]
     limit: int
-    """A semaphore's limit, or 0."""
+    """A semaphore's limit, `SHARED` for a reader, or 0."""
+    options: Options = _NO_OPTIONS
     first_ns: int = 0
     """The queue position of the previous request, or 0 if there was none."""
     cancel: Retryable | None = None
@@ -75,6 +79,7 @@ class Acquire:
         "key",
         "leader_only",
         "lease",
+        "limit_in_use",
         "outcome",
         "owner",
         "read_ns",
@@ -103,6 +108,8 @@ class Acquire:
     token: int
     waited_ms: int
     slot: int | None
+    limit_in_use: int
+    """Set with the outcome `CONFLICT_LIMIT`. 0 if the name is in use as a lock."""
 
     def __init__(
         self, key: bytes, wait_ns: int, lease: int, budget_ns: int, now: int, claim: Claim | None = None

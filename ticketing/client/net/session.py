@@ -20,6 +20,7 @@ from ticketing.client.net.requests import (
     SENT,
     WAIT_OVER,
     Acquire,
+    Claim,
     Extension,
     Retryable,
 )
@@ -27,10 +28,11 @@ from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, escaped
+from ticketing.protocol.fields import LEASE_MAX, OWNER_BYTES, OWNER_TOP_BIT, SHARED, escaped
 from ticketing.protocol.frames import (
     BUSY,
     CONFLICT,
+    CONFLICT_LIMIT,
     DENIED,
     ERROR,
     EXTENDED,
@@ -247,7 +249,7 @@ class Session(asyncio.BufferedProtocol):
             elif opcode in _NOTICES:
                 self._on_notice(opcode, reply[4])
             else:
-                self._on_refusal(opcode, reply[2], reply[4])
+                self._on_refusal(opcode, reply[2], reply[4], reply[3])
             if self.closed.done():
                 return
         if decoder.problem is not None:
@@ -353,7 +355,7 @@ class Session(asyncio.BufferedProtocol):
                 due_ns = now + wait * SECOND + RESPONSE_NS
                 self._acquires[owner] = item
                 if (item.claim or item.first_ns) and self.banner.scheduling:
-                    parts.append(_encode_ranked(item, wait, now))
+                    parts.append(_encode_ranked(item, wait, now, self.banner))
                 else:
                     parts.append(_pack_acquire(opcode, wait, item.lease, owner) + item.key + b"\n")
                 item.first_ns = item.first_ns or now
@@ -374,6 +376,12 @@ class Session(asyncio.BufferedProtocol):
             if earliest < self._timer.at_ns:
                 self._timer.wake_by(earliest)
             self._transport.write(b"".join(parts) if len(parts) > 1 else parts[0])
+
+    def supports(self, claim: Claim) -> bool:
+        """Return whether the node understands this kind of request."""
+        if claim.limit == SHARED or claim.options.other_limits:
+            return self.banner.readers
+        return self.banner.scheduling or not (claim.limit or len(claim.keys) > 1)
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""
@@ -436,8 +444,8 @@ class Session(asyncio.BufferedProtocol):
         else:
             request.settle(opcode)
 
-    def _on_refusal(self, opcode: int, owner: int, key: bytes) -> None:
-        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, UNSUPPORTED, DENIED), opcode
+    def _on_refusal(self, opcode: int, owner: int, key: bytes, limit_in_use: int = 0) -> None:
+        assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, CONFLICT_LIMIT, UNSUPPORTED, DENIED), opcode
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -449,6 +457,7 @@ class Session(asyncio.BufferedProtocol):
                 return
             self._listener.leadership_denied(self)
         del self._acquires[owner]
+        request.limit_in_use = limit_in_use
         if request.state != ABANDONED:
             request.settle(opcode)
 
@@ -591,16 +600,19 @@ class Session(asyncio.BufferedProtocol):
             transport.abort()
 
 
-def _encode_ranked(request: Acquire, wait_s: int, now: int) -> bytes:
+def _encode_ranked(request: Acquire, wait_s: int, now: int, banner: Banner) -> bytes:
     """Encode an acquire with its queue position. `now` may be a cached reading from before `first_ns`."""
     keys, limit = (request.claim.keys, request.claim.limit) if request.claim else ((request.key,), 0)
     first_ns = min(request.first_ns or now, now)
-    return frames.encode_w(wait_s, request.lease, request.owner, keys, limit, first_ns // 1000, now // 1000)
+    options = request.claim.options if request.claim and banner.readers else None
+    return frames.encode_w(
+        wait_s, request.lease, request.owner, keys, limit, first_ns // 1000, now // 1000, options
+    )
 
 
 def _slot_fits(request: Acquire, slot: int | None) -> bool:
     limit = request.claim.limit if request.claim else 0
-    return not limit if slot is None else slot < limit
+    return limit in (0, SHARED) if slot is None else slot < limit < SHARED
 
 
 GRANTS = frozenset((GRANTED, GRANTED_WAITED, PERMIT))
