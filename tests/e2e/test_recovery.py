@@ -26,6 +26,11 @@ async def stop_all(cluster, *, clean):
             node.kill()
 
 
+async def has_leader(node):
+    status = await node.status()
+    return status and status["leader"]
+
+
 async def start_and_form(cluster):
     """Return the first node's status once every node has joined the new domain and knows its leader."""
     first = cluster.nodes[0]
@@ -35,8 +40,7 @@ async def start_and_form(cluster):
         await first.admin_request("POST", "/v1/form", {})
 
     async def led():
-        statuses = [await node.status() for node in cluster.nodes]
-        return all(status and status["leader"] for status in statuses)
+        return all([await has_leader(node) for node in cluster.nodes])
 
     await until_async(led, "the new domain has a leader")
     return await wait_status(first)
@@ -102,6 +106,37 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", ["6077f92"])
+@pytest.mark.parametrize("size", [1, 3])
+async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
+    make_cluster, open_session, previous, size
+):
+    """The old version dates its second domain 68 minutes ahead, so from then on only the files protect the tokens."""
+    cluster = make_cluster(size, program=previous)
+    cluster.start()
+    token, old, new = 0, [previous] * size, [PROJECT] * size
+    for clean, programs in (
+        (True, old),
+        (False, new),
+        (False, old),
+        (True, [*new[:2], previous][:size]),
+        (True, new),
+    ):
+        expiry_s = time.monotonic() + 100
+        before, token = (
+            token,
+            (await (await open_session(await cluster.leader())).acquire(b"seat", 5, 100)).token,
+        )
+        assert token > before
+        await stop_all(cluster, clean=clean)
+        for node, program in zip(cluster.nodes, programs, strict=True):
+            node.program = program
+        assert (await start_and_form(cluster))["serves_in_s"] >= expiry_s - time.monotonic() - 0.5
+        await cluster.nodes[0].admin_request("POST", "/v1/form", {"first": True})
+    assert (await (await open_session(await cluster.leader())).acquire(b"seat", 5, 5)).token > token
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", ["9c2d369"])
 @pytest.mark.parametrize("size", [1, 3])
 async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, previous, size):
@@ -111,6 +146,9 @@ async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, pre
     for node in cluster.nodes:
         node.program = PROJECT
     cluster.start()
+    if size == 1:  # The old `init` gives a standalone node no permit.
+        await until_async(lambda: has_leader(first), "the node has formed its domain")
+        await first.admin_request("POST", "/v1/form", {"first": True})
     await cluster.wait_healthy()
     await stop_all(cluster, clean=True)
 

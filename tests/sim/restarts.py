@@ -1,9 +1,13 @@
-"""The last phase of some runs: end the domain under load, form a new one, and check its quarantine."""
+"""The last phase of some runs: end the domain under load, form a new one, and check its quarantine.
+
+With `auto_recover`, the new domain must form by itself exactly when every member is back with its own state.
+"""
 
 from __future__ import annotations
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.world import MS, S, Violation
+from ticketing.node.state_files import RECORD
 
 RESTART_EVERY = 6
 """One seed in this many has the phase."""
@@ -11,31 +15,100 @@ FORMS_WITHIN_NS = 60 * S
 ENDINGS = (["stop"], ["stop"], ["kill"], ["kill"], ["stop", "kill"], ["stop", "kill", "power"])
 
 
+DOUBTS = ("", "", "", "paused", "copied", "outdated")
+DOUBT_LASTS_NS = 4 * S
+"""Long enough for a wrong recovery, which takes less than a second after the clock wait."""
+
+
 def restart_cluster(scenario) -> None:
     """Restart twice. The second restart may interrupt the first quarantine."""
     world = scenario.world
-    holder = Behaviour.well_behaved(world)
-    holder.prefix, holder.keys, holder.abandon, holder.leases = (
-        b"held",
-        1_000,
-        1.0,
-        (world.rng.choice((3, 20)),),
-    )
-    scenario.new_client(holder)
-    world.run(world.now + 500 * MS)
+    _hold_locks(scenario, b"held", world.rng.choice((3, 20)))
+    automatic = scenario.auto_recover
+    doubt = world.rng.choice(DOUBTS) if automatic else ""
+    outdated = _restart_one(scenario) if doubt == "outdated" else None
+    if doubt == "outdated" and outdated is None:
+        doubt = ""
+    if world.chance(0.3):
+        _fail_disks(scenario)
     for _ in range(2):
-        _end_domain(scenario)
+        earlier = set(scenario.invariants.domains)
+        paused = _pause_some(scenario) if doubt in ("paused", "copied") else []
+        _end_domain(scenario, but=paused)
         world.run(world.now + world.rng.choice((100 * MS, 1 * S, 6 * S)))
-        _form_domain(scenario)
+        if doubt == "copied":
+            _start_copies(scenario, paused)
+        elif outdated is not None:
+            outdated()
+        _start_all(scenario)
+        if doubt:
+            world.run(world.now + DOUBT_LASTS_NS)
+            if set(scenario.invariants.domains) != earlier:
+                raise Violation("recovery needs proof", f"a domain formed by itself with a member {doubt}")
+            for process in paused:
+                process.kill(power=False)
+            _start_all(scenario)
+        _form_domain(scenario, earlier, by_operator=not automatic or not _states_agree(scenario))
         world.run(world.now + 50 * MS)
         _check_quarantine(scenario)
         world.run(world.now + world.rng.choice((0, 3 * S)))
+        doubt, outdated = "", None
 
 
-def _end_domain(scenario) -> None:
-    world, processes = scenario.world, scenario.running()
+def _hold_locks(scenario, prefix: bytes, lease_s: int) -> None:
+    holder = Behaviour.well_behaved(scenario.world)
+    holder.prefix, holder.keys, holder.abandon, holder.leases = prefix, 1_000, 1.0, (lease_s,)
+    scenario.new_client(holder)
+    scenario.world.run(scenario.world.now + 500 * MS)
+
+
+def _fail_disks(scenario) -> None:
+    """Ask for the longest lease while some or all disks fail."""
+    world = scenario.world
+    share = world.rng.choice((0.5, 1.0))
+    for process in scenario.running():
+        if world.chance(share):
+            process.shell.fail_disk(world.rng.choice((300 * MS, 3 * S, 3 * S)))
+    _hold_locks(scenario, b"long", 250)
+    world.run(world.now + 500 * MS)
+
+
+def _restart_one(scenario):
+    """Restart a node. Return a function that reverts its disk block by block, or None if it did not rejoin."""
+    process = scenario.world.rng.choice(scenario.running())
+    machine = scenario.machines[process.machine]
+    process.kill(power=False)
+    files = dict(machine.disk.files)
+    scenario.start(machine)
+    scenario.until(lambda: machine.process.node.raft and machine.process.node.local.member.was_voter, 30 * S)
+    scenario.world.run(scenario.world.now + 500 * MS)
+    member = machine.process.node.local.member
+    return (lambda: setattr(machine.disk, "files", files)) if member and member.was_voter else None
+
+
+def _pause_some(scenario) -> list:
+    processes = scenario.running()
+    paused = scenario.world.rng.sample(processes, scenario.world.rng.randint(1, len(processes)))
+    for process in paused:
+        process.freeze()
+    return paused
+
+
+def _start_copies(scenario, paused) -> None:
+    """Move each paused node's addresses to a new machine, with a copy of its directory."""
+    for process in paused:
+        old = scenario.machines.pop(process.machine)
+        scenario.network.power_off(old.name)
+        copy = scenario.new_machine(f"{old.name}-copy", old.spec)
+        copy.clock.set_rate(0)
+        # A copied file has the same content but another identity.
+        copy.disk.files = old.disk.files | {RECORD: old.disk.files[RECORD] + b" "}
+
+
+def _end_domain(scenario, but) -> None:
+    world, processes = scenario.world, [process for process in scenario.running() if process not in but]
     world.rng.shuffle(processes)
-    if len(processes) > 1 and world.chance(0.1):
+    if len(processes) > 1 and not but and world.chance(0.1):
         processes.pop()  # A survivor reports its bound from memory.
     endings = world.rng.choice(ENDINGS)
     for process in processes:
@@ -48,19 +121,30 @@ def _end_domain(scenario) -> None:
         world.run(world.now + world.rng.choice((0, 5 * MS, 700 * MS)))
 
 
-def _form_domain(scenario) -> None:
-    earlier = set(scenario.invariants.domains)
+def _start_all(scenario) -> None:
     for machine in scenario.machines.values():
         machine.retired = False
         machine.clock.set_wall(0)
         scenario.start(machine)
-    proposer = scenario.running()[0]
+
+
+def _states_agree(scenario) -> bool:
+    """Return whether every process has a bound, all for one membership that consists of them."""
+    bounds = [process.node.bootstrap.lease_bound() for process in scenario.running()]
+    if not all(bounds) or any(process.node.incarnation % 2 for process in scenario.running()):
+        return False
+    node_ids = tuple(sorted(bound.node_id for bound in bounds))
+    return all(bound.epoch == bounds[0].epoch and bound.epoch.node_ids == node_ids for bound in bounds)
+
+
+def _form_domain(scenario, earlier, *, by_operator: bool) -> None:
+    proposer = next(p for p in scenario.running() if p.node.local.spec.name == p.node.local.settings.names[0])
 
     def formed() -> bool:
         states = [process.node.state for process in scenario.running()]
         if all(state is not None and state.domain.domain_id not in earlier for state in states):
             return True
-        if len(scenario.invariants.domains) == len(earlier):
+        if by_operator and len(scenario.invariants.domains) == len(earlier):
             proposer.call(lambda: proposer.node.form(first=False, first_token=0))
         return False
 

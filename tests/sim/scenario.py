@@ -119,8 +119,7 @@ class Scenario:
         self.history.serving = Serving(self.history.stale_ns)
         self.history.on_cancel_answered = lambda owner, key: self.invariants.cancel_answered(owner, key)
         self.healing = False
-        self.auto_recover = False
-        """The setting for processes that start from now on."""
+        self.auto_recover = not swarm.standalone and seed // RESTART_EVERY % 2 == 1
         places = [
             # A standalone node has no port for peers.
             NodeSpec(name, f"{name}:5225", "" if swarm.standalone else f"{name}:6225", f"{name}:7225")
@@ -457,7 +456,7 @@ class Scenario:
         if self._any_stopping():
             raise Violation("progress", "a signalled process did not stop")
         self.until(self._progress.leader_serves, LEADER_WITHIN_NS + self._majority_ns)
-        if swarm.standalone:
+        if swarm.standalone or (self.auto_recover and len(self.invariants.domains) > 1):
             self.operator.skip_long_quarantine()
             self.until(self._progress.leader_serves, QUARANTINED_NS)
         if swarm.spared and not self.majority_alive():
@@ -465,7 +464,9 @@ class Scenario:
         if self.majority_alive() or self._form_successor():
             self.membership.require_settled()
             self._progress.require()
-        if len(self.invariants.domains) > 1 and not self.swarm.standalone and not self.operator.formed:
+        if len(self.invariants.domains) > 1 and not (
+            swarm.standalone or self.operator.formed or self.auto_recover
+        ):
             raise Violation("one domain", "a second domain formed without `form`")
         self.history.domains = sorted(
             (domain.first_token, domain.formed_ns) for domain in self.invariants.domains.values()

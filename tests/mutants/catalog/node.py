@@ -68,6 +68,22 @@ MUTANTS = (
         "quarantine outlasts old leases",
     ),
     Mutant(
+        "grant-before-its-bound",
+        "ticketing/node/bootstrap/journal.py",
+        "        return lease_s <= self._stored_s\n",
+        "        return True\n",
+        "a leader grants a longer lease without waiting for its disk",
+        "quarantine outlasts old leases",
+    ),
+    Mutant(
+        "recovery-from-outdated-state",
+        "ticketing/node/bootstrap/proposer.py",
+        " or not covers_an_epoch(bounds):",
+        ":",
+        "auto_recover accepts directories from different memberships",
+        "recovery needs proof",
+    ),
+    Mutant(
         "clean-stop-forgets-locks",
         "ticketing/node/bootstrap/journal.py",
         "state.table.last_expiry_ns() - now_ns",

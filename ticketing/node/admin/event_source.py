@@ -39,6 +39,7 @@ _COUNTERS = {
         "busy_keys",
         "too_many_sessions",
         "held_back_full",
+        "busy_disk",
     ),
 }
 

@@ -21,8 +21,10 @@ PERIOD_NS = (WAIT_MAX + LEASE_MAX) * SECOND
 """A lease length counts for this period and the next. By then the request has been granted and has expired."""
 REWRITE_NS = 10 * SECOND
 """The interval of writes that nothing waits for. They lower the bound, and find a failed disk before a client does."""
-TRANSFER_NS = SECOND // 2
-"""Requests wait for this long after the disk has failed, so that another leader can take them."""
+TRANSFER_NS = 3 * SECOND // 2
+"""Requests wait for this long after the disk has failed, so that another leader can take them. Finding one
+can take a round of clock probes.
+"""
 
 
 def _epoch(state: ReplicatedState) -> Epoch:

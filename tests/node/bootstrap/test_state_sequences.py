@@ -1,0 +1,172 @@
+"""Long random histories of a cluster's `state/` directories: real files, in-memory nodes and virtual time.
+
+After every step, tokens have risen, no grant overlapped an old lease, and a client accepts the domain.
+"""
+
+import json
+import os
+import shutil
+import zlib
+from functools import partial
+from random import Random
+
+import msgspec
+import pytest
+
+from tests.node import fake_shell
+from tests.node.bootstrap.test_recovery import acquire, form, kill, stop
+from tests.server.file_times import wait_for_a_new_file_time
+from ticketing.client.domain import AHEAD_MAX_S
+from ticketing.node.state.initial import TOKENS_PER_S, clock_token
+from ticketing.node.state_files import FLOOR, LEASES, PERMIT
+from ticketing.server import state_dir
+from ticketing.units import MS, SECOND
+
+STEPS = 25
+DAY_NS = 86_400 * SECOND
+
+
+class Host(fake_shell.Machine):
+    """A machine whose disk is a directory."""
+
+    folder = None
+    boots = 0
+
+    def read_state(self):
+        state_dir.boot_identity = lambda: f"boot {self.boots}"
+        self.folder.mkdir(exist_ok=True)
+        self.leases = state_dir.LeaseFile(self.folder)
+        return state_dir.read_state(self.folder, self.elapsed_ns).applied_to(self.settings)
+
+    def store(self, name, content, done):
+        self.write_later(partial(state_dir.write_atomically, self.folder / name, content), done)
+
+    def store_lease_bound(self, bound, done, *, final=False):
+        self.write_later(partial(self.leases.write, bound, self.elapsed_ns(), final=final), done, wait=final)
+
+
+class History:
+    def __init__(self, rng, folder):
+        self.rng = rng
+        self.cluster = cluster = fake_shell.Cluster(rng.choice((1, 3, 3)))
+        self.hosts, self.world = cluster.machines, cluster.world
+        for host in self.hosts:
+            host.folder = folder / host.spec.name
+            host.folder.mkdir()
+            permit = {"permit": "permit", "made_ms": host.settings.permit_made_ms}
+            (host.folder / PERMIT).write_text(json.dumps(permit))
+        # Tokens that an earlier release pushed ahead of the clock depend on the files alone.
+        self.ahead = rng.choice((0, 0, 40 * 86_400 * TOKENS_PER_S))
+        self.may_be_ahead = False
+        self.token = self.expiry_ns = 0
+        self.backups = {}
+        cluster.start()
+        cluster.settle()
+
+    def step(self):
+        rng = self.rng
+        self.grant()
+        self.world.run(rng.choice((0, 100 * MS, 2 * SECOND)))
+        endings = rng.choice(([stop], [kill], [stop, kill]))
+        for host in self.hosts:
+            rng.choice(endings)(host)
+            host.boots += rng.random() < 0.4
+            host.wall_offset_ns = 0
+        self.world.run(rng.choice((0, 0, 5 * SECOND)))
+        fault = rng.choice(
+            (None, "clock", self.back_up, self.chown, self.upgrade, self.lose, self.restore, self.swap)
+        )
+        if fault == "clock":
+            for host in self.hosts:
+                host.wall_offset_ns = -DAY_NS
+        elif fault is not None:
+            hosts = (
+                self.hosts if fault == self.upgrade else rng.choice((self.hosts, [rng.choice(self.hosts)]))
+            )
+            if fault in (self.lose, self.restore, self.swap) and self.token > self.right_clock_token():
+                hosts = hosts[1:2]  # A majority must keep its files.
+            for host in hosts:
+                wait_for_a_new_file_time(host.folder)
+                fault(host)
+        self.may_be_ahead = fault == "clock" or self.token > self.right_clock_token()
+        self.recover(fault)
+
+    def recover(self, fault):
+        wait_s = form(self.cluster)
+        assert self.world.now_ns + wait_s * SECOND >= self.expiry_ns
+        if fault in (None, "clock", self.back_up):
+            assert wait_s < 4
+        if wait_s > 4:
+            self.world.run(max(0, self.expiry_ns - self.world.now_ns))
+            self.hosts[0].up.form(first=True, first_token=0)
+        self.cluster.settle()
+
+    def grant(self):
+        lease_s = self.rng.choice((1, 3))
+        sent_ns, before = self.world.now_ns, self.token
+        _, self.token = acquire(self.cluster, lease_s)
+        assert self.token > before
+        assert self.world.now_ns >= self.expiry_ns
+        assert (self.token - self.right_clock_token()) // TOKENS_PER_S < AHEAD_MAX_S
+        assert self.may_be_ahead or self.token <= self.right_clock_token() + TOKENS_PER_S // 100
+        self.expiry_ns = sent_ns + lease_s * SECOND
+
+    def right_clock_token(self):
+        return clock_token((self.world.now_ns + fake_shell.START_WALL_NS) // MS)
+
+    # --- what happens to a stopped node's directory
+
+    def back_up(self, host):
+        backup = self.backups[host] = host.folder.with_suffix(".backup")
+        shutil.rmtree(backup, ignore_errors=True)
+        shutil.copytree(host.folder, backup)
+
+    def lose(self, host):
+        shutil.rmtree(host.folder)
+
+    def restore(self, host):
+        self.lose(host)
+        if host in self.backups:
+            shutil.copytree(
+                self.backups[host], host.folder, copy_function=self.rng.choice((shutil.copy, shutil.copy2))
+            )
+
+    def swap(self, host):
+        """Set the directory aside, and return to the one that was set aside before."""
+        aside, moving = host.folder.with_suffix(".aside"), host.folder.with_suffix(".moving")
+        host.folder.rename(moving)
+        if aside.exists():
+            aside.rename(host.folder)
+        moving.rename(aside)
+
+    def chown(self, host):
+        for path in (host.folder, *host.folder.iterdir()):
+            os.chown(path, os.getuid(), os.getgid())
+
+    def upgrade(self, host):
+        """Leave the files as 6077f92 does: no mark, and the next token in `leases.json`."""
+        floor = json.loads((host.folder / FLOOR).read_text())
+        first_token = int(floor["formed"])
+        if self.ahead:
+            first_token = self.token = max(self.token, self.right_clock_token() + self.ahead)
+        floor = {"first_token": str(first_token), "formed": floor["formed"]}
+        state_dir.write_atomically(host.folder / FLOOR, json.dumps(floor).encode())
+        stored = json.loads((host.folder / LEASES).read_text())["content"]
+        stored["bound"]["next_token"] = self.token + 1
+        stored["record"] = stored["record"].removesuffix(" from exit")
+        stored["elapsed_ns"] = self.world.now_ns
+        content = msgspec.json.encode(stored)
+        (host.folder / LEASES).write_bytes(b'{"crc32":%d,"content":%s}' % (zlib.crc32(content), content))
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 14))]
+)
+def test_tokens_rise_and_clients_are_served_whatever_happens_to_the_state(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(fake_shell, "Machine", Host)
+    monkeypatch.setattr(state_dir, "boot_identity", None)
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
+    history = History(Random(seed), tmp_path)
+    for _ in range(STEPS):
+        history.step()
+    history.grant()
