@@ -363,7 +363,7 @@ class PeerRouter:
             self._clock.reply(incarnation, message, now_ns, wall_ns)
 
     def probe_clocks(self, now_ns: int) -> None:
-        """Send the clock probes that are due."""
+        """Send the clock probes that are due, and forget the clocks of unreachable non-members."""
         for incarnation in self._clock.due(now_ns):
             if self._peers.is_up(incarnation):
                 now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
@@ -371,6 +371,14 @@ class PeerRouter:
                 inside = None if member is None else gate_open(self._clock, member.raft, now_ns, wall_ns)
                 probe = self._clock.probe(incarnation, now_ns, wall_ns, inside)
                 self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
+            elif self._local.member_records and not self._is_member(incarnation):
+                self._clock.forget(incarnation)  # Nobody dials a removed node, so its exit is never seen.
+
+    def _is_member(self, incarnation: int) -> bool:
+        member = self._local.member
+        known = () if member is None else member.raft.configuration.members()
+        recorded = (record.member for record in self._local.member_records)
+        return any(each.incarnation == incarnation for each in (*known, *recorded))
 
 
 def _identify(peer: LinkPeer, member: MemberState) -> Member | None:

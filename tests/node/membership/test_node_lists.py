@@ -289,6 +289,8 @@ def test_resize_keeps_the_holder_and_the_queue():
     queue = leader.up.reports.key(b"k", None, 9)["waiters"]
     assert [waiter["owner"] for waiter in queue] == [str(OWNER + 1), str(OWNER + 2)]
     assert resize_of(cluster) is None
+    cluster.world.run(2 * SECOND)
+    assert [len(machine.up.status()["clock"]["peers"]) for machine in running(cluster)] == [2, 2, 2]
 
 
 def test_removed_nodes_stay_out_even_when_their_names_return():
