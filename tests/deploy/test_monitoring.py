@@ -27,6 +27,7 @@ HEALTHY = {
     "clock_gate_open a": "1x20",
     "certificate_expiry_timestamp_seconds a": f"{15 * 86400}x20",
     "certificate_fault a": "0x20",
+    "disk_fault a": "0x20",
     "reload_fault a": "0x20",
     "loop_busy_ratio a": "0.5x20",
     "loop_longest_turn_seconds a": "0.01x20",
@@ -47,6 +48,7 @@ CASES = [
     ({"clock_gate_open b": "0x20"}, []),  # A follower's clock does not stop grants.
     ({"certificate_expiry_timestamp_seconds a": f"{13 * 86400}x20"}, ["CertificateExpiring"]),
     ({"certificate_fault a": "1x20"}, ["CertificateInvalid"]),
+    ({"disk_fault a": "1x20"}, ["DiskFailed"]),
     ({"reload_fault a": "1x20"}, ["ReloadFailed"]),
     ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
     ({"loop_longest_turn_seconds a": "0.3x20"}, ["LoopStalling"]),

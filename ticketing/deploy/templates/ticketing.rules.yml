@@ -43,6 +43,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The certificate of {{ $labels.instance }} is invalid. Run `ticketing doctor`.
+      - alert: TicketingDiskFailed
+        expr: ticketing_disk_fault{job="<<job>>"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot write its state directory. Run `ticketing status`.
       - alert: TicketingReloadFailed
         expr: ticketing_reload_fault{job="<<job>>"} == 1
         for: 1m

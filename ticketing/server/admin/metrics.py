@@ -101,6 +101,7 @@ METRICS = {
         "Unix time at which the certificate expires (TLS only)"
     ),
     "certificate_fault": MetricSpec("1 while peers or clients would reject the node's certificate"),
+    "disk_fault": MetricSpec("1 while a write to the state directory fails or hangs"),
     "reload_fault": MetricSpec("1 from a failed reload until a successful one"),
 }
 
@@ -181,6 +182,7 @@ def _node_values(status: Values, stats: Values) -> Values:
         **{name: stats[name] for name in ("waiting", "keys_waited_for", "longest_queue")},
         "longest_wait_seconds": stats["longest_wait_s"],
         "sessions": {state: status["sessions"][state] for state in ("open", "unauthenticated")},
+        "disk_fault": status.get("disk_fault") is not None,
         "loop_gaps": status["loop"]["gaps"],
     }
 
