@@ -96,7 +96,8 @@ def test_unreadable_key_is_reported(cluster: Path, closed: str) -> None:
 def test_replacement_belongs_to_the_node_user(cluster: Path) -> None:
     command = OperatorCommand(command_id="c", who="root", why="a test")
     target = cluster / "replacements/node-2-1"
-    prepare(cluster, load_node(cluster / "node-2").spec, target, command)
+    source = load_node(cluster / "node-2")
+    prepare(cluster, source, source.settings.node.node_list, "node-2", target, command)
     assert foreign(cluster) == []
     assert as_user(NODE_USER, lambda: load_node(target)) == "done"
     adopt(cluster, "node-2", target, running=False)

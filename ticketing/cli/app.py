@@ -23,6 +23,7 @@ SECTIONS = {
     "Inspect": {"status": "status", "top": "top", "doctor": "doctor", "clock": "clock", "bench": "bench"},
     "Operate": {
         "node": "node.group",
+        "resize": "resize",
         "form": "form",
         "config": "config",
         "token": "tokens",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
     """Return the content of a TOML file with `values` set, without writing it.
 
     Keys are spelled as in `Problem.key`, for example `cluster.nodes[2].peer`. Missing tables are created.
+    None deletes a key. An array of tables is matched by `name`, so that the tables that stay keep their comments.
 
     Raises:
         ConfigError: The file is invalid, or the result would differ in more than these values.
@@ -40,11 +41,50 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
     raise config_error(f"cannot be edited automatically; set {', '.join(values)} by hand", file=path)
 
 
-def _assign(table: Any, key: str, value: object) -> None:
+def _assign(table: Any, key: str, value: Any) -> None:
+    from tomlkit.items import AoT
+
     *parents, name = re.findall(r"\w+", key)
     for part in parents:
         table = table[int(part) - 1] if part.isdigit() else table.setdefault(part, {})
-    table[name] = value
+    if value is None:
+        table.pop(name, None)
+    elif isinstance(table.get(name), AoT):
+        _assign_tables(table[name], value)
+    else:
+        table[name] = value
+
+
+def _assign_tables(tables: Any, rows: Sequence[Mapping[str, object]]) -> None:
+    import tomlkit
+
+    # tomlkit counts everything up to the next header as part of a table. From the first blank line after the last
+    # key, that text introduces what follows, so it must stay in its position.
+    tails = []
+    for table in tables:
+        body = table.value.body
+        last_key = max(index for index, (key, _) in enumerate(body) if key is not None)
+        blank = (
+            index
+            for index in range(last_key, len(body))
+            if isinstance(body[index][1], tomlkit.items.Whitespace)
+        )
+        start = next(blank, len(body))
+        tails.append([item for _, item in body[start:]])
+        del body[start:]
+    known = {str(table["name"]): table for table in tables}
+    del tables[:]
+    for row in rows:
+        table = known.get(str(row["name"]), tomlkit.table())
+        for key in set(table) - set(row):
+            del table[key]
+        table.update({key: value for key, value in row.items() if table.get(key) != value})
+        tables.append(table)
+    for number, table in enumerate(tables, start=1):
+        table.trivia.indent = ""
+        inner = tails[number - 1] if number < len(tails) else [tomlkit.nl()]
+        for item in tails[-1] if number == len(rows) else inner:
+            table.add(item)
 
 
 def replace_file(path: Path, content: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The schemas of a node's files. `python -m tests.config.reference` builds the reference from these docstrings."""
+"""The schemas of a node's files. `make docs` builds the reference from these docstrings."""
 
 from __future__ import annotations
 

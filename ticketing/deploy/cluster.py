@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.config.check import promoted_tokens
+from ticketing.config.directory import cluster as directory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.problems import ConfigError, config_error
@@ -41,4 +42,8 @@ def read_cluster(path: Path) -> ClusterDirectory:
             raise config_error(f"differs from {first.file}; make them equal", file=node.file, key="cluster")
         if problems := promoted_tokens(node, nodes.values()):
             raise ConfigError(problems)
+    if (resize := directory.ClusterDirectory(path).operations.resize) and not resize.recorded:
+        # The new nodes must run before the resize can commit.
+        specs += tuple(resize.add)
+        nodes |= {name: load_node(path / prepared) for name, prepared in resize.directories.items()}
     return ClusterDirectory(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})

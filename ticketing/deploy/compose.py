@@ -27,7 +27,7 @@ def compose_files(cluster: ClusterDirectory, image: str) -> Files:
             )
         taken |= hosts
         _require_relative_paths(cluster.nodes[spec.name])
-        directory = _quote(str(cluster.path / spec.name))
+        directory = _quote(str(cluster.nodes[spec.name].file.parent.resolve()))
         services += render(
             "compose-node.yaml", name=spec.name, hosts=_quote(sorted(hosts)), directory=directory
         )

@@ -9,6 +9,7 @@ import functools
 import io
 import json
 import shutil
+from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
@@ -27,10 +28,12 @@ from ticketing.config.credentials.secret_files import KINDS, secrets_of
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import load_node
+from ticketing.config.node_list import with_node
 from ticketing.config.replacement import read_command
 from ticketing.inputs.files import _check_syntax
 from ticketing.inputs.lines import find_lines
 from ticketing.inputs.reader import read_toml
+from ticketing.node.settings import NodeList, NodeSpec
 
 NODES = ("node-1", "node-2", "node-3")
 INTERRUPTED = 130
@@ -56,12 +59,14 @@ class Hosts:
         for name, host in zip(NODES, addresses, strict=False):
             self.directories[name] = self.remote / host / name
             shutil.copytree(self.root / name, self.directories[name])
-        self.running = {}
+        self.running, self.old_version = {}, set()
+        self.retired = []
+        """The directories of replaced and removed installations."""
         self.reload_fails, self.no_fingerprints, self.ssh_down = set(), set(), set()
         self.kill_after = None
         """The number of effects after which the running command is killed."""
         self.on_effect = lambda: None
-        self.leader = Leader(self)
+        self.leader = Leader(self, NodeList(0, cluster.places))
         for name in NODES:
             self.load(name)
         patch.chdir(directory)
@@ -71,9 +76,14 @@ class Hosts:
             "cli.credentials.rollout.VERIFY_S": 0,
             "cli.credentials.tokens.probe": self._probe,
             "cli.credentials.tokens.fetch_statuses": self._statuses,
-            "cli.commands.node.replace.call": self._call,
+            "cli.commands.node.replace.fetch_statuses": self._poll,
+            "cli.commands.node.recovery.fetch_statuses": self._poll,
+            "cli.commands.node.recovery.form_domain": lambda *_: self.leader.form(),
+            "cli.commands.resize.fetch_statuses": self._poll,
+            "cli.commands.resize.LeaderClient": lambda _: self.leader,
+            "cli.commands.resize.is_free": lambda _: True,
             "cli.commands.node.replace.LeaderClient": lambda _: self.leader,
-            "cli.commands.node.replace.POLL_S": 0,
+            "cli.commands.membership.POLL_S": 0,
             # The commands read the same files hundreds of times.
             "inputs.files._check_syntax": functools.cache(_check_syntax),
             "inputs.reader.find_lines": functools.cache(find_lines),
@@ -87,7 +97,7 @@ class Hosts:
     def run(self, command, code=0, *, kill_after=None):
         """Run a command with JSON output and check its exit code, unless `code` is None. Return its result."""
         out, err = io.StringIO(), io.StringIO()
-        self.kill_after = kill_after
+        self.kill_after, self.leader.polls = kill_after, 0
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             self.code = main([*command.split(), "-o", "json"])
         self.kill_after, self.output = None, out.getvalue() + err.getvalue()
@@ -118,8 +128,11 @@ class Hosts:
 
     def load(self, name):
         """Start or reload a node. Like a real node, it ignores a certificate that does not pass."""
+        if not self.directories[name].exists():
+            self.directories[name] = self.root / name  # No process holds it, so it was adopted by renaming.
         node = load_node(self.directories[name])
         process = SimpleNamespace(spec=node.spec, fingerprints=local_fingerprints(node))
+        process.nodes = node.settings.node.node_list
         process.secrets = {kind: secrets_of(node, kind) for kind in KINDS}
         process.named = dict(node.settings.node.named_tokens)
         if node.settings.tls:
@@ -130,6 +143,8 @@ class Hosts:
                 load_certificates(node.tls.ca),
             )
         self.running[name] = process
+        if self.leader.lost and process.nodes.generation > self.leader.nodes.generation:
+            self.leader.set_nodes(process.nodes)
 
     def copy_by_hand(self):
         for name in NODES:
@@ -165,7 +180,7 @@ class Hosts:
             self.load(name)
             self.effect()
         loaded = {} if name in self.no_fingerprints else {"loaded": self.running[name].fingerprints}
-        return {**loaded, "process": loaded, "raft": {"members": list(self.leader.voters.values())}}
+        return {**loaded, "process": loaded, **self.leader.status(name)}
 
     def _probe(self, address, token, tls):
         process = self._process(address)
@@ -177,6 +192,10 @@ class Hosts:
                 yield Reply(name, address, self._call(access, address, "GET", "/v1/status"))
             except AdminError as error:
                 yield Reply(name, address, None, error)
+
+    def _poll(self, access, **_):
+        self.leader.tick()
+        return list(self._statuses(access))
 
     def _directory(self, target):
         host = target.destination.removeprefix("root@")
@@ -199,55 +218,166 @@ class Hosts:
 
 
 class Leader:
-    """The membership API. An announced node is started, and joins, once its directory is on its host."""
+    """The membership API. A new node is started, and joins, once it is expected and its directory is on its host."""
 
-    def __init__(self, hosts):
-        self.hosts = hosts
+    def __init__(self, hosts, nodes):
+        self.hosts, self.nodes = hosts, nodes
         self.voters = {name: {"place": name, "role": "voter", "node_id": name[-1]} for name in NODES}
         self.announced, self.used, self.undone = {}, set(), set()
+        self.resize = None
+        self.lost = False
+        """Whether the majority is lost."""
         self.error = None
-        self.polls = 0
+        self.polls, self.highest_id = 0, 3
+
+    def status(self, name):
+        status = {"place": name, "membership": {"has_permit": False, "nodes": self.nodes.names}}
+        if name not in self.hosts.old_version:
+            status["feature_level"], status["membership"]["node_list"] = 2, self._listed()
+        if self.lost:
+            return status | {"role": "waiting"}
+        leads = name == min(self.hosts.running)
+        return status | {
+            "domain": "1.a",
+            "node_id": self.voters[name]["node_id"],
+            "role": "leader" if leads else "follower",
+            "serving": leads,
+            "raft": {"members": list(self.voters.values())},
+        }
 
     def post(self, path, body, method="POST"):
-        name = path.split("/")[3]
+        self._require_leader()
         if self.error:
             raise self.error
+        if path == "/v1/resize":
+            self._resize(body, method)
+        else:
+            self._replace(path.split("/")[3], body, method)
+        if not body.get("check"):
+            self.hosts.effect()
+
+    def get(self, path):
+        self._require_leader()
+        self.tick()
+        changes = [
+            {"place": name, "state": "announced", "command_id": body["id"]}
+            for name, body in self.announced.items()
+        ]
+        resize = self.resize and {"state": "waiting", "why": "the new nodes are not running"}
+        members = list(self.voters.values())
+        return {"members": members, "changes": changes, "node_list": self._listed(), "resize": resize}
+
+    def tick(self):
+        self.polls += 1
+        if self.polls > 80:
+            raise KeyboardInterrupt  # The operator gives up waiting.
+        if self.polls > 5:
+            self.join()
+
+    def join(self):
+        """Start the new nodes that are in place, and commit the change that they complete."""
+        hosts = self.hosts
+        search = hosts.remote if hosts.remote.exists() else hosts.root.parent
+        unused = [
+            load_node(file)
+            for file in search.rglob("node.toml")
+            if file.parent.resolve() not in map(Path.resolve, (*hosts.directories.values(), *hosts.retired))
+            if not any(part.startswith(".") or part == "former" for part in file.parts)
+        ]
+        for node in unused:
+            command, own = read_command(node.file.parent), node.settings.node.node_list
+            if self.lost and node.spec.generation <= own.generation >= self.nodes.generation:
+                if (
+                    node.spec.generation > self.nodes.find(node.name).generation
+                    or node.name not in hosts.directories
+                ):
+                    self.set_nodes(own)
+                    self._start(node)
+            elif (
+                not self.lost
+                and command
+                and self.announced.get(node.name, {}).get("id") == command.command_id
+            ):
+                del self.announced[node.name]
+                self.used.add(command.command_id)
+                (node.file.parent / "state/replace.json").unlink()
+                generation = node.spec.generation and max(self.nodes.generation + 1, node.spec.generation)
+                self.set_nodes(NodeList(generation, with_node(self.nodes, node.spec).nodes))
+                self._start(node, command.command_id)
+        if self.resize and not self.lost:
+            generation, add, remove = (self.resize[key] for key in ("generation", "add", "remove"))
+            wanted = [
+                NodeSpec(row["place"], row["client"], row["peer"], row["admin"], generation) for row in add
+            ]
+            if len(ready := [node for node in unused if node.spec in wanted]) == len(wanted):
+                kept = [spec for spec in self.nodes.nodes if spec.name not in remove]
+                self.resize = None
+                self.set_nodes(NodeList(generation, (*kept, *wanted)))
+                for node in ready:
+                    self._start(node)
+
+    def set_nodes(self, nodes):
+        """Switch to a new list. The nodes that it drops exit."""
+        for spec in set(self.nodes.nodes) - set(nodes.nodes):
+            self._retire(spec.name)
+        self.nodes = nodes
+
+    def lose_majority(self):
+        self.lost, self.announced, self.resize = True, {}, None
+
+    def form(self):
+        assert set(self.hosts.running) == set(self.nodes.names)
+        self.lost = False
+        self.hosts.effect()
+
+    def _retire(self, name):
+        self.voters.pop(name, None)
+        self.hosts.running.pop(name, None)
+        if name in self.hosts.directories:
+            self.hosts.retired.append(self.hosts.directories.pop(name))
+
+    def _start(self, node, command_id=""):
+        self._retire(node.name)
+        self.highest_id += 1
+        voter = {
+            "place": node.name,
+            "role": "voter",
+            "node_id": str(self.highest_id),
+            "command_id": command_id,
+        }
+        self.voters[node.name], self.hosts.directories[node.name] = voter, node.file.parent
+        (node.file.parent / "state").mkdir(exist_ok=True)
+        (node.file.parent / "state/record.json").write_text("{}")
+        self.hosts.load(node.name)
+
+    def _require_leader(self):
+        if self.lost:
+            raise AdminError("no_leader", "no leader serves")
+
+    def _listed(self):
+        rows = [{"place": spec.name, **spec._asdict()} for spec in self.nodes.nodes]
+        return {"generation": self.nodes.generation, "nodes": rows}
+
+    def _replace(self, name, body, method):
         command, code = (body["id"], "no_replace") if method == "POST" else (body["command_id"], "no_undo")
         if command in self.used:
             raise AdminError(code, f"{name} was replaced by this command already")
         if command in self.undone:
             raise AdminError(code, "this command was undone" + " already" * (method == "DELETE"))
         if method == "POST":
-            self.announced[name], self.polls = body, 0
+            self.announced[name] = body
         elif not command:
             raise AdminError(code, "nothing to undo")
         else:
             self.undone.add(command)
             self.announced.pop(name, None)
-        self.hosts.effect()
 
-    def get(self, path):
-        self.polls += 1
-        if self.announced and self.polls > 50:
-            raise KeyboardInterrupt  # The operator gives up waiting.
-        if self.polls > 3:
-            self.join()
-        changes = [
-            {"place": name, "state": "announced", "command_id": body["id"]}
-            for name, body in self.announced.items()
-        ]
-        return {"members": list(self.voters.values()), "changes": changes}
-
-    def join(self):
-        hosts = self.hosts
-        search = hosts.remote if hosts.remote.exists() else hosts.root.parent
-        for file in search.rglob("replace.json"):
-            directory = file.parents[1]
-            name, command = load_node(directory).name, read_command(directory).command_id
-            if self.announced.get(name, {}).get("id") == command:
-                del self.announced[name]
-                self.used.add(command)
-                self.voters[name] |= {"node_id": str(3 + len(self.used)), "command_id": command}
-                file.rename(file.with_name("record.json"))
-                hosts.directories[name] = directory
-                hosts.load(name)
+    def _resize(self, body, method):
+        if body["generation"] != self.nodes.generation + 1:
+            raise AdminError("no_resize" if method == "POST" else "no_undo", "the generation is not the next")
+        if method == "DELETE":
+            self.resize, self.nodes = None, NodeList(body["generation"], self.nodes.nodes)
+        elif not self.resize and (self.hosts.old_version or set(self.voters) - set(self.hosts.running)):
+            raise AdminError("no_resize", "a node is down or too old")
+        elif not body["check"]:
+            self.resize = body

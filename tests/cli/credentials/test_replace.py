@@ -11,20 +11,20 @@ from ticketing.config.credentials.certificate_files import host_names
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.config.load import load_node
+from ticketing.config.node_list import moved_ssh_destination
 from ticketing.config.replacement import (
     adopt,
     default_folder,
-    moved_ssh_destination,
     prepare,
     read_command,
+    unfinished_changes,
     unfinished_replacements,
 )
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.node.settings import OperatorCommand
 from ticketing.server.state_dir import StateLock
 
 REPLACE = "node replace --node 2 --yes"
-MODULE = "ticketing.cli.commands.node.replace"
+MODULE = "ticketing.cli.commands.membership"
 
 
 def test_prepare_then_resume(hosts):
@@ -104,7 +104,7 @@ def test_resuming_a_stale_directory_does_not_revive_credentials(hosts):
     Path("hidden").rename(prepared)
     hosts.run(REPLACE)
     old, new = hosts.running["node-1"], hosts.running["node-2"]
-    assert hosts.directories["node-2"] == prepared
+    assert hosts.retired == [hosts.root / "node-2"]
     assert (new.secrets, new.cas) == (old.secrets, old.cas)
     assert trusts(old.cas, new.certificate)
 
@@ -113,7 +113,7 @@ def test_restart_of_the_old_node_is_not_mistaken_for_the_replacement(hosts):
     get = hosts.leader.get
 
     def new_leader_after_a_restart(path):
-        if hosts.leader.polls == 2:
+        if hosts.leader.polls == 3:
             hosts.leader.get, hosts.leader.announced = get, {}
             hosts.leader.voters["node-2"]["node_id"] = "9"
         return get(path)
@@ -174,9 +174,8 @@ def test_repeated_replacements_keep_each_old_directory(hosts):
     (home / "mark").write_text("0")
     for number, running in enumerate((True, True, False, True), start=1):
         target = default_folder(hosts.root, "node-2")
-        prepare(
-            hosts.root, load_node(home).spec, target, OperatorCommand(command_id="c", who="me", why="test")
-        )
+        source = load_node(home)
+        prepare(hosts.root, source, source.settings.node.node_list, "node-2", target)
         assert default_folder(hosts.root, "node-2") == target
         (target / "mark").write_text(str(number))
         former = adopt(hosts.root, "node-2", target, running=running)
@@ -189,3 +188,92 @@ def test_repeated_replacements_keep_each_old_directory(hosts):
 )
 def test_moved_node_keeps_its_ssh_user_and_port(old, new):
     assert moved_ssh_destination(old, "d") == new
+
+
+def own_generation(directory):
+    return load_node(directory).spec.generation
+
+
+@pytest.mark.parametrize("mode", ["local", "ssh"])
+def test_old_installation_keeps_a_lower_generation(make_hosts, mode):
+    hosts = make_hosts(mode)
+    hosts.run(REPLACE + " --host d.example" * (mode == "ssh"))
+    old = [*hosts.root.glob("former/*"), *hosts.remote.glob("b.example/*")]
+    assert set(map(own_generation, old)) == {0}
+    for name in NODES:
+        hosts.load(name)
+        assert hosts.running[name].nodes == hosts.leader.nodes
+    assert hosts.leader.nodes.retires("node-2", 0, 0)
+
+
+def test_undone_copy_is_older_than_the_next_replacement(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run(f"{REPLACE} --host d.example --no-wait")
+    hosts.run(f"{REPLACE} --undo")
+    hosts.run(f"{REPLACE} --host e.example")
+    assert [own_generation(hosts.remote / f"{host}.example/node-2") for host in "bde"] == [0, 1, 2]
+
+
+def test_files_stay_readable_for_an_older_version(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.old_version.add("node-3")
+    hosts.run(f"{REPLACE} --host d.example")
+    assert "d.example" in (hosts.directories["node-3"] / "node.toml").read_text()
+    assert not any(b"generation =" in content for content in hosts.files().values())
+
+
+def test_outdated_copy_of_the_directory_is_refused(make_hosts):
+    hosts = make_hosts("ssh")
+    shutil.copytree(hosts.root, "backup")
+    hosts.run(f"{REPLACE} --host d.example")
+    for command in ("node replace --node 3 --host e.example", "resize --nodes 5 --host e.example,f.example"):
+        hosts.refuses(f"{command} --yes --config backup", 9)
+
+
+@pytest.fixture
+def pushed(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run("config push")
+    return hosts
+
+
+def destroy(hosts, name):
+    hosts.leader.lose_majority()
+    del hosts.running[name]
+    hosts.ssh_down.add(hosts.directories[name].parent.name)
+
+
+def test_without_a_majority_the_operator_must_ask_for_a_new_domain(pushed):
+    hosts = pushed
+    destroy(hosts, "node-2")
+    hosts.refuses(f"{REPLACE} --host d.example", 7)
+    assert "add --form" in hosts.output
+    hosts.refuses("node replace --node 2 --host d.example --form", 2)  # Not confirmed.
+    hosts.run(f"{REPLACE} --host d.example --form --no-wait")
+    hosts.refuses(f"{REPLACE} --undo", 1)
+
+
+def assert_recovered(hosts):
+    assert not hosts.leader.lost
+    assert hosts.leader.nodes.find("node-2").client == "d.example:5225"
+    assert {process.nodes for process in hosts.running.values()} == {hosts.leader.nodes}
+    assert not unfinished_changes(ClusterDirectory(hosts.root))
+    assert [row["changed"] for row in hosts.run("config push")["nodes"]] == [[]] * 3
+
+
+@pytest.mark.parametrize("kill_after", [0, 1, 4, 9, 14])
+def test_recovery_resumes_after_an_interruption(pushed, kill_after):
+    hosts, command = pushed, f"{REPLACE} --host d.example --form"
+    destroy(hosts, "node-2")
+    hosts.run(command, INTERRUPTED, kill_after=kill_after)
+    assert hosts.run(command)["state"] == "done"
+    assert_recovered(hosts)
+
+
+def test_recovery_cancels_a_resize_that_did_not_commit(pushed):
+    hosts = pushed
+    hosts.run("resize --nodes 5 --host e.example,f.example --yes --no-wait")
+    destroy(hosts, "node-2")
+    hosts.run(f"{REPLACE} --host d.example --form")
+    assert_recovered(hosts)
+    assert hosts.leader.nodes.retires("node-4", own_generation(hosts.remote / "e.example/node-4"), 0)

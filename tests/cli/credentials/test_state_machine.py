@@ -1,10 +1,13 @@
-"""Random sequences of operator commands, killed at random points, while nodes and SSH fail.
+"""Random sequences of operator commands, killed at random points, while nodes, SSH and the power fail.
 
 After every file write and every reload:
 - any two running nodes can authenticate each other;
-- every running node accepts the files that applications and operators have;
+- every running node accepts the files that operators have, and those of an application that never restarts;
 - no node accepts a credential again after all nodes have dropped it.
-At the end, repeating the unfinished commands must bring all nodes to the same credentials.
+After every command, each replaced or removed host boots again:
+- the node list refuses it, whatever its directory now holds;
+- no list in any node's files refuses a current node.
+At the end, repeating the unfinished commands must bring all files to the same credentials and node list.
 
 Set TICKETING_OPERATOR_SEEDS to run more seeds.
 """
@@ -15,11 +18,13 @@ import random
 
 import pytest
 
-from tests.cli.credentials.hosts import INTERRUPTED, NODES, trusts
+from tests.cli.credentials.hosts import INTERRUPTED, trusts
 from ticketing.config.credentials.certificate_files import load_certificates
 from ticketing.config.credentials.secret_files import KINDS, by_fingerprint
 from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.load import load_node
+from ticketing.config.replacement import unfinished_changes
+from ticketing.inputs.client_file import read_client_file
 
 pytestmark = pytest.mark.slow
 
@@ -29,6 +34,10 @@ ROTATE = {kind: f"token rotate --kind {kind}" for kind in KINDS} | {
     "ca": "cert rotate --ca",
     "certificate": "cert rotate",
 }
+
+
+def resume(command):
+    return command.removeprefix("ticketing ") + " --yes"
 
 
 class Machine:
@@ -55,6 +64,8 @@ class Machine:
         for one, other in itertools.permutations(running.values(), 2):
             if one.secrets["peer"][0] not in other.secrets["peer"] or not trusts(other.cas, one.certificate):
                 self.violations.append(f"{other.spec.name} rejects {one.spec.name}")
+        for name in self.last_loaded.keys() - self.hosts.directories.keys():
+            del self.last_loaded[name]
         for name, process in running.items():
             for kind in ("client", "admin"):
                 if not {self.application[kind], self.hosts.token(kind)} <= set(process.secrets[kind]):
@@ -68,25 +79,44 @@ class Machine:
         self.seen |= loaded
         self.revoked |= self.seen - loaded
 
+    def check_hosts(self):
+        hosts, nodes = self.hosts, self.hosts.leader.nodes
+        for old in map(load_node, (*hosts.retired, *hosts.root.glob("former/*"))):
+            assert nodes.retires(old.name, old.spec.generation, old.settings.node.generation), old.file
+        current = [load_node(directory) for directory in hosts.directories.values()]
+        for node, other in itertools.product(current, repeat=2):
+            listed = other.settings.node.node_list
+            assert not listed.retires(node.name, node.spec.generation, node.settings.node.generation)
+        if not unfinished_changes(ClusterDirectory(hosts.root)):
+            assert set(read_client_file(hosts.root / "client.toml").addrs) == {
+                spec.client for spec in nodes.nodes
+            }
+
     def run(self, command, code=None, kill_after=None):
         result = self.hosts.run(command, code, kill_after=kill_after)
         print(f"{command} (kill after {kill_after}) -> {self.hosts.code}")
         self.check()
         assert not self.violations
-        if result.get("state") == "waiting":
+        self.check_hosts()
+        if result.get("state") == "waiting" and "kind" in result:
             self.deliver(result["kind"])
         return result
 
     def choose_command(self, step):
         choice, kind = self.random.choice, self.random.choice(self.kinds)
         cluster = ClusterDirectory(self.hosts.root)
-        if (pending := unfinished_replacements(cluster)) and self.random.random() < 0.6:
-            return f"node replace --node {choice(list(pending))} --yes {choice(['', '', '--undo'])}"
+        names, wait = self.hosts.leader.nodes.names, choice(["", "--no-wait"])
+        if (pending := unfinished_changes(cluster)) and self.random.random() < 0.6:
+            return f"{resume(choice(list(pending.values())))} {choice(['', '', '--undo'])}"
         if self.random.random() < 0.08:
-            return f"node replace --node {choice(NODES)} --host new{step}.example --yes {choice(['', '--no-wait'])}"
+            return f"node replace --node {choice(names)} --host new{step}.example --yes {wait}"
+        if self.random.random() < 0.12:
+            if len(names) == 3:
+                return f"resize --nodes 5 --host new{step}.example,other{step}.example --yes {wait}"
+            return f"resize --nodes 3 --remove {','.join(self.random.sample(names, 2))} --yes {wait}"
         commands = [ROTATE[kind], f"{ROTATE[kind]} --finish"] * 2 + [
             "config push",
-            f"config push --node {choice(NODES)}",
+            f"config push --node {choice(names)}",
         ]
         if kind in KINDS:
             token = choice(list(by_fingerprint(cluster.nodes(), kind)))
@@ -110,7 +140,7 @@ class Machine:
 
     def step(self, number):
         hosts, chance = self.hosts, self.random.random
-        for name in NODES:
+        for name in list(hosts.directories):
             if chance() < 0.5:
                 hosts.load(name)  # It starts, or it notices changed files.
             elif chance() < 0.05:
@@ -119,24 +149,41 @@ class Machine:
             directory.parent.name for directory in hosts.directories.values() if chance() < 0.03
         }
         kill_after = int(self.random.expovariate(1 / 9)) if chance() < 0.5 else None
-        self.run(self.choose_command(number), kill_after=kill_after)
+        if chance() < 0.03 and not unfinished_changes(ClusterDirectory(hosts.root)):
+            self.lose_power_and_a_host(number, kill_after)
+        else:
+            self.run(self.choose_command(number), kill_after=kill_after)
+
+    def lose_power_and_a_host(self, number, kill_after):
+        hosts = self.hosts
+        name = self.random.choice(hosts.leader.nodes.names)
+        hosts.leader.lose_majority()
+        for other in list(hosts.directories):
+            hosts.load(other)
+        del hosts.running[name]
+        hosts.ssh_down = {hosts.directories[name].parent.name}
+        command = f"node replace --node {name} --host new{number}.example --form --yes"
+        self.run(command, kill_after=kill_after)
+        if hosts.leader.lost or unfinished_changes(ClusterDirectory(hosts.root)):
+            self.run(command, 0)
 
     def recover(self):
-        hosts, cluster = self.hosts, ClusterDirectory(self.hosts.root)
+        hosts = self.hosts
         hosts.ssh_down = set()
-        for name in unfinished_replacements(cluster):
-            self.run(f"node replace --node {name} --undo")
-            if hosts.code:
-                self.run(f"node replace --node {name}", 0)
-        self.run("config push", 0)
-        for name in NODES:
+        for name in list(hosts.directories):
             hosts.load(name)
+        for subject, command in unfinished_changes(ClusterDirectory(hosts.root)).items():
+            self.run(f"{resume(command)} --undo")
+            if subject in unfinished_changes(ClusterDirectory(hosts.root)):
+                self.run(resume(command), 0)
+        self.run("config push", 0)
         for kind in ClusterDirectory(hosts.root).operations.rotations:
             if self.run(ROTATE[kind], 0)["state"] == "waiting":
                 assert self.run(f"{ROTATE[kind]} --finish", 0)["state"] == "done"
         assert [(row["changed"], row["reload"]) for row in self.run("config push", 0)["nodes"]] == [
             ([], "reloaded")
-        ] * 3
+        ] * len(hosts.leader.nodes.nodes)
+        assert {process.nodes for process in hosts.running.values()} == {hosts.leader.nodes}
         assert all(hosts.accepted(kind) for kind in KINDS)
         assert not ClusterDirectory(hosts.root).operations.rotations
 

@@ -30,5 +30,10 @@ def cluster():
     with tempfile.TemporaryDirectory() as parent:
         made = Cluster(Path(parent))
         yield made
-        for pid in set(made.pids()) - {None, 0, os.getpid()}:
+        directories = (
+            *made.path.glob("node-*"),
+            *made.path.glob("replacements/*"),
+            *made.path.glob("former/*"),
+        )
+        for pid in set(map(node_pid, directories)) - {None, 0, os.getpid()}:
             os.kill(pid, signal.SIGKILL)

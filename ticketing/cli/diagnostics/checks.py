@@ -19,7 +19,7 @@ from ticketing.config.check import check_certificate, check_path
 from ticketing.config.credentials.exports import export_directory, exported_files
 from ticketing.config.directory.cluster import ROTATION_PREFIX, ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
-from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.replacement import unfinished_changes
 from ticketing.inputs.addresses import is_name, parse_address
 from ticketing.inputs.client_file import Access, AdminSettings
 from ticketing.inputs.files import read_bytes
@@ -66,7 +66,7 @@ def files(folder: Path) -> list[Finding]:
 
 
 def unfinished_operations(folder: Path) -> Iterator[Finding]:
-    """Warn about rotations and replacements that were started but not finished."""
+    """Warn about rotations, replacements and resizes that were started but not finished."""
     try:
         cluster = ClusterDirectory(folder)
     except ConfigError as error:
@@ -82,9 +82,8 @@ def unfinished_operations(folder: Path) -> Iterator[Finding]:
             f"resume with `{rotation_command(kind)}`",
         )
         yield Finding("config", subject, WARN, "is unfinished", hint)
-    for name in unfinished_replacements(cluster):
-        hint = f"resume with `ticketing node replace --node {name}`, or add --undo"
-        yield Finding("config", f"{name} replacement", WARN, "is unfinished", hint)
+    for subject, command in unfinished_changes(cluster).items():
+        yield Finding("config", subject, WARN, "is unfinished", f"resume with `{command}`, or add --undo")
 
 
 def names(addresses: Iterable[str]) -> list[Finding]:
@@ -255,7 +254,8 @@ def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:
         yield Finding("versions", name, WARN, f"has refused {refused} legacy client sessions", hint)
     # A node that has moved is missing at its old address but linked at its new one.
     linked = [member.place for member in status.raft.members if member.linked]
-    if missing := [peer for peer in status.links.missing if peer not in linked]:
+    # During a resize, a node also dials some that are not in its list.
+    if missing := [peer for peer in status.links.missing if peer in status.configured and peer not in linked]:
         hint = "if those nodes are running, check their peer ports and look for refused links in the log"
         yield Finding("ports", name, FAIL, f"has no link to {', '.join(missing)}", hint)
 

@@ -19,6 +19,7 @@ from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.local.processes import START_S, NodeProcess, stop_nodes
 from ticketing.cli.polling import attempts
 from ticketing.config.directory.create import Cluster, make_cluster, write_cluster
+from ticketing.inputs.addresses import Address
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.node.settings import NodeSpec
 from ticketing.server.state_dir import running_pid
@@ -144,15 +145,20 @@ def free_ports(count: int, avoid: Sequence[int] = ()) -> Iterator[int]:
     found: list[int] = []
     for _ in range(1000):
         port = 10_000 + secrets.randbelow(22_000)
-        if port in found or port in avoid:
+        if port in found or port in avoid or not is_free(Address(HOST, port)):
             continue
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((HOST, port))
-            except OSError:
-                continue
         found.append(port)
         if len(found) == count:
             return iter(found)
     raise CommandFailed("no free ports between 10000 and 32000 on loopback")
+
+
+def is_free(address: Address) -> bool:
+    """Return whether a node could listen on an address of this machine."""
+    with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(address)
+        except OSError:
+            return False
+    return True

@@ -20,6 +20,7 @@ from ticketing.config.load import LoadedNode, referenced_files
 from ticketing.config.named_tokens import tokens_content
 from ticketing.config.revision import read_revision
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.inputs.client_models import AdminNodeEntry, PushTable
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, REMOTE_FOLDER, TOKENS_FILE
 from ticketing.inputs.problems import ConfigError, config_error
@@ -50,13 +51,12 @@ def ssh_targets(root: Path) -> dict[str, ssh.Target]:
     if not (root / ADMIN_FILE).is_file():
         return {}
     admin = read_admin_file(root / ADMIN_FILE)
-    return {
-        entry.name: ssh.Target(
-            entry.ssh, entry.directory.rstrip("/") or f"{REMOTE_FOLDER}/{entry.name}", admin.push
-        )
-        for entry in admin.entries
-        if entry.ssh
-    }
+    return {entry.name: ssh_target(entry, admin.push) for entry in admin.entries if entry.ssh}
+
+
+def ssh_target(entry: AdminNodeEntry, settings: PushTable) -> ssh.Target:
+    """Return the target that an entry of `admin.toml` describes."""
+    return ssh.Target(entry.ssh, entry.directory.rstrip("/") or f"{REMOTE_FOLDER}/{entry.name}", settings)
 
 
 def plan_push(

@@ -22,6 +22,7 @@ from ticketing.inputs.layout import (
 )
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.values import parse_node_name
+from ticketing.node.settings import NodeSpec
 
 ROTATION_PREFIX = "name:"
 """Precedes a token's name in the keys of `Operations.rotations`."""
@@ -50,6 +51,24 @@ class PendingReplacement(msgspec.Struct):
     directory: str
     """The prepared node directory, relative to the cluster directory."""
     old_node_id: str | None
+    form: bool = False
+    """Whether the cluster had no majority, so that the replacement ends by forming a domain."""
+    recorded: bool = False
+    """Whether the local files list the new node. After that, the replacement cannot be undone."""
+
+
+class PendingResize(msgspec.Struct):
+    """An unfinished `resize`."""
+
+    generation: int
+    """The generation that the node list has after the resize."""
+    add: list[NodeSpec]
+    directories: dict[str, str]
+    """The prepared directory of each new node, relative to the cluster directory."""
+    remove: list[str]
+    reason: str
+    recorded: bool = False
+    """Whether the local files have the outcome."""
 
 
 class PushHistory(msgspec.Struct):
@@ -68,6 +87,9 @@ class Operations(msgspec.Struct):
     """Keyed by `client`, `peer`, `admin`, `certificate`, `ca`, or `name:` and a token's name."""
     replacements: dict[str, PendingReplacement] = msgspec.field(default_factory=dict)
     pushes: dict[str, PushHistory] = msgspec.field(default_factory=dict)
+    resize: PendingResize | None = None
+    generation: int = 0
+    """The highest generation in any prepared directory. A copy may outlive `--undo`, so none is used twice."""
 
 
 class ClusterDirectory:

@@ -61,10 +61,11 @@ state = "state"
 # The lowest fencing token of a new domain (one cluster lifetime). Set it only if a database already holds
 # tokens above Unix seconds x 2^20. Clients refuse a value that is more than 60 days ahead.
 {"" if first_token else "# "}{_keys(first_token=first_token)}
-
 # After a power cut or another loss of the majority, form a new domain without an operator, provided that every
 # node is back with its own state directory. The locks are lost all the same.
 {"auto_recover = true" if auto_recover else "# auto_recover = false"}
+
+# `ticketing node replace` and `ticketing resize` maintain the node list and each `generation`.
 {entries}
 # Listen addresses, if they differ from this node's addresses above. Wildcards are allowed only here.
 [listen]

@@ -29,7 +29,7 @@ metadata:
   namespace: "<<namespace>>"
 spec:
   serviceName: "<<service>>"
-  # Fixed by the cluster's configuration. Do not scale.
+  # Change this only through `ticketing resize`.
   replicas: <<replicas>>
   # Pod names equal node names: node-1, node-2, ...
   ordinals: {start: 1}

@@ -8,9 +8,10 @@ from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, require_a
 from ticketing.admin.errors import AdminError
 from ticketing.admin.health import cluster_health
 from ticketing.admin.leader import LeaderClient
-from ticketing.admin.models import Change, Member, Members, NodeStatus, objects, parse
+from ticketing.admin.models import Member, Members, NodeStatus, objects, parse
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.cells import failures_left, seconds, text
+from ticketing.cli.commands.changes import describe_change, describe_resize
 from ticketing.cli.errors import ExitCode, say, warn
 from ticketing.cli.options import AdminConfig, Config, Interval, Output, Watch, admin_access, example, new_app
 from ticketing.cli.output import write_line, write_table
@@ -28,7 +29,7 @@ def list_nodes(
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """List the nodes and any replacement in progress.
+    """List the nodes and any replacement or resize in progress.
 
     Exits with 7 if no leader is serving.
     """
@@ -57,6 +58,7 @@ def _fetch(access: AdminAccess) -> dict[str, Any]:
         "highest_node_id": members.highest_node_id,
         "nodes": [_node(reply, members) for reply in replies],
         "changes": objects(body.get("changes")),
+        "resize": body.get("resize"),
         "diagnosis": health.diagnosis,
     }
 
@@ -100,6 +102,8 @@ def _show(listing: dict[str, Any]) -> None:
             for node in listing["nodes"]
         ],
     )
+    if listing["resize"]:
+        write_line(describe_resize(listing["resize"]))
     for change in listing["changes"]:
         write_line(describe_change(change))
     for node in listing["nodes"]:
@@ -107,12 +111,3 @@ def _show(listing: dict[str, Any]) -> None:
             warn(f"{node['place']} does not answer ({node['error']})")
     if not listing["served"]:
         say(str(listing["diagnosis"]))
-
-
-def describe_change(body: dict[str, Any]) -> str:
-    """Describe one entry of `changes` in `/v1/members` in one line."""
-    change = parse(Change, body)
-    learner = change.learner
-    node = f", node {learner.node_id}" if learner.node_id else ""
-    progress = "" if learner.snapshot_percent is None else f" (snapshot {learner.snapshot_percent} %)"
-    return f"{change.place}: {text(change.state)}{node}{progress}: {text(change.why)}"
