@@ -10,10 +10,10 @@ from tests.e2e.cluster import PROJECT, run_ticketing
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("target", ["systemd", "compose", "kubernetes", "monitoring"])
+@pytest.mark.parametrize("target", ["set-up", "compose", "kubernetes", "monitoring"])
 def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, target):
     page = (PROJECT / f"docs/operations/{target}.md").read_text().replace("\\\n", "")
-    steps = re.findall(r"^\$ ticketing ((?:init|deploy) .*)\n((?:Wrote .*\n)*)", page, re.MULTILINE)
+    steps = re.findall(r"^(?:ops)?\$ ticketing ((?:init|deploy) .*)\n((?:Wrote .*\n)*)", page, re.MULTILINE)
     if not steps[0][0].startswith("init"):
         init(tmp_path, ("a.example", "b.example", "c.example"))
     for command, expected in steps:

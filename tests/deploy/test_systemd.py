@@ -72,7 +72,12 @@ def test_install_creates_the_user_enables_the_unit_and_keeps_installed_state(dir
         assert host.run(script, wrong).returncode == 2
     assert (etc / "passwd").read_text() == ""
 
-    host.check(script, "node-1/")
+    host.check(script)
+    assert "ticketing:" in (etc / "passwd").read_text()
+    assert (etc / "systemd/system" / UNIT).exists()
+
+    shutil.copytree(directory / "node-1", directory / "replacements/node-1-1")
+    host.check(script, "replacements/node-1-1/")
     assert host.check("systemctl", "is-enabled", "ticketing@node-1") == "enabled\n"
     as_user = ("setpriv", "--reuid", "ticketing", "--regid", "ticketing", "--clear-groups", "env", "-C", "/")
     host.check(*as_user, "ticketing", "config", "check", "/var/lib/ticketing/node-1/node.toml")

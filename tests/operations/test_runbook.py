@@ -63,7 +63,9 @@ class Operator:
 def operator(tmp_path):
     with running_machines(tmp_path, list(HOSTS.values())) as machines:
         operator = Operator(machines)
-        operator.follow("set-up", "Create and start the cluster")
+        operator.follow("set-up", "Create the configuration")
+        # These hosts are already prepared. tests/deploy runs install.sh.
+        operator.follow("set-up", "Start the cluster")
         yield operator
 
 
@@ -82,6 +84,11 @@ def load(operator, tmp_path):
 def test_rotations_fail_no_acquire(operator, load):
     machines = operator.machines
     operator.follow("set-up", "Change the configuration")
+    operator.follow("set-up", "Back up the cluster directory")
+    machines.execute(
+        Line("ops", "rm -r ticketing-cluster; tar -xf ticketing-cluster.tgz ticketing-cluster/ca/ca.key")
+    )
+    operator.follow("set-up", "If the cluster directory is lost")
     operator.follow("share-a-cluster")
     node = machines.hosts["a.example"].path("/var/lib/ticketing/node-1")
     record = (node / "state/record.json").read_bytes()
@@ -169,6 +176,23 @@ def test_monitoring_clocks_quorum_loss_and_resize(operator, load):
     assert operator.healthy()["domain"] != first["domain"]
     tokens.append(operator.fencing_token())
 
-    operator.follow("resize")
+    operator.follow("resize", "Grow to five nodes")
     operator.wait_for(lambda status: status["redundancy"] == 2)
-    assert tokens[0] < tokens[1] < operator.fencing_token()
+    tokens.append(operator.fencing_token())
+    operator.follow("resize", "Shrink to three nodes")
+    for name in ("node-4", "node-5"):
+        assert hosts[HOSTS[name]].exit_code(name) == REMOVED
+    tokens.append(operator.fencing_token())
+
+    for name in ("node-1", "node-2", "node-3"):
+        hosts[HOSTS[name]].power_off(name)
+    for name in ("node-1", "node-3"):
+        hosts[HOSTS[name]].systemctl("start", f"ticketing@{name}")
+    operator.wait_for(lambda status: status["diagnosis"]["state"] == "majority_lost")
+    operator.follow("replace-a-node", "If the majority is lost too")
+    operator.run("form --first --yes", None)
+    assert operator.healthy()["nodes"][1]["admin"] == "d.example:7225"
+    tokens.append(operator.fencing_token())
+    assert tokens == sorted(set(tokens))
+    hosts["b.example"].systemctl("start", "ticketing@node-2")
+    assert hosts["b.example"].exit_code("node-2", within_s=30) == REMOVED

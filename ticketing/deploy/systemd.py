@@ -22,5 +22,5 @@ def systemd_files(cluster: ClusterDirectory, program: str) -> Files:
     unit = render(UNIT).replace(_TEMPLATE_PROGRAM, program)
     return {
         UNIT: unit.replace("TimeoutStopSec=60", f"TimeoutStopSec={cluster.stop_timeout_s}"),
-        "install.sh": render("install.sh", program=program, nodes="|".join(cluster.nodes)),
+        "install.sh": render("install.sh", program=program),
     }

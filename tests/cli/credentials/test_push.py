@@ -97,3 +97,19 @@ def test_five_configured_nodes_in_a_cluster_of_three_are_reported(hosts):
     (checked,) = hosts.run("config check ticketing-cluster/node-1", 2)["files"]
     running.release()
     assert [problem["key"] for problem in checked["problems"]] == ["cluster.nodes"]
+
+
+def test_lost_cluster_directory_is_rebuilt_from_the_hosts(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.run("token rotate --yes")
+    before = {name: (hosts.root / name).read_bytes() for name in ("client.toml", "admin.toml", "ca/ca.pem")}
+    shutil.rmtree(hosts.root)
+    for name, directory in hosts.directories.items():
+        hosts.refuses("config rebuild --ssh-user root", 2)
+        shutil.copytree(directory, hosts.root / name, ignore=shutil.ignore_patterns("state"))
+    hosts.run("config rebuild --ssh-user root")
+    assert {name: (hosts.root / name).read_bytes() for name in before} == before
+    assert hosts.run("config rebuild")["files"] == []
+    assert [row["changed"] for row in hosts.run("config push")["nodes"]] == [[]] * 3
+    hosts.run("cert rotate --ca --yes")
+    hosts.run("node replace --node 2 --host d.example --yes")

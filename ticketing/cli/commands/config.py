@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from ticketing.cli.arguments import wants_json
+from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.credentials.options import Dir
 from ticketing.cli.credentials.reload import reload_node
 from ticketing.cli.credentials.rollout import size_problems
@@ -21,6 +22,7 @@ from ticketing.config.check import Checked, check_path, display_value, effective
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
+from ticketing.config.directory.rebuild import missing_files
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access
@@ -33,7 +35,7 @@ app = new_app(no_args_is_help=True)
 
 @app.callback(epilog=example("ticketing config check ticketing-cluster"))
 def config_group() -> None:
-    """Check, show and push configuration files."""
+    """Check, show, push and rebuild configuration files."""
 
 
 @app.command(epilog=example("ticketing config check ticketing-cluster"))
@@ -150,6 +152,26 @@ def push_files(
     elif not rows:
         write_line("All nodes are on this machine; there is nothing to push.")
     return code
+
+
+@app.command(epilog=example("ticketing config rebuild --ssh-user root"))
+def rebuild(ssh_user: SshUser = "", folder: Dir = None, output: Output = "text") -> int:
+    """Rebuild a lost cluster directory from the nodes' files.
+
+    Copy each node's directory back from its host first, without state/. This writes client.toml, admin.toml and
+    ca/ca.pem where they are missing.
+    """
+    as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
+    with cluster.lock():
+        files = missing_files(cluster, check_ssh_user(ssh_user))
+        for path in files:
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+        cluster.commit(files)
+    if as_json:
+        write_json({"files": [str(path) for path in files]})
+    else:
+        write_line("\n".join(f"Wrote {path}" for path in files) or "No file is missing.")
+    return ExitCode.DONE
 
 
 def _nodes_to_push(cluster: ClusterDirectory, only: str | None) -> list[LoadedNode]:

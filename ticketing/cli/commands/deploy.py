@@ -53,21 +53,27 @@ def systemd(
 ) -> int:
     """Write a systemd unit and its install script.
 
-    The script creates the service user, installs a node's directory, and enables and starts the unit.
+    The script creates the service user and installs the unit. The command prints the remaining steps for each host.
     """
+    from ticketing.cli.remote.push import ssh_targets
     from ticketing.deploy.systemd import systemd_files
     from ticketing.inputs.addresses import is_loopback, parse_address
 
     cluster, out = _read(directory, out, "systemd")
-    steps = []
+    targets, steps, starts = ssh_targets(cluster.path), [], []
     for spec in cluster.specs:
-        host, source = parse_address(spec.admin).host, _quote(cluster.path / spec.name)
-        if is_loopback(host):
-            steps.append(f"sudo sh {_quote(out / 'install.sh')} {source}")
+        host, source = parse_address(spec.admin).host, cluster.nodes[spec.name].file.parent.absolute()
+        home = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
+        if spec.name in targets:
+            steps.append(f"scp {_quote(out)}/* {home} && ssh root@{host} sh install.sh")
+            starts.append(f"ssh root@{host} systemctl enable --now ticketing@{spec.name}")
+        elif is_loopback(host):
+            steps.append(f"sudo sh {_quote(out / 'install.sh')} {_quote(source)}")
         else:
-            target = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
-            steps.append(f"scp -r {source} {_quote(out)}/* {target}")
-            steps.append(f"ssh root@{host} 'sh install.sh {spec.name} && rm -r {spec.name}'")
+            steps.append(f"scp -r {_quote(source)} {_quote(out)}/* {home}")
+            steps.append(f"ssh root@{host} 'sh install.sh {source.name} && rm -r {source.name}'")
+    if starts:
+        steps += ["ticketing config push" + (f" --dir {_quote(cluster.path)}" if directory else ""), *starts]
     return _write(systemd_files(cluster, program), out, steps, force, output)
 
 

@@ -22,6 +22,8 @@ from ticketing.inputs.addresses import CLIENT_PORT, PORT_MAX, is_loopback, parse
 from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.units import MS
 
+SshUser = Annotated[str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")]
+
 app = new_app()
 
 
@@ -69,9 +71,7 @@ def init(
         bool,
         typer.Option("--auth/--no-auth", help="Require a client token. --no-auth works only on loopback."),
     ] = True,
-    ssh_user: Annotated[
-        str, typer.Option(metavar="USER", help="The login that `config push` uses on the hosts.")
-    ] = "",
+    ssh_user: SshUser = "",
     output: Output = "text",
 ) -> int:
     """Create the configuration for a new cluster.
@@ -89,8 +89,8 @@ def init(
         auth=auth,
         now_ms=time.time_ns() // MS,
     )
-    if ssh_user and not (host and re.fullmatch(r"\w[\w.-]*", ssh_user)):
-        raise usage_error("--ssh-user takes a login name, such as root, and needs --host")
+    if check_ssh_user(ssh_user) and not host:
+        raise usage_error("--ssh-user needs --host")
     cluster = msgspec.structs.replace(cluster, ssh_user=ssh_user, auto_recover=auto_recover)
     write_cluster(cluster, folder)
     if as_json:
@@ -102,6 +102,13 @@ def init(
     if not auth:
         warn("clients need no token, so every user of this machine can take and release locks")
     return ExitCode.DONE
+
+
+def check_ssh_user(text: str) -> str:
+    """Return the value of `--ssh-user`, which may be empty, or fail if it is no login name."""
+    if text and not re.fullmatch(r"\w[\w.-]*", text):
+        raise usage_error("--ssh-user takes a login name, such as root")
+    return text
 
 
 def _local(cluster: Cluster) -> bool:

@@ -46,7 +46,9 @@ def add_ca(cluster: ClusterDirectory) -> tuple[str, Changes]:
     root, now = cluster.root, datetime.datetime.now(datetime.UTC)
     # OpenSSL looks up issuers by name, so the name is unique.
     new = next_ca(root) or make_ca(f"ticketing CA {now:%Y-%m-%d} {secrets.token_hex(4)}", now)
-    both = [signing_ca(root).parsed, new.parsed]
+    # The old key signs nothing here, so a rotation also cures its loss.
+    old = signing_ca(root).parsed if (root / _KEY).exists() else load_certificates(root / CA_BUNDLE)[0]
+    both = [old, new.parsed]
     if not set(load_certificates(root / CA_BUNDLE)) <= set(both):
         hint = "finish the previous rotation with `ticketing cert remove-ca`"
         raise config_error("still contains an old CA", file=root / CA_BUNDLE, hint=hint)

@@ -11,11 +11,9 @@ base=/var/lib/ticketing
 [ "$(id -u)" = 0 ] || fail "run this script as root"
 [ -x <<program>> ] || fail "<<program>> is missing; install ticketing on this host first"
 if [ $# = 1 ]; then
-    node=$(basename "$1")
-    case $node in
-        <<nodes>>) ;;
-        *) fail "$node is not a node of this cluster (<<nodes>>)" ;;
-    esac
+    # `node replace` and `resize` prepare node-2 in a directory such as node-2-1.
+    node=$(basename "$1" | sed -E 's/^(node-[0-9]+)-[0-9]+$/\1/')
+    case $node in *[!a-z0-9-]*) fail "$node is not the name of a node" ;; esac
     if [ -e "$base/$node" ]; then source=$base/$node; else source=$1; fi
     [ -f "$source/node.toml" ] || fail "$source/node.toml is missing; copy it from the cluster directory"
 fi
