@@ -22,7 +22,7 @@ from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access
 
-NOW_MS = 1_796_000_000_000
+NOW_MS = 1_796_051_000_000
 
 
 @pytest.fixture(autouse=True)
