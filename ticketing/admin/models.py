@@ -18,6 +18,9 @@ PAGE_MAX = 1_000
 LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "key"}
 """The `order` parameter of `/v1/locks` for each value of `--sort`."""
 
+HISTORY_KINDS = ("granted", "released", "expired", "revoked")
+HOT_ORDERS = ("grants", "wait", "timeouts")
+
 NAMED_CREDENTIALS = ("named_tokens", "read_only_tokens")
 """The keys of `ProcessStatus.loaded` that a version without named tokens omits."""
 
@@ -277,6 +280,9 @@ class Lock(Model, frozen=True):
     """A reader. `slot` tells it from the others, and `in_use` counts them."""
     own_limit: Count | None = None
     """The limit that this holder asked for, if it is above `limit`."""
+    note: str | None = None
+    blocked_by: str | None = None
+    """For a free key, the held key that its first waiter is waiting for."""
 
     @property
     def identity(self) -> tuple[str, int | None]:
@@ -309,6 +315,8 @@ class Waiter(Model, frozen=True):
     shared: bool = False
     limit: Count | None = None
     """For a permit, the limit that it asks for."""
+    renews: bool = False
+    """It asked for the longest wait, so its client usually asks again when `wait_left_ms` runs out."""
 
 
 class LockPage(Model, frozen=True):
@@ -327,11 +335,58 @@ class LockDetail(Model, frozen=True):
     next: str | None = None
     permits: tuple[Lock, ...] = ()
     """For a semaphore, a page of its held permits. `lock` is one of them."""
+    blocked_by: str | None = None
 
     @property
     def grants(self) -> tuple[Lock, ...]:
         """The listed permits of a semaphore, or else the one holder, if there is one."""
         return self.permits or ((self.lock,) if self.lock and self.lock.token else ())
+
+
+class HistoryEvent(Model, frozen=True):
+    """The start or the end of a grant."""
+
+    time_ms: Number = 0
+    what: str = ""
+    """One of `HISTORY_KINDS`."""
+    key: str = ""
+    token: str | None = None
+    name: str | None = None
+    token_name: str | None = None
+    note: str | None = None
+    held_ms: Number | None = None
+    lease_s: Number | None = None
+    slot: Count | None = None
+    shared: bool = False
+    set_size: Count | None = None
+    """For a key set, the number of its keys. Each has its own event."""
+    who: str | None = None
+    why: str | None = None
+
+
+class History(Model, frozen=True):
+    """The response of `GET /v1/history`, newest event first."""
+
+    events: tuple[HistoryEvent, ...] = ()
+    since_ms: Number | None = None
+    """When the responding node began recording."""
+
+
+class HotKey(Model, frozen=True):
+    """One key's totals over the window of `HotKeys`."""
+
+    key: str = ""
+    grants: Count = 0
+    wait_ms: Number = 0
+    timeouts: Count = 0
+    waiting: Count = 0
+
+
+class HotKeys(Model, frozen=True):
+    """The response of `GET /v1/hot`."""
+
+    keys: tuple[HotKey, ...] = ()
+    window_s: Number = 0
 
 
 class Learner(Model, frozen=True):
