@@ -234,6 +234,17 @@ def test_holder_passes_as_often_as_it_needs_while_it_blocks_the_set_anyway(harne
         assert release(harness, client, y, b"y") + release(harness, client, x, b"x") == []
 
 
+def test_every_older_waiter_passes_the_set_in_its_turn(harness, client):
+    outer = take(harness, client, 1, b"a")
+    for owner in range(2, 50):
+        harness.want(client, owner, b"a")
+    harness.want(client, 50, b"a b")
+    for owner in range(2, 51):
+        inner = take(harness, client, 100 + owner, b"b", holds=[outer])
+        assert release(harness, client, inner, b"b") + release(harness, client, outer, b"a") == [f"G{owner}"]
+        outer = inner + 1
+
+
 def test_caller_that_alternates_between_its_keys_cannot_starve_a_set(harness, client):
     keys = [b"a", b"b"]
     token = take(harness, client, 1, keys[0])

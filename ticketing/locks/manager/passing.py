@@ -4,29 +4,21 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.table import LockTable
-from ticketing.protocol.fields import SET_KEYS_MAX, TOKEN_LIMIT
+from ticketing.protocol.fields import SET_KEYS_MAX
 from ticketing.units import MS
 
 ROUNDS_MAX: Final = SET_KEYS_MAX
-"""How many rounds a waiter is passed for. Callers that lock in a fixed order need at most one for each of its keys."""
+"""How many rounds a waiter is passed for. Callers that take its keys in a fixed order need one for each."""
 SEARCH_MAX = 1_000
 """The most waiters that one search finds."""
 STEPS_PER_SLICE = 3_000
 RECHECK_NS: Final = 100 * MS
 """A request on any other key can close a cycle, so a key with a blocked nested request is checked this often."""
-
-
-class _Search(NamedTuple):
-    """What one waiter waits for, directly or through others."""
-
-    requests: dict[Waiter, None]
-    oldest_token: int
-    """The lowest fencing token among the grants, or TOKEN_LIMIT if there is none."""
 
 
 class Passing:
@@ -40,7 +32,7 @@ class Passing:
         """The keys to settle again, with the time for each, earliest first."""
         self._table = table
         self._waiters = waiters
-        self._searches: dict[Waiter, _Search] = {}
+        self._searches: dict[Waiter, dict[Waiter, None]] = {}
         self._steps_left = STEPS_PER_SLICE
 
     def begin_slice(self) -> None:
@@ -91,14 +83,17 @@ class Passing:
         first = first.entries[0]
         self.rechecks.setdefault(state.key, now_ns + RECHECK_NS)
         if first not in self._searches:
+            if self._rounds(first) > ROUNDS_MAX:
+                return {}
             if self._steps_left <= 0:
                 if not self._searches:
                     self._waiters.unblocked[state] = None
                 return {}
             self._searches[first] = self._search(first)
-        return self._searches[first].requests if self._rounds(first) <= ROUNDS_MAX else {}
+        return self._searches[first]
 
-    def _search(self, start: Waiter) -> _Search:
+    def _search(self, start: Waiter) -> dict[Waiter, None]:
+        """Return the waiting requests that `start` waits for, directly or through others."""
         found, order = {start: None}, [start]
         followed: set[KeyState] = set()
         for waiter in order:
@@ -117,8 +112,7 @@ class Passing:
                         found[other] = None
                         order.append(other)
         del found[start]
-        tokens = (self._table.held.oldest_token(state.key) for state in followed)
-        return _Search(found, min(filter(None, tokens), default=TOKEN_LIMIT))
+        return found
 
     def _requests_of_holders(self, key: bytes, limit: int) -> list[Waiter]:
         held, by_token = self._table.held, self._waiters.by_held_token
@@ -133,4 +127,8 @@ class Passing:
     def _rounds(self, waiter: Waiter) -> int:
         """Return the number of the round in which passing this waiter would fall."""
         rounds, first_token = self._waiters.passed.get(waiter, (0, 0))
-        return rounds + (first_token <= self._searches[waiter].oldest_token < TOKEN_LIMIT)
+        states = [entry.state for entry in waiter.entries if entry.state and entry.state.first is entry]
+        if len(states) < len(waiter.entries):
+            return rounds  # It waits for older waiters anyway, and each of them may need to pass it.
+        tokens = filter(None, (self._table.held.oldest_token(state.key) for state in states))
+        return rounds + (min(tokens, default=-1) >= first_token)
