@@ -72,7 +72,7 @@ def _node(node: NodeView, snapshot: Snapshot) -> dict[str, Any]:
 def _lock(lock: Lock, wall_ms: float | None) -> dict[str, Any]:
     return {
         **_pick(lock, "key", "token", "owner", "remote", "lease_left_ms", "waiting", "longest_wait_ms"),
-        **_pick(lock, "keys", "slot", "limit", "in_use", "token_name"),
+        **_pick(lock, "keys", "slot", "limit", "own_limit", "in_use", "shared", "token_name"),
         "name": lock.name or None,
         "lease_ms": lock.lease_s and lock.lease_s * 1_000,
         "held_ms": _rounded(held_ms(lock, wall_ms)),

@@ -106,7 +106,7 @@ def show(
     key: Key = None,
     key_option: KeyOption = None,
     limit: Annotated[
-        str, typer.Option(metavar="N", help="List at most N waiters (0 for all) and permits.")
+        str, typer.Option(metavar="N", help="List at most N waiters (0 for all) and holders.")
     ] = str(PAGE_MAX),
     watch: Watch = False,
     every: Interval = "2",
@@ -153,7 +153,7 @@ def revoke(
 ) -> int:
     """Take a lock away from its holder.
 
-    Any key of a key set revokes the whole set. For a semaphore, TOKEN selects one permit.
+    Any key of a key set revokes the whole set. TOKEN selects one permit or one reader.
     The holder is not notified, so only fencing stops its writes. Exits with 10 if TOKEN no longer holds the key.
     """
     as_json = wants_json(output)
@@ -166,12 +166,12 @@ def revoke(
     detail = parse(LockDetail, leader.get(key_path(name), {"limit": PAGE_MAX}))
     lock = next((grant for grant in detail.grants if grant.token == token), None)
     revoked = False
-    # The permit may be beyond the first page of a large semaphore. The leader then decides.
+    # The holder may be beyond the first page of permits or readers. The leader then decides.
     if lock is not None or _more_permits(detail):
         say(
             _describe(name, lock)
             if lock
-            else f"This revokes the permit of {display_key(name)} with token {token}."
+            else f"This revokes the grant of {display_key(name)} with token {token}."
         )
         confirm(
             "The whole grant goes to the next waiter, while the holder may keep working until its lease expires.",
@@ -255,11 +255,13 @@ def _show_detail(found: dict[str, Any]) -> None:
     lock = detail.lock
     if lock is None:
         write_line(f"{key} is free")
-    elif lock.limit:
-        write_line(f"{key} is a semaphore with {lock.in_use} of {lock.limit} permits in use")
+    elif lock.limit or lock.shared:
+        semaphore = f"a semaphore with {lock.in_use} of {lock.limit} permits in use"
+        readers = f"shared by {lock.in_use} {'reader' if lock.in_use == 1 else 'readers'}"
+        write_line(f"{key} is {readers if lock.shared else semaphore}")
         _write_locks(detail.permits)
         if _more_permits(detail):
-            say(f"only the first {len(detail.permits)} permits are listed")
+            say(f"only the first {len(detail.permits)} holders are listed")
     else:
         write_line(_describe(found["key"], lock))
         if lock.remotes:
@@ -277,6 +279,7 @@ def _show_detail(found: dict[str, Any]) -> None:
                 "TIMEOUT IN",
                 "LEASE",
                 "KEY SET" if any(w.keys for w in detail.waiters) else "",
+                "TYPE" if any(w.shared or w.limit for w in detail.waiters) else "",
             ),
             [
                 (
@@ -287,6 +290,7 @@ def _show_detail(found: dict[str, Any]) -> None:
                     seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
                     ", ".join(map(display_key, waiter.keys)),
+                    "reader" if waiter.shared else f"limit {waiter.limit}" if waiter.limit else "",
                 )
                 for position, waiter in enumerate(detail.waiters, start=1)
             ],
@@ -301,6 +305,8 @@ def _describe(key: str, lock: Lock) -> str:
     subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
     if lock.limit:
         subject = f"slot {lock.slot} of {subject}"
+    elif lock.shared:
+        subject = f"a shared lock on {subject}"
     holder = with_token_name(text(lock.name or "an unnamed client"), lock.token_name)
     return (
         f"{subject} is held by {holder} (token {text(lock.token)}){since},"

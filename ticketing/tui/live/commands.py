@@ -24,13 +24,12 @@ class Command(NamedTuple):
 
 def revoke(lock: Lock, glyphs: Glyphs) -> Command:
     """Revoke exactly this grant. A later holder of the key is not affected."""
-    what = (
-        f"slot {lock.slot} of this semaphore"
-        if lock.limit
-        else "this whole key set"
-        if lock.keys
-        else "this lock"
-    )
+    if lock.limit:
+        what = f"slot {lock.slot} of this semaphore"
+    elif lock.shared:
+        what = "this reader's lock"
+    else:
+        what = "this whole key set" if lock.keys else "this lock"
     keys = ", ".join(map(glyphs.safe_key, lock.keys or (lock.key,)))
     question = (
         f"Revoke {what}?\nkey    {keys}\nholder {glyphs.safe(holder_name(lock))}\n"

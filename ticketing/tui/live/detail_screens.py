@@ -64,7 +64,7 @@ class KeyScreen(_DetailScreen):
         yield panel("Lock", Lines(glyphs, id="detail"))
         permit_header = partial(header_line, PERMIT_COLUMNS, glyphs=glyphs)
         yield panel(
-            "Permits (tab switches to the queue)",
+            "Holders (tab switches to the queue)",
             Rows(glyphs, permit_header, lambda lock: lock.slot, id="permits"),
         )
         yield panel("Queue", Rows(glyphs, header, lambda entry: entry[1].owner, id="waiters"))

@@ -95,10 +95,10 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
 
 
 def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) -> Line:
-    """Return the row for one permit of a semaphore."""
+    """Return the row for one permit of a semaphore, or one reader."""
     cells = [
         Cell(count(permit.slot), Tone.NAME),
-        Cell(glyphs.safe(holder_name(permit))),
+        Cell(glyphs.safe(holder_name(permit)) + (f" (limit {permit.own_limit})" if permit.own_limit else "")),
         Cell(glyphs.safe(permit.token), Tone.DIM),
         Cell(duration(held_ms(permit, wall_ms))),
         Cell(duration(permit.lease_left_ms)),
@@ -113,7 +113,7 @@ def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
     client = glyphs.safe(with_token_name(waiter.name or "", waiter.token_name) or waiter.name)
     cells = [
         Cell(str(position), Tone.DIM),
-        Cell(client + (f" (set of {len(waiter.keys)})" if waiter.keys else "")),
+        Cell(client + _kind(waiter)),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
         Cell(duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN),
@@ -123,19 +123,29 @@ def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
     return row_line(WAITER_COLUMNS, cells, width, glyphs)
 
 
+def _kind(waiter: Waiter) -> str:
+    if waiter.shared:
+        return " (reader)"
+    if waiter.limit:
+        return f" (limit {waiter.limit})"
+    return f" (set of {len(waiter.keys)})" if waiter.keys else ""
+
+
 def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
-    """Return a key's holder, lease, queue length and key set, or a semaphore's usage."""
+    """Return a key's holder, lease, queue length and key set, or its number of permits or readers."""
     glyphs, detail = state.glyphs, view.detail
     lock = detail.lock or Lock()
     rows = {"key": [Cell(glyphs.safe_key(view.key), Tone.NAME)]}
     if view.taken_ns:
         if lock.limit:
             rows["permits"] = [Cell(f"{count(lock.in_use)} of {count(lock.limit)} in use", Tone.NAME)]
+        elif lock.shared:
+            rows["readers"] = [Cell(count(lock.in_use), Tone.NAME)]
         else:
             rows |= {"holder": [Cell(glyphs.safe(holder_name(lock)), Tone.NAME)], "lease": []}
         listed = f", the first {count(len(detail.waiters))} are listed" if detail.next else ""
         rows["queue"] = [Cell(f"{count(detail.waiting)} waiting"), Cell(listed, Tone.DIM)]
-    if lock.token and not lock.limit:
+    if lock.token and not (lock.limit or lock.shared):
         remote = next(iter(lock.remotes), lock.remote)
         rows["holder"].append(Cell(glyphs.safe(f"{f' from {remote}' if remote else ''}  token {lock.token}")))
         rows["lease"] = [
