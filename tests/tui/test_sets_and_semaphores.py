@@ -1,4 +1,4 @@
-"""Key sets and semaphores in `locks` and in the dashboard, against a real node."""
+"""Key sets, semaphores and readers in `locks` and in the dashboard, against a real node."""
 
 import asyncio
 import json
@@ -84,3 +84,42 @@ async def test_revoking_one_permit_leaves_the_others(cluster, broker, locks, mon
     locks(f"revoke pool {permits[1].token} --reason test --yes", code=10)
     locks(f"revoke pool {successor.token} --reason test --yes")
     assert [await permit.release() for permit in (*permits, successor)] == [True, False, True, False]
+
+
+async def test_readers_are_listed_and_revoked_one_by_one(cluster, broker, locks):
+    async def read():
+        return await broker.lock("report", shared=True).acquire()
+
+    readers = await asyncio.gather(read(), read())
+    writer = asyncio.create_task(broker.lock("report").acquire())
+    async with run_dashboard(cluster, admin=True) as top:
+        await top.until_shown("1 waiting")
+        late = asyncio.create_task(read())
+        await top.until_shown("2 waiting")
+        await top.until(lambda: sum("shared by 2" in line for line in top.lines()) == 2)
+        rows = locks("list report --json")["locks"]
+        assert [(row["shared"], row.get("limit")) for row in rows] == [(True, None)] * 2
+        shown = locks("show report")
+        assert "report is shared by 2 readers" in shown
+        assert shown.splitlines()[-1].endswith("reader")
+
+        await top.press("enter")
+        await top.until(lambda: top.shows("readers 2") and top.shows("(reader)"))
+        await top.press("X")
+        assert top.shows("this reader's lock")
+        await top.press("r", "enter")
+        await top.until_shown("readers 1")
+    assert [await reader.release() for reader in readers] == [False, True]
+    assert await (await writer).release()
+    assert await (await late).release()
+
+
+async def test_semaphore_shows_the_smallest_limit_and_each_larger_one(broker, locks):
+    permits = [
+        await broker.semaphore("exports", limit, allow_other_limits=True).acquire() for limit in (5, 3)
+    ]
+    shown = locks("show exports")
+    assert "2 of 3 permits" in shown
+    assert shown.count("own limit 5") == 1
+    for permit in permits:
+        await permit.release()
