@@ -59,13 +59,20 @@ async def test_matrix(api, tokens, kind, key):
         if ROUTES[path].request is None:
             assert (await caller.request("GET", path)).code == expected, path
             continue
-        for shape in ({"key": name}, {"keys": [f"{name}a", f"{name}b"]}, {"key": f"{name}s", "limit": 1}):
+        for shape in (
+            {"key": name},
+            {"keys": [f"{name}a", f"{name}b"]},
+            {"key": f"{name}s", "limit": 1},
+            {"key": f"{name}o", "limit": 1, "allow_other_limits": True},
+            {"key": f"{name}r", "shared": True},
+        ):
             held = path != "/v1/acquire"
             body = await api.ok("acquire", **shape) if held else shape
             assert (await caller.request("POST", path, json=body)).code == expected, (path, shape)
             if expected == "ok":
                 held = path != "/v1/release"
-            assert await api.code("acquire", **shape, wait=0) == ("timeout" if held else "ok"), (path, shape)
+            rival = shape | {"shared": False}
+            assert await api.code("acquire", **rival, wait=0) == ("timeout" if held else "ok"), (path, shape)
 
 
 @pytest.mark.process

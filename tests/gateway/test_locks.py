@@ -45,6 +45,38 @@ async def test_semaphore(api, key):
     assert (await api.ok("acquire", key=key, limit=2))["slot"] == 1
 
 
+async def test_semaphore_limit_changes_while_it_is_in_use(api, key):
+    old = await api.ok("acquire", key=key, limit=1)
+    assert "limit 1" in (await api.post("acquire", key=key, limit=2)).body["detail"]
+    wider = {"key": key, "limit": 2, "allow_other_limits": True, "wait": 0}
+    assert await api.code("acquire", **wider) == "timeout"
+    await api.ok("release", **old)
+    assert [await api.code("acquire", **wider) for _ in range(3)] == ["ok", "ok", "timeout"]
+
+
+async def test_readers_share_a_key_and_cannot_pass_a_writer(api, cluster, key):
+    readers = [await api.ok("acquire", key=key, shared=True) for _ in range(2)]
+    assert [(reader["shared"], "slot" in reader) for reader in readers] == [(True, False)] * 2
+    writer = asyncio.create_task(api.ok("acquire", key=key))
+    await queued(cluster, key, 1)
+    assert await api.code("acquire", key=key, shared=True, wait=0) == "timeout"
+    for reader in readers:
+        assert not writer.done()
+        await api.ok("extend", **reader)
+        await api.ok("release", **reader)
+    assert "shared" not in await writer
+
+
+async def test_requests_on_one_connection_are_not_nested(api, cluster, key):
+    """Behind a balancer they come from different callers, so an earlier grant must not help a later request."""
+    async with api.raw(api.encode(key=key, shared=True)) as (reader, connection):
+        assert b" 200 " in await reader.readuntil(b"}")
+        async with api.raw(api.encode(key=key)):
+            await queued(cluster, key, 1)
+            connection.write(api.encode(key=key, shared=True, wait=0))
+            assert b" 423 " in await reader.readline()
+
+
 async def test_library_refusals(api, key):
     assert await api.code("acquire", key="a b") == "invalid_input"
     assert await api.code("release", key=key, token=str(2**62)) == "invalid_input"

@@ -21,6 +21,16 @@ Keys = Annotated[
 Limit = Annotated[
     int, Meta(ge=1, le=PERMITS_MAX, description="Makes `key` a semaphore with this many permits.")
 ]
+Shared = Annotated[
+    bool, Meta(description="Hold `key` as one of many readers. A request without this is the writer.")
+]
+OtherLimits = Annotated[
+    bool,
+    Meta(
+        description="Wait for a semaphore that is in use with another limit, instead of getting `conflict`. "
+        "The permit is granted when this limit and every holder's allow it."
+    ),
+]
 Wait = Annotated[float, Meta(ge=0, le=WAIT_MAX, description="Seconds to wait, rounded up. 0 tries once.")]
 Lease = Annotated[
     float, Meta(ge=LEASE_MIN, le=LEASE_MAX, description="Seconds until the grant expires, rounded up.")
@@ -52,11 +62,13 @@ ValidMs = Annotated[
 
 
 class Acquire(Struct, forbid_unknown_fields=True):
-    """Give `key` for a lock, `keys` for a key set, or `key` and `limit` for a semaphore permit."""
+    """Give `key` for a lock or a reader, `keys` for a key set, or `key` and `limit` for a semaphore permit."""
 
     key: Key | UnsetType = UNSET
     keys: Keys | UnsetType = UNSET
     limit: Limit | UnsetType = UNSET
+    shared: Shared = False
+    allow_other_limits: OtherLimits = False
     wait: Wait = 30
     lease: Lease = 30
     min_work_budget: Budget = 0
@@ -66,6 +78,10 @@ class Acquire(Struct, forbid_unknown_fields=True):
             raise ValueError("Expected either `key` or `keys`")
         if self.keys is not UNSET and self.limit is not UNSET:
             raise ValueError("A semaphore has one name; use `limit` with `key`")
+        if self.shared and (self.keys is not UNSET or self.limit is not UNSET):
+            raise ValueError("A reader locks one key; use `shared` without `keys` and `limit`")
+        if self.allow_other_limits and self.limit is UNSET:
+            raise ValueError("Only a semaphore has a limit; use `allow_other_limits` with `limit`")
 
 
 class Grant(Struct, omit_defaults=True):
@@ -80,6 +96,7 @@ class Grant(Struct, omit_defaults=True):
     slot: (
         Annotated[int, Meta(ge=0, description="The permit's number. Fencing tokens rise per slot.")] | None
     ) = None
+    shared: Annotated[bool, Meta(description="Other readers may hold the key too.")] = False
 
 
 class Release(Struct):

@@ -37,6 +37,14 @@ def document() -> dict[str, Any]:
     references, schemas = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas["Acquire"]["oneOf"] = [{"required": ["key"]}, {"required": ["keys"]}]
     schemas["Acquire"]["dependentRequired"] = {"limit": ["key"]}
+    # A flag that is false is valid with any other field.
+    schemas["Acquire"]["allOf"] = [
+        {"if": {"required": [flag], "properties": {flag: {"const": True}}}, "then": rule}
+        for flag, rule in (
+            ("shared", {"required": ["key"], "not": {"required": ["limit"]}}),
+            ("allow_other_limits", {"required": ["limit"]}),
+        )
+    ]
     by_type = dict(zip(types, references, strict=True))
     description = _DESCRIPTION.format(Limits(), body=BODY_BYTES_MAX, request=REQUEST_BYTES_MAX)
     return {

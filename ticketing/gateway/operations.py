@@ -48,15 +48,15 @@ class Call(NamedTuple):
 
 
 async def acquire(call: Call, body: Acquire) -> Grant:
-    """Wait for a lock, key set or permit. Cancelling this leaves the queue."""
+    """Wait for a lock, key set, permit or shared lock. Cancelling this leaves the queue."""
     broker = call.broker
     if body.key is UNSET:
         assert body.keys is not UNSET
         create = partial(broker.lock_all, body.keys)
     elif body.limit is UNSET:
-        create = partial(broker.lock, body.key)
+        create = partial(broker.lock, body.key, shared=body.shared)
     else:
-        create = partial(broker.semaphore, body.key, body.limit)
+        create = partial(broker.semaphore, body.key, body.limit, allow_other_limits=body.allow_other_limits)
     lock = create(wait=body.wait, lease=body.lease, min_work_budget=body.min_work_budget, auto_extend=False)
     try:
         ticket = await lock.acquire()
@@ -76,7 +76,14 @@ async def acquire(call: Call, body: Acquire) -> Grant:
     ticket.detach()
     lease = math.ceil(body.lease)
     return Grant(
-        ticket.key, list(ticket.keys), str(ticket.token), lease, valid_ms, ticket.domain, ticket.slot
+        ticket.key,
+        list(ticket.keys),
+        str(ticket.token),
+        lease,
+        valid_ms,
+        ticket.domain,
+        ticket.slot,
+        body.shared,
     )
 
 

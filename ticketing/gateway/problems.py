@@ -24,7 +24,7 @@ class Problem(Enum):
     NOT_FOUND = 404, "There is no such route"
     METHOD_NOT_ALLOWED = 405, "The route does not accept this method"
     TOO_SLOW = 408, "The body did not arrive in time"
-    CONFLICT = 409, "The name is in use with another limit"
+    CONFLICT = 409, "The name is in use with another limit, or as another kind of lock"
     INSUFFICIENT_LEASE = 409, "The grant had too little time left and was released"
     NOT_HELD = 410, "The fencing token does not hold the key"
     TOO_LARGE = 413, "The body is too large"
@@ -32,7 +32,7 @@ class Problem(Enum):
     TIMEOUT = 423, "The lock was not granted within the wait"
     BUSY = 429, "A limit or quota is reached"
     INTERNAL = 500, "The gateway failed"
-    UNSUPPORTED = 501, "A node is too old for key sets and semaphores"
+    UNSUPPORTED = 501, "A node is too old for this kind of lock"
     UNAVAILABLE = 503, "The gateway cannot reach a leader, or is stopping"
     INDETERMINATE = 504, "The cluster did not respond, so the request may have taken effect"
 
