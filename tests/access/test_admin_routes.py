@@ -43,6 +43,8 @@ ROUTES = {
     "POST /v1/locks/{key}/revoke": (ADMIN, 400),
     "POST /v1/members/{place}/replace": (ADMIN, 400),
     "DELETE /v1/members/{place}/replace": (ADMIN, 400),
+    "POST /v1/resize": (ADMIN, 400),
+    "DELETE /v1/resize": (ADMIN, 400),
     "POST /v1/transfer": (ADMIN, 400),
     "POST /v1/leave": (ADMIN, 400),
     "POST /v1/form": (ADMIN, 400),

@@ -21,7 +21,7 @@ from ticketing.cli.remote.push import plan_push, push
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory, rotation_command
 from ticketing.config.load import LoadedNode
-from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.replacement import unfinished_changes
 from ticketing.inputs.problems import ConfigError, Problem
 
 VERIFY_S = 15.0
@@ -39,11 +39,11 @@ class Progress(NamedTuple):
 
 def require_no_replacement(cluster: ClusterDirectory) -> None:
     """Refuse to change credentials while a prepared directory, which may have been copied, holds the old ones."""
-    for name, path in unfinished_replacements(cluster).items():
+    for subject, command in unfinished_changes(cluster).items():
         raise CommandFailed(
-            f"the replacement of {name} is unfinished, and {path} would keep the old credentials",
+            f"the {subject} is unfinished, and a new node would keep the old credentials",
             ExitCode.UNHEALTHY,
-            hint=f"finish it with `ticketing node replace --node {name}`, or cancel it by adding --undo",
+            hint=f"finish it with `{command}`, or cancel it by adding --undo",
         )
 
 
