@@ -1,13 +1,14 @@
-"""The frames that `+w` and `+r` announce."""
+"""The frames that `+w`, `+r` and `+i` announce."""
 
 import json
 from pathlib import Path
 
 import pytest
 
-from ticketing.protocol import frames
+from ticketing.protocol import fields, frames
 from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
 from ticketing.protocol.handshake import Banner, build_banner, parse_banner
+from ticketing.protocol.inspection import HolderInfo, KeyInfo, format_state, parse_state
 
 GOLDEN = json.loads(Path(__file__).with_name("golden_scheduling.json").read_text())
 HEADER = frames.encode_w(1, 1, 1, [b""], 0, 0, 0)[:-1]
@@ -23,13 +24,17 @@ def decode(kind, data):
 
 
 @pytest.mark.parametrize(
-    "case", GOLDEN["requests"] + GOLDEN["requests_with_options"], ids=lambda case: case["name"]
+    "case",
+    GOLDEN["requests"] + GOLDEN["requests_with_options"] + GOLDEN["requests_with_notes"],
+    ids=lambda case: case["name"],
 )
 def test_golden_request(case):
     head = case["wait"], case["lease"], int(case["owner"])
     rest = [key.encode() for key in case["keys"]], case["limit"], case["first_us"], case["now_us"]
     options = (
-        frames.Options(case["other_limits"], tuple(map(int, case["holds"]))) if "holds" in case else None
+        frames.Options(case["other_limits"], tuple(map(int, case["holds"])), case.get("note", ""))
+        if "holds" in case
+        else None
     )
     assert frames.encode_w(*head, *rest, options) == bytes.fromhex(case["hex"])
     (request,), _ = decode(RequestDecoder, bytes.fromhex(case["hex"]))
@@ -57,7 +62,9 @@ def test_golden_conflict_with_its_limit(case):
     assert decode(ReplyDecoder, data) == ([(frames.CONFLICT_LIMIT, 0, owner, case["limit"], b"s")], None)
 
 
-@pytest.mark.parametrize("text", [b"z", b"oo", b"h", b"h-1", b"h" + b"9" * 20, b"\xff", b"h1 " * 33])
+@pytest.mark.parametrize(
+    "text", [b"z", b"oo", b"h", b"h-1", b"h" + b"9" * 20, b"h1 " * 33, b"na\tb", b"na\rb", b"n" + b"x" * 257]
+)
 def test_unknown_options_leave_the_session_open(text):
     (request,), problem = decode(RequestDecoder, HEADER + b"a\r" + text + b"\n")
     assert (problem, frames.reply_key(frames.W, request[4])) == (None, b"a")
@@ -77,7 +84,8 @@ def test_largest_set_fits_and_nothing_longer_is_buffered():
 
 
 @pytest.mark.parametrize(
-    ("field", "flag"), [("scheduling", b"+w"), ("readers", b"+r"), ("leaderless", b"+o")]
+    ("field", "flag"),
+    [("scheduling", b"+w"), ("readers", b"+r"), ("leaderless", b"+o"), ("inspection", b"+i")],
 )
 @pytest.mark.parametrize("present", [False, True])
 def test_banner_flags(field, flag, present):
@@ -85,3 +93,39 @@ def test_banner_flags(field, flag, present):
     line = build_banner(banner)
     assert (flag in line) == present
     assert parse_banner(line[:-1]) == banner
+
+
+@pytest.mark.parametrize("case", GOLDEN["inspections"], ids=lambda case: case["name"])
+def test_golden_inspection(case):
+    ident, version, token = (int(case[name]) for name in ("id", "version", "token"))
+    data = bytes.fromhex(case["hex"])
+    assert frames.encode_inspect(ident, b"s", version, token) == data
+    assert decode(RequestDecoder, data) == ([(frames.INSPECT, version, token, ident, b"s")], None)
+
+
+@pytest.mark.parametrize("case", GOLDEN["states"], ids=lambda case: case["name"])
+def test_golden_state(case):
+    holders = tuple(
+        HolderInfo(**one | {"token": int(one["token"]), "keys": tuple(map(str.encode, one["keys"]))})
+        for one in case["holders"]
+    )
+    counts = int(case["version"]), case["holder_count"], case["waiting"]
+    info = KeyInfo(case["key"].encode(), *counts, case["blocked_by"].encode(), holders)
+    data = bytes.fromhex(case["hex"])
+    assert frames.encode_state(int(case["id"]), format_state(info)) == data
+    ((op, _, ident, _, text),), _ = decode(ReplyDecoder, data)
+    assert (op, ident, parse_state(text)) == (frames.STATE, int(case["id"]), info)
+
+
+def test_largest_state_fits_and_control_characters_cannot_add_fields():
+    name = "\r\x1b" + "\ufffd" * 62  # invalid bytes of `H` grow to three each
+    holder = HolderInfo(1 << 62, 1 << 44, 250_000, 250, 65_535, 65_534, name, "x" * 256, ())
+    info = KeyInfo(b"k" * 128, 1 << 63, 65_535, 100_000, b"k" * 128, (holder,) * fields.HOLDERS_LISTED_MAX)
+    ((*_, text),) = ReplyDecoder().feed(frames.encode_state(1, format_state(info)))
+    assert parse_state(text).holders[-1] == holder._replace(name="??" + name[2:])
+
+
+@pytest.mark.parametrize("text", [b"", b"k\r0\r0\r0", b"k\rx\r0\r0\r", b"k\r0\r1\r0\r\r7\r1\r1\r1"])
+def test_malformed_state_is_a_value_error(text):
+    with pytest.raises(ValueError, match=r"unpack|invalid literal"):
+        parse_state(text)

@@ -20,6 +20,7 @@ from ticketing.protocol.fields import (
     OWNER_TOP_BIT,
     REASON_BYTES_MAX,
     SET_KEYS_MAX,
+    STATE_BYTES_MAX,
     TOKEN_LIMIT,
     address_problem,
     escaped,
@@ -51,12 +52,14 @@ Request = tuple[int, int, int, int, bytes]
 """(opcode, wait, lease, owner or fencing token, key). Missing fields are 0, and the text of `H` is the key.
 
 For `W` the last field holds the rest of the frame, which `frames.split_w` parses.
+For `I` the fields are (opcode, version, fencing token, id, key).
 """
 
 Reply = tuple[int, int, int, int, bytes]
 """(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
 
 `R N X D` put their echoed id in the token field, even when it is an owner. `J` puts its limit in waited_ms.
+`S` puts its id in the owner field, and its text in the key.
 """
 
 MALFORMED: Final = "malformed"
@@ -83,6 +86,7 @@ _REQUEST_SIZES: Final = _sizes(
         RELEASE: _ID_SIZE,
         CANCEL: _ID_SIZE,
         EXTEND: _EXTEND_SIZE,
+        frames.INSPECT: frames.INSPECT_HEADER.size,
     }
 )
 _REPLY_SIZES: Final = _sizes(
@@ -108,7 +112,14 @@ _ECHOES_TOKEN: Final = bytes([RELEASED, NOT_HELD, frames.EXTENDED, frames.DENIED
 
 # Maximum text length by opcode, for frames whose text is not a single key.
 _REQUEST_TEXTS = {HELLO: HELLO_BYTES_MAX, frames.W: _W_TEXT_MAX}
-_REPLY_TEXTS = {LEADER: ADDRESS_BYTES_MAX, MOVED: ADDRESS_BYTES_MAX, ERROR: REASON_BYTES_MAX}
+_REPLY_TEXTS = {
+    LEADER: ADDRESS_BYTES_MAX,
+    MOVED: ADDRESS_BYTES_MAX,
+    ERROR: REASON_BYTES_MAX,
+    frames.STATE: STATE_BYTES_MAX,
+}
+# Header size by opcode, for those of them that have more than the opcode.
+_TEXT_HEADERS = {frames.W: _W_SIZE, frames.STATE: _ID_SIZE}
 
 _unpack_acquire: Final = frames.ACQUIRE_HEADER.unpack_from
 _unpack_id: Final = frames.ID_HEADER.unpack_from
@@ -169,16 +180,19 @@ class RequestDecoder(_Decoder):
                 if header == _ACQUIRE_SIZE:
                     _, wait, lease, owner = _unpack_acquire(data, position)
                     append((opcode, wait, lease, owner, key))
+                elif header == _ID_SIZE:
+                    _, ident = _unpack_id(data, position)
+                    if opcode == CANCEL and ident < OWNER_TOP_BIT:
+                        break
+                    append((opcode, 0, 0, ident, key))
                 elif opcode == EXTEND:
                     _, token, lease = _unpack_extend(data, position)
                     if not 0 < lease <= LEASE_MAX:
                         break
                     append((opcode, 0, lease, token, key))
                 else:
-                    _, ident = _unpack_id(data, position)
-                    if opcode == CANCEL and ident < OWNER_TOP_BIT:
-                        break
-                    append((opcode, 0, 0, ident, key))
+                    _, ident, version, token = frames.INSPECT_HEADER.unpack_from(data, position)
+                    append((opcode, version, token, ident, key))
                 position = end + 1
             elif opcode == NEWLINE:
                 position += 1
@@ -259,14 +273,11 @@ class ReplyDecoder(_Decoder):
                 position = end + 1
             elif opcode == NEWLINE:
                 position += 1
-            elif opcode in _REPLY_TEXTS:
-                end = find(b"\n", position)
-                if end < 0 or _text_problem(opcode, data[position + 1 : end]) is not None:
-                    break
-                append((opcode, 0, 0, 0, data[position + 1 : end]))
-                position = end + 1
             else:
-                break
+                end = _read_text_reply(data, position, replies)
+                if end < 0:
+                    break
+                position = end + 1
         if position < size:
             self._stop(data, position)
         return replies
@@ -301,6 +312,20 @@ def _read_w_or_hello(data: bytes, position: int, requests: list[Request]) -> int
     return end
 
 
+def _read_text_reply(data: bytes, position: int, replies: list[Reply]) -> int:
+    """Append a complete, valid `L`, `M`, `E` or `S` and return the position of its newline. Otherwise return -1."""
+    opcode = data[position]
+    if opcode not in _REPLY_TEXTS:
+        return -1
+    start = position + _TEXT_HEADERS.get(opcode, 1)
+    end = data.find(b"\n", start, start + _REPLY_TEXTS[opcode] + 1)
+    if end < 0 or _text_problem(opcode, data[start:end]) is not None:
+        return -1
+    ident = _unpack_id(data, position)[1] if opcode == frames.STATE else 0
+    replies.append((opcode, 0, ident, 0, data[start:end]))
+    return end
+
+
 def _keys_problem(text: bytes) -> str | None:
     if (
         0 < len(text) <= KEY_BYTES_MAX
@@ -321,7 +346,7 @@ def _line(data: bytes, position: int, sizes: bytes, texts: dict[int, int]) -> tu
     The result is ("", None) if more bytes are needed, which lasts only up to the longest allowed text.
     """
     opcode = data[position]
-    header = _W_SIZE if opcode == frames.W and opcode in texts else sizes[opcode]
+    header = _TEXT_HEADERS.get(opcode, 0) if opcode in texts else sizes[opcode]
     if not header and opcode not in texts:
         return f"unknown opcode '{escaped(bytes([opcode]))}'", None
     line_max = texts.get(opcode, KEY_LINE_MAX)
@@ -335,6 +360,8 @@ def _line(data: bytes, position: int, sizes: bytes, texts: dict[int, int]) -> tu
 
 
 def _text_problem(opcode: int, text: bytes) -> str | None:
+    if opcode == frames.STATE:
+        return None if is_utf8(text) else "the state of a key is not valid UTF-8"
     if opcode == ERROR:
         if 0 < len(text) <= REASON_BYTES_MAX and text.isascii() and text.replace(b"_", b"").isalnum():
             return None

@@ -30,6 +30,13 @@ HOLDS_MAX: Final = 32
 """The most grants that a request can name as held by its caller."""
 OPTIONS_BYTES_MAX: Final = 2_048
 """The length limit of the options of a `W` frame."""
+NOTE_BYTES_MAX: Final = 256
+HOLDERS_LISTED_MAX: Final = 64
+"""The most holders that an `S` reply lists."""
+STATE_BYTES_MAX: Final = 32_768
+"""The length limit of the text of an `S` reply."""
+WATCH_S: Final = 10
+"""Seconds after which the leader answers a watch although nothing has changed."""
 HELLO_BYTES_MAX: Final = 64
 """The length limit of the client name in an `H` frame."""
 ADDRESS_BYTES_MAX: Final = 120
@@ -50,6 +57,7 @@ _INVISIBLE = frozenset(
         *range(0xE0100, 0xE01F0),
     )
 )
+_CONTROLS = dict.fromkeys((*range(0x20), *range(0x7F, 0xA0)), "?")
 
 
 def is_utf8(data: bytes) -> bool:
@@ -73,6 +81,24 @@ def key_problem(key: bytes) -> str | None:
         return "the key contains a line break"
     if not is_utf8(key):
         return "the key is not valid UTF-8"
+    return None
+
+
+def without_controls(text: str) -> str:
+    """Replace each control character with `?`."""
+    return text if text.isprintable() else text.translate(_CONTROLS)
+
+
+def note_problem(note: str) -> str | None:
+    """Return a message that says why `note` is invalid, or None if it is valid. An empty note means none."""
+    try:
+        size = len(note.encode())
+    except UnicodeEncodeError:
+        return "the note is not valid Unicode"
+    if size > NOTE_BYTES_MAX:
+        return f"the note has {size} bytes, more than {NOTE_BYTES_MAX}"
+    if without_controls(note) != note:
+        return "the note contains a control character, such as a line break or a tab"
     return None
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final, NamedTuple
 
-from ticketing.protocol.fields import HOLDS_MAX
+from ticketing.protocol.fields import HOLDS_MAX, note_problem
 
 # Client to server.
 ACQUIRE: Final = 0x41
@@ -23,6 +23,8 @@ W: Final = 0x57
 RELEASE: Final = 0x52
 CANCEL: Final = 0x43
 EXTEND: Final = 0x58
+INSPECT: Final = 0x49
+"""`I`: ask who holds a key, at once or when that changes."""
 HELLO: Final = 0x48
 """`H`: the client's name, for operators."""
 
@@ -41,6 +43,7 @@ NOT_LEADING: Final = 0x56
 RELEASED: Final = 0x52
 NOT_HELD: Final = 0x4E
 EXTENDED: Final = 0x58
+STATE: Final = 0x53
 LEADER: Final = 0x4C
 MOVED: Final = 0x4D
 ERROR: Final = 0x45
@@ -50,6 +53,9 @@ CARRIAGE_RETURN: Final = 0x0D
 SPACE: Final = 0x20
 KEEPALIVE: Final = b"\n"
 """Sent in both directions, and never a reply."""
+
+AT_ONCE: Final = (1 << 64) - 1
+"""The version in an `I` that does not watch."""
 
 AUTH_FAILED: Final = "auth_failed"
 AUTH_TIMEOUT: Final = "auth_timeout"
@@ -84,6 +90,7 @@ GRANTED_HEADER = Struct(">BQQ")
 GRANTED_WAITED_HEADER = Struct(">BQQI")
 PERMIT_HEADER = Struct(">BQQQ")
 """The last field combines slot and waited; see `split_permit`."""
+INSPECT_HEADER = Struct(">BQQQ")
 CONFLICT_LIMIT_HEADER = Struct(">BQH")
 W_OPTIONS = Struct(">HQQ")
 """Follows ACQUIRE_HEADER in `W`: limit, first_us and now_us."""
@@ -102,6 +109,8 @@ class Options(NamedTuple):
     """Queue for a semaphore although it is in use with another limit."""
     holds: tuple[int, ...] = ()
     """The fencing tokens of up to HOLDS_MAX grants that the caller keeps while it waits."""
+    note: str = ""
+    """Text for the grant, valid by `fields.note_problem`. It needs a `+i` server."""
 
 
 def encode_acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
@@ -137,6 +146,9 @@ def encode_w(
     if options is not None:
         words = [b"o"] if options.other_limits else []
         words += [b"h%d" % token for token in options.holds]
+        if options.note:
+            assert "\n" not in options.note
+            words.append(b"n" + options.note.encode())
         text += b"\r" + b" ".join(words)
     return _pack_acquire(W, wait, lease, owner) + W_OPTIONS.pack(limit, first_us, now_us) + text + b"\n"
 
@@ -159,14 +171,18 @@ def options_of(tail: bytes) -> Options | None:
         return None
     other_limits = False
     holds: list[int] = []
-    for word in tail[start + 1 :].split():
+    words, _, note_bytes = (b" " + tail[start + 1 :]).partition(b" n")
+    note = note_bytes.decode()
+    if note and (problem := note_problem(note)):
+        raise ValueError(f"unsupported option: {problem}")
+    for word in words.split():
         if word == b"o":
             other_limits = True
         elif word[:1] == b"h" and word[1:].isdigit() and len(word) <= 20 and len(holds) < HOLDS_MAX:
             holds.append(int(word[1:]))
         else:
             raise ValueError(f"unsupported option {word[:24]!r}")
-    return Options(other_limits, tuple(holds))
+    return Options(other_limits, tuple(holds), note)
 
 
 def reply_key(op: int, key: bytes) -> bytes:
@@ -190,6 +206,12 @@ def encode_extend(token: int, lease: int, key: bytes) -> bytes:
     """Encode `X`, which needs a `+x` server. A lease outside 1..250 seconds closes the session."""
     assert NEWLINE not in key
     return _pack_extend(EXTEND, token, lease) + key + b"\n"
+
+
+def encode_inspect(ident: int, key: bytes, version: int = AT_ONCE, token: int = 0) -> bytes:
+    """Encode `I`, which needs a `+i` server. With a `version` it is a watch, and with a `token` it lists one holder."""
+    assert NEWLINE not in key
+    return INSPECT_HEADER.pack(INSPECT, ident, version, token) + key + b"\n"
 
 
 def encode_hello(text: bytes) -> bytes:
@@ -266,6 +288,11 @@ def encode_not_held(ident: int, key: bytes) -> bytes:
 def encode_extended(token: int, key: bytes) -> bytes:
     """Encode `X`: the lease of `token` has restarted."""
     return _pack_id(EXTENDED, token) + key + b"\n"
+
+
+def encode_state(ident: int, text: bytes) -> bytes:
+    """Encode `S`, the reply to `I`. `text` comes from `inspection.format_state`."""
+    return _pack_id(STATE, ident) + text + b"\n"
 
 
 def encode_leader(address: str) -> bytes:

@@ -91,6 +91,8 @@ class Banner(NamedTuple):
     """`+r`: the server supports shared locks, the options of `W`, and `J`."""
     leaderless: bool = False
     """`+o`: an outage. This member has known no serving leader for longer than an election takes."""
+    inspection: bool = False
+    """`+i`: the server supports `I`, `S` and notes."""
 
 
 def parse_domain(text: str) -> tuple[int, int] | None:
@@ -119,6 +121,8 @@ def build_banner(banner: Banner) -> bytes:
         parts.append("+w")
     if banner.readers:
         parts.append("+r")
+    if banner.inspection:
+        parts.append("+i")
     if banner.standalone:
         parts.append("+s")
     if banner.leaderless:
@@ -162,7 +166,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "w", "r", "s", "o", "d", "n"):
+        if name in ("x", "w", "r", "i", "s", "o", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -174,7 +178,12 @@ def parse_banner(line: bytes) -> Banner:
     address = known.get("n")
     if address is not None and address_problem(address) is not None:
         raise BannerError(f"the server's banner has an invalid address: '{escaped(address.encode())}'")
-    flags = {"scheduling": "w" in known, "readers": "r" in known, "leaderless": "o" in known}
+    flags = {
+        "scheduling": "w" in known,
+        "readers": "r" in known,
+        "leaderless": "o" in known,
+        "inspection": "i" in known,
+    }
     return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, **flags)
 
 
