@@ -123,7 +123,10 @@ def _check_can_form(replies: Sequence[Reply]) -> None:
     if silent := "; ".join(
         f"{reply.name} does not answer ({reply.error})" for reply in replies if reply.error
     ):
-        hint = "start the missing nodes with `ticketing node start`"
+        hint = (
+            "start the missing nodes with `ticketing node start`; if a host is gone for good,"
+            " run `ticketing node replace --node N --host HOST --form`"
+        )
         raise CommandFailed(f"forming a domain needs every node: {silent}", ExitCode.UNREACHABLE, hint=hint)
     statuses = statuses_of(replies)
     if any(status.standalone for status in statuses):
