@@ -1,4 +1,4 @@
-"""How client token names appear in replicated state. See docs/internals/quotas.md."""
+"""How client token names and notes appear in replicated state. See docs/internals/quotas.md."""
 
 from __future__ import annotations
 
@@ -7,10 +7,14 @@ from typing import Final
 
 SEPARATOR: Final = "\n"
 """Precedes the token name in a holder's label. It ends an `H` frame, so no client can put it in its own name."""
+NOTE_SEPARATOR: Final = "\r"
+"""Precedes a note, which follows the client's name. An older node thus takes it for part of that name."""
 
 
-def holder_label(client_name: str, token_name: str) -> str:
+def holder_label(client_name: str, token_name: str, note: str = "") -> str:
     """Return the text that identifies a holder in commands, records and snapshots."""
+    if note:
+        client_name += NOTE_SEPARATOR + note
     return client_name + SEPARATOR + token_name if token_name else client_name
 
 

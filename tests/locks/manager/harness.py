@@ -24,6 +24,7 @@ NAMES = {
     frames.PERMIT: "P",
     frames.CONFLICT: "K",
     frames.CONFLICT_LIMIT: "J",
+    frames.STATE: "S",
     frames.UNSUPPORTED: "U",
     frames.TIMEOUT: "T",
     frames.BUSY: "B",
@@ -127,12 +128,12 @@ class Harness:
         delay_ms: int = 0,
         other_limits: bool = False,
         holds: Sequence[int] | None = None,
+        note: str = "",
     ) -> None:
         """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
         now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
-        options = (
-            frames.Options(other_limits, tuple(holds or ())) if other_limits or holds is not None else None
-        )
+        plain = holds is None and not (other_limits or note)
+        options = None if plain else frames.Options(other_limits, tuple(holds or ()), note)
         frame = frames.encode_w(0, 0, 0, keys.split(), limit, now_us - age_ms * 1000, now_us, options)
         tail = frame[frames.ACQUIRE_HEADER.size : -1]
         self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)

@@ -152,7 +152,7 @@ def test_conflict_names_the_limit_in_use(stage, used, asked, other_limits, named
 
 
 def test_unknown_option_is_unsupported(harness, client):
-    tail = frames.W_OPTIONS.pack(0, 0, 0) + b"k\rnew"
+    tail = frames.W_OPTIONS.pack(0, 0, 0) + b"k\rz"
     harness.lock_manager.acquire(client, frames.W, 1, 1, OWNER + 1, tail, harness.now)
     assert replies(harness, client) == ["U1"]
 

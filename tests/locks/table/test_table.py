@@ -323,6 +323,7 @@ def test_records_are_freed_at_once_without_garbage_collection() -> None:
     before = live_records()
     tokens = {key: held.token for key, held in table.held.items()}
     table.apply([ChangeOwner(key, token, A, 3, 0, SHARED_NAME) for key, token in tokens.items()], 0)
+    table.ended.clear()
     assert live_records() == before
     table.apply([ChangeOwner(key, held.token) for key, held in list(table.held.items())], 0)
     assert live_records() == before - 100

@@ -123,7 +123,7 @@ class GroupGrants:
     def propose(self, waiter: Waiter, group: Group) -> bool:
         """Buffer the grant and reserve what it takes. Return False if there is no budget."""
         proposals = self._proposals
-        label = holder_label(waiter.session.name, waiter.session.rights.name)
+        label = holder_label(waiter.session.name, waiter.session.rights.name, waiter.note)
         kind = GrantAnyLimit if self._needs_any_limit(group) else Grant
         command = kind(group.keys, group.limit, waiter.owner, waiter.lease, proposals.wall_ms, label)
         if not proposals.add(command, size_of(command), reserve=False):

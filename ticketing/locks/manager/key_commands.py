@@ -79,7 +79,7 @@ class KeyCommands:
         """Propose to grant a free key. The clock gate must be open."""
         wall_ms = self._proposals.wall_ms
         name, token_name = waiter.session.name, waiter.session.rights.name
-        label = holder_label(name, token_name) if token_name else name
+        label = holder_label(name, token_name, waiter.note) if token_name or waiter.note else name
         command = ChangeOwner(state.key, 0, waiter.owner, waiter.lease, wall_ms, label)
         if not self._propose(state, command, waiter, None, False):
             return False
@@ -115,7 +115,7 @@ class KeyCommands:
             change = ChangeOwner(state.key, held.token, 0, 0, 0, "", renewal)
         else:
             name, token_name = waiter.session.name, waiter.session.rights.name
-            label = holder_label(name, token_name) if token_name else name
+            label = holder_label(name, token_name, waiter.note) if token_name or waiter.note else name
             change = ChangeOwner(state.key, held.token, waiter.owner, waiter.lease, wall_ms, label, renewal)
         command: LockCommand = change
         if request is not None and request.kind == REVOKE:
@@ -271,6 +271,8 @@ class KeyCommands:
             self._resends.granted(token, waiter.session)
         waited_ns = state.batch.taken_ns - waiter.read_ns
         self._stats.waits.add(waited_ns)
+        if waited_ns >= MS:
+            self._stats.key_waits.append((key, waited_ns, False))
         if type(held) is GroupRecord and held.limit and not held.shared:
             self._replies.permit(waiter, held, waited_ns // MS, reason)
         else:

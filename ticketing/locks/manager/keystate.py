@@ -29,6 +29,7 @@ EXTEND: Final = 2
 CANCEL: Final = 3
 REVOKE: Final = 4
 RESEND: Final = 5
+INSPECT: Final = 6
 
 
 class Batch:
@@ -66,6 +67,7 @@ class Waiter:
         "group",
         "holds",
         "lease",
+        "note",
         "op",
         "owner",
         "owner_id",
@@ -98,6 +100,7 @@ class Waiter:
         self.rank = 0
         """The position by which every queue is sorted. To save memory, it stays 0 while no other request competes."""
         self.group: Group | None = None
+        self.note = ""
         self.holds: tuple[int, ...] | None = None
         """The fencing tokens that the caller keeps while it waits, or None if the frame had no options."""
         self.state: KeyState | None = None
@@ -125,7 +128,7 @@ class Waiter:
 
 
 class Request:
-    """A release, extension, cancel, revocation or resent acquire (see `resend`) that awaits its reply."""
+    """A release, extension, cancel, revocation, inspection or resent acquire (see `resend`) that awaits its reply."""
 
     __slots__ = (
         "command",

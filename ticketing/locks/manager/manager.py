@@ -16,10 +16,12 @@ from ticketing.locks.manager.cancellations import Cancellations
 from ticketing.locks.manager.expiry import LeaseExpiry
 from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
+from ticketing.locks.manager.inspections import Inspection, Inspections
 from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
+    INSPECT,
     NEVER_NS,
     RELEASE,
     RESEND,
@@ -41,7 +43,7 @@ from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.manager.step_down import LOST, StepDown
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.record import LockRecord
-from ticketing.locks.table.table import LockTable
+from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
@@ -113,6 +115,7 @@ class LockManager:
             limits,
         )
         self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
+        self._inspections = Inspections(table.held, keys, barriers, replies)
         self.probes = self._admission.probes
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
         self._step_down: StepDown | None = None
@@ -162,7 +165,7 @@ class LockManager:
                 return
             key = keys[0]
             if options is not None:
-                waiter.holds = options.holds
+                waiter.holds, waiter.note = options.holds, options.note
             if first_us < now_us and wait:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
             if limit or len(keys) > 1:
@@ -223,6 +226,13 @@ class LockManager:
         else:
             self.proposals.add_cancel(request)
 
+    def inspect(
+        self, session: ManagerSession, ident: int, key: bytes, version: int, token: int, now_ns: int
+    ) -> None:
+        """Handle `I`. The caller must have checked that `key` is in the session's scope."""
+        assert self._first_token
+        self._inspections.add(Inspection(session, ident, key, version, token, now_ns))
+
     def revoke(self, command: Revoke, done: Callable[[int], None], now_ns: int) -> None:
         """Release a lock for an operator. `done` receives the outcome from `LockTable.apply`, or LOST."""
         change = command.change
@@ -250,6 +260,8 @@ class LockManager:
         if not mine:
             assert not self.keys.states, "an entry of an earlier term follows the first entry of this term"
             return
+        if self._inspections.watched:
+            self._wake_watches(commands, outcomes)
         touched: dict[KeyState, None] = {}
         for position, command in enumerate(commands):
             outcome = outcomes[position]
@@ -272,6 +284,17 @@ class LockManager:
                 self.expiry.applied(command.key)
         if touched:
             self._settle_touched(touched, now_ns)
+
+    def _wake_watches(self, commands: Sequence[LockCommand], outcomes: Sequence[int]) -> None:
+        for command, outcome in zip(commands, outcomes, strict=True):
+            change = command.change if isinstance(command, Revoke) else command
+            keys: tuple[bytes, ...] = ()
+            if isinstance(change, Grant):
+                keys = change.keys
+            elif isinstance(change, ChangeOwner) and outcome != NO_EFFECT:
+                keys = self.groups.ending.get(self.keys.states[change.key], (change.key,))
+            for key in keys:
+                self._inspections.changed(key)
 
     def _touch(self, keys: tuple[bytes, ...], touched: dict[KeyState, None]) -> None:
         touched.update((self.keys.states[key], None) for key in keys if key in self.keys.states)
@@ -301,7 +324,9 @@ class LockManager:
             if not self.barriers.ready:
                 return
             request = self.barriers.pop()
-            if request.kind == RESEND:
+            if isinstance(request, Inspection):
+                self._inspections.confirmed(request)
+            elif request.kind == RESEND:
                 self._answer_resend(request, now_ns)
             elif self._backlogs.target(request):
                 self._submit(request, now_ns)
@@ -405,6 +430,8 @@ class LockManager:
             scan_ns = max(expiry.next_scan_ns, floor_ns)
             if scan_ns < due_ns:
                 due_ns = scan_ns
+        if self._inspections.open:
+            due_ns = min(due_ns, self._inspections.next_due_ns())
         if self._passing.rechecks:
             due_ns = min(due_ns, self._passing.next_due_ns)
         if keys.paused:
@@ -438,6 +465,8 @@ class LockManager:
             self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
         self._settle_touched(self.keys.end_pauses(now_ns, KEYS_PER_SLICE), now_ns)
         self._settle_unblocked(now_ns)
+        if self._inspections.open:
+            self._inspections.run_due(now_ns, self.proposals.wall_ms)
         left = self._resume_deferred(KEYS_PER_SLICE, now_ns, ends=True)
         self.proposals.resume_cancels()
         self.expiry.scan(now_ns)
@@ -478,7 +507,9 @@ class LockManager:
         """Stop serving and handle the first `limit` open requests. Call `run_due` while `more` is true."""
         self._now_ns = now_ns
         applied_cancels = [request for group in self._cancellations.unfinished for request in group]
-        others = self.proposals.abandon() + applied_cancels + self.barriers.unanswered()
+        unanswered = [request for request in self.barriers.unanswered() if request.kind != INSPECT]
+        others = self.proposals.abandon() + applied_cancels + unanswered
+        self._inspections.step_down()
         states = chain(self.keys.states.values(), self.groups.in_flight)
         self._step_down = StepDown(states, self._waiters, self._replies, others)
         self._step_down.advance(limit)
@@ -514,6 +545,10 @@ class LockManager:
         """Return the length of a key's queue."""
         state = self.keys.states.get(key)
         return 0 if state is None else state.waiting
+
+    def blocked_by(self, key: bytes) -> bytes | None:
+        """Return the held key that a reserved free key is waiting for; see `views.blocked_by`."""
+        return views.blocked_by(self._table.held, self.keys, key)
 
     def queue_page(self, key: bytes, after: tuple[int, int] | None, limit: int) -> views.QueuePage:
         """Return one page of a key's queue; see `views.queue_page`."""

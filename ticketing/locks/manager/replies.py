@@ -12,6 +12,7 @@ from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
+from ticketing.units import SECOND
 
 WAITED_MS_MAX: Final = 0xFFFF_FFFF
 
@@ -31,14 +32,14 @@ class Replies:
             frame = frames.encode_granted(token, waiter.owner, key)
         else:
             frame = frames.encode_granted_waited(token, waiter.owner, waited_ms, key)
-        self._send(waiter.session, frame, reason)
+        self.send(waiter.session, frame, reason)
 
     def permit(self, waiter: Waiter, held: GroupRecord, waited_ms: int, reason: str) -> None:
         """Reply `P`."""
         frame = frames.encode_permit(
             held.token, waiter.owner, held.slot, min(max(waited_ms, 0), WAITED_MS_MAX), held.keys[0]
         )
-        self._send(waiter.session, frame, reason)
+        self.send(waiter.session, frame, reason)
 
     def conflict(self, waiter: Waiter, key: bytes, limit: int) -> None:
         """Reply with the newest of `J`, `K` and `B` that the client knows. `limit` is the one in use."""
@@ -47,19 +48,21 @@ class Replies:
         else:
             encode = frames.encode_conflict if waiter.op == frames.W else frames.encode_busy
             frame = encode(waiter.owner, key)
-        self._send(waiter.session, frame, "conflict")
+        self.send(waiter.session, frame, "conflict")
 
     def unsupported(self, waiter: Waiter, key: bytes) -> None:
         """Reply `U`."""
-        self._send(waiter.session, frames.encode_unsupported(waiter.owner, key), "unsupported")
+        self.send(waiter.session, frames.encode_unsupported(waiter.owner, key), "unsupported")
 
     def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `T`."""
-        self._send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
+        if reason in ("timeout", "not_free"):
+            self._stats.key_waits.append((key, waiter.wait * SECOND, True))
+        self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `B`."""
-        self._send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
+        self.send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
 
     def over_quota(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `B`, and count the refusal for the waiter's token."""
@@ -69,19 +72,20 @@ class Replies:
     def not_leading(self, waiter: Waiter, key: bytes) -> None:
         """Reply `V`, or `B` to a legacy client, which does not know `V`."""
         encode = frames.encode_busy if waiter.op == frames.ACQUIRE else frames.encode_not_leading
-        self._send(waiter.session, encode(waiter.owner, key), "not_leading")
+        self.send(waiter.session, encode(waiter.owner, key), "not_leading")
 
     def result(self, request: Request, *, succeeded: bool) -> None:
         """Reply `R`, `X` or `N` to a release, cancel or extension."""
         if not succeeded:
-            self._send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
+            self.send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
         elif request.kind == EXTEND:
-            self._send(request.session, frames.encode_extended(request.ident, request.key), "extended")
+            self.send(request.session, frames.encode_extended(request.ident, request.key), "extended")
         else:
             reason = "cancelled" if request.kind == CANCEL else "released"
-            self._send(request.session, frames.encode_released(request.ident, request.key), reason)
+            self.send(request.session, frames.encode_released(request.ident, request.key), reason)
 
-    def _send(self, session: ManagerSession, frame: bytes, reason: str) -> None:
+    def send(self, session: ManagerSession, frame: bytes, reason: str) -> None:
+        """Write any frame."""
         self._stats.counters[reason] += 1
         if not session.ended:
             session.out.append(frame)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from itertools import accumulate
 from typing import Final
 
@@ -26,6 +27,8 @@ COUNTERS = (
     "not_held",
     "conflict",  # the name is in use with another limit
     "unsupported",  # a member is too old for the request
+    "inspected",
+    "busy_inspections",
     "busy_range",
     "busy_clock",
     "busy_session",
@@ -40,6 +43,7 @@ COUNTERS = (
     "sessions_timed_out",
 )
 
+KEY_WAITS_MAX: Final = 16_384
 FIRST_BOUND_NS: Final = 125_000
 BUCKETS: Final = 22
 """Each bucket's bound is twice the previous one. The last bucket has no bound."""
@@ -81,6 +85,8 @@ class LockStats:
         self.counters = dict.fromkeys(COUNTERS, 0)
         self.quota_refusals: dict[str, int] = {}
         """Acquires refused by `max_held` or `max_waiting`, by token name."""
+        self.key_waits: deque[tuple[bytes, int, bool]] = deque(maxlen=KEY_WAITS_MAX)
+        """Waits that the node has not taken yet: the key, the duration, and whether the request timed out."""
         self.waits = Durations()
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()

@@ -1,15 +1,24 @@
-"""Read-only views of the wait queues for the admin API."""
+"""Read-only views of the wait queues and holders, for the admin API and `I` requests."""
 
 from __future__ import annotations
 
 from itertools import islice
 from typing import NamedTuple
 
+from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.wait_queue import WaitQueues
+from ticketing.locks.table.index import HeldKeys
+from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.token_names import owner_id_of
+from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED
+from ticketing.protocol.inspection import HolderInfo, KeyInfo
+from ticketing.units import MS
 
 EXAMINED_MAX = 2_000
+BLOCKERS_MAX = 128
+"""The most free keys that `blocked_by` follows."""
 
 
 class WaiterView(NamedTuple):
@@ -26,6 +35,7 @@ class WaiterView(NamedTuple):
     token_name: str
     limit: int = 0
     """A semaphore's limit, SHARED for a reader, otherwise 0."""
+    note: str = ""
 
 
 class QueuePage(NamedTuple):
@@ -79,6 +89,7 @@ def queue_page(
                 keys,
                 token_name,
                 waiter.limit,
+                waiter.entries[0].note,
             )
         )
         waiter = waiter.behind
@@ -104,3 +115,65 @@ def longest_queues(waiters: WaitQueues, limit: int) -> list[QueueView]:
     return [
         QueueView(state.key, state.waiting, state.first.read_ns) for state in states[:limit] if state.first
     ]
+
+
+def blocked_by(held: HeldKeys, keys: ActiveKeys, key: bytes) -> bytes | None:
+    """Return the held key that the first waiter of a key without holders is waiting for, perhaps through other sets."""
+    found = [key]
+    for each in islice(found, BLOCKERS_MAX):
+        if each in held or each in held.semaphores:
+            return None if each == key else each
+        state = keys.states.get(each)
+        if state is not None and state.first is not None and state.first.group is not None:
+            found += [other for other in state.first.group.keys if other not in found[:BLOCKERS_MAX]]
+    return None
+
+
+def version_of(held: HeldKeys, key: bytes) -> int:
+    """Return a number that identifies a key's set of holders, or 0 if it has none.
+
+    The newest fencing token and the number of holders suffice: a new holder raises the first, and without one, the
+    set only shrinks.
+    """
+    if key in held.semaphores:
+        permits = held.semaphores[key].permits
+        newest, count = next(reversed(permits)), len(permits)
+    else:
+        newest, count = held.oldest_token(key), int(key in held)
+    return (newest * (SHARED + 2) + count) % (1 << 63)
+
+
+def key_info(
+    held: HeldKeys,
+    keys: ActiveKeys,
+    session: ManagerSession,
+    key: bytes,
+    token: int,
+    now_ns: int,
+    wall_ms: int,
+) -> KeyInfo:
+    """Describe a key to a session, without any key outside its scope. A nonzero `token` selects one holder."""
+    records: list[LockRecord | None] = [held.get(key)]
+    count = int(key in held)
+    if key in held.semaphores:
+        permits = held.semaphores[key].permits
+        records, count = list(islice(permits.values(), HOLDERS_LISTED_MAX)), len(permits)
+    if token:
+        records = [held.find(key, token)]
+    holders = tuple(
+        _holder_info(record, session, now_ns, wall_ms) for record in records if record is not None
+    )
+    state, blocker = keys.states.get(key), blocked_by(held, keys, key)
+    visible = blocker if blocker is not None and session.rights.allows(blocker) else b""
+    return KeyInfo(key, version_of(held, key), count, 0 if state is None else state.waiting, visible, holders)
+
+
+def _holder_info(held: LockRecord, session: ManagerSession, now_ns: int, wall_ms: int) -> HolderInfo:
+    limit, slot = 0, 0
+    keys: tuple[bytes, ...] = ()
+    if isinstance(held, GroupRecord):
+        limit, slot = held.limit, 0 if held.shared else held.slot
+        if len(held.keys) > 1 and session.may_change(held):
+            keys = held.keys
+    held_ms, left_ms = max(0, wall_ms - held.granted_wall_ms), max(0, held.due_ns - now_ns) // MS
+    return HolderInfo(held.token, held_ms, left_ms, held.lease, limit, slot, held.name, held.note, keys)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ticketing.locks.token_names import SEPARATOR
+from ticketing.locks.token_names import NOTE_SEPARATOR, SEPARATOR
 from ticketing.protocol.fields import SHARED
 from ticketing.units import SECOND
 
@@ -29,7 +29,7 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
     """The number of extensions applied so far."""
     owner: int
     label: str
-    """The client name and token name; see `holder_label`."""
+    """The client name, note and token name; see `holder_label`."""
     lease: int
     """Whole seconds, 1..250."""
     granted_wall_ms: int
@@ -52,7 +52,12 @@ class LockRecord(msgspec.Struct, gc=False, eq=False):
     @property
     def name(self) -> str:
         """The name from the holder's `H` frame."""
-        return self.label.partition(SEPARATOR)[0]
+        return self.label.partition(SEPARATOR)[0].partition(NOTE_SEPARATOR)[0]
+
+    @property
+    def note(self) -> str:
+        """The text that the holder attached to its request, or ""."""
+        return self.label.partition(SEPARATOR)[0].partition(NOTE_SEPARATOR)[2]
 
     @property
     def token_name(self) -> str:

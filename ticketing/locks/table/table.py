@@ -7,6 +7,7 @@ Outcomes depend only on the commands and the replicated state, never on clocks, 
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Container, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
@@ -36,6 +37,7 @@ NO_EFFECT: Final = -1
 """The outcome of a command whose condition failed."""
 
 ADMIN_IDS_MAX = 1_024
+ENDED_MAX = 16_384
 NAMES_SHARED_MAX = 4_096
 CHECKSUM_SLICE = 1_000
 
@@ -76,6 +78,8 @@ class LockTable:
         """The ids of the last 1,024 admin commands, oldest first."""
         self.revocations: list[Revocation] = []
         """Revocations that the node has not audited yet. The node clears the list."""
+        self.ended: deque[tuple[LockRecord, int, int, bool]] = deque(maxlen=ENDED_MAX)
+        """Ended grants that the node has not taken yet: the record, its end, `next_token` then, and if it expired."""
         self.due_floor_ns = _FOREVER_NS
         """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
@@ -141,6 +145,7 @@ class LockTable:
                 return NO_EFFECT
             if type(held) is GroupRecord:
                 return self._end_group(held, change, stamp_ns)
+            self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL))
             key = held.key  # the index keeps this object, so sharing it saves memory
         owner = change.owner
         if not owner:
@@ -185,6 +190,7 @@ class LockTable:
         # Commands must name the record's own key, which is where the leader serializes them. Only permits hand over.
         if change.key != held.key or (change.owner and not held.limit):
             return NO_EFFECT
+        self.ended.append((held, stamp_ns, self.next_token, change.renewal != ANY_RENEWAL))
         self._unlink_due(held)
         if not change.owner:
             self.held.remove_group(held)
