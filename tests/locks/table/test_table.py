@@ -326,6 +326,7 @@ def test_records_are_freed_at_once_without_garbage_collection() -> None:
     table.ended.clear()
     assert live_records() == before
     table.apply([ChangeOwner(key, held.token) for key, held in list(table.held.items())], 0)
+    table.ended.clear()
     assert live_records() == before - 100
 
 
