@@ -13,6 +13,7 @@ from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import RequestDecoder
 from ticketing.protocol.fields import SHARED
+from ticketing.protocol.inspection import parse_state
 from ticketing.protocol.rights import Rights
 from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
@@ -93,13 +94,23 @@ ACQUIRES = {
         "G",
         "DD",
     ),
+    "W with a note": (
+        lambda session, key, _: session.acquire_group([key], 5, LEASE, 0, frames.Options(note="shop/a b")),
+        "G",
+        "DD",
+    ),
+}
+READS = {
+    "I": (lambda session, key, _: session.inspect(key), "S", "DD"),
+    "I one holder": (lambda session, key, grant: session.inspect(key, token=grant.token), "S", "DD"),
+    "I watch": (lambda session, key, _: session.inspect(key, version=1), "S", "DD"),
 }
 ON_GRANTS = {
     "R": (lambda session, key, grant: session.release(grant.token, key), "R", "DN"),
     "X": (lambda session, key, grant: session.extend(grant.token, 250, key), "X", "DN"),
     "C": (lambda session, key, grant: session.cancel(grant.owner, key), "R", "DN"),
 }
-REQUESTS = ACQUIRES | ON_GRANTS
+REQUESTS = ACQUIRES | READS | ON_GRANTS
 WITHOUT_KEY = {"H": frames.encode_hello(b"shop/a"), "\n": frames.KEEPALIVE}
 HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit", "W reader")]
 
@@ -119,12 +130,12 @@ async def test_every_request_works_inside_the_scope(connect, token):
     session = await connect(token)
     session.send(b"".join(WITHOUT_KEY.values()))
     for key, (acquire, granted, _), (send, done, _) in itertools.product(
-        ALLOWED[token], ACQUIRES.values(), ON_GRANTS.values()
+        ALLOWED[token], ACQUIRES.values(), (READS | ON_GRANTS).values()
     ):
         grant = await acquire(session, key, None)
         assert grant.what == granted
         assert (await send(session, key, grant)).what == done
-        assert (await session.release(grant.token, key)).what == ("R" if done == "X" else "N")
+        assert (await session.release(grant.token, key)).what == ("R" if done in "XS" else "N")
     assert session.unasked == []
 
 
@@ -186,3 +197,16 @@ async def test_a_key_among_the_options_is_not_locked(connect):
     frame = frames.encode_w(5, LEASE, owner, [SPARE + b"\r", b"shop/a"], 0, 1, 1)
     assert (await scoped._request(True, owner, SPARE, frame)).what == "U"
     assert (await full.acquire(b"shop/a", 0, LEASE)).what == "G"
+
+
+async def test_inspection_names_no_key_outside_the_scope(connect):
+    full, scoped = await connect("full"), await connect("scoped")
+    await full.acquire_group([SPARE, b"shop/held"], 5, LEASE)
+    full.acquire_group([b"billing/free", b"shop/held"], 60, LEASE)
+
+    async def view(session):
+        held, reserved = [parse_state((await session.inspect(key)).key) for key in (SPARE, b"billing/free")]
+        return held.holders[0].keys, reserved.waiting, reserved.blocked_by
+
+    assert await view(full) == ((SPARE, b"shop/held"), 1, b"shop/held")
+    assert await view(scoped) == ((), 1, b"")

@@ -15,7 +15,7 @@ from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.fields import OWNER_TOP_BIT, split_address
 from ticketing.protocol.handshake import Banner, ClientHandshake
 
-_ABOUT_ACQUIRES = b"AGTBVPKUJ"
+_ABOUT_ACQUIRES = b"AGTBVPKUJS"
 
 
 class Response(NamedTuple):
@@ -114,6 +114,7 @@ class WireSession(asyncio.Protocol):
             self.last = letter + key.decode()
         else:
             response = Response(letter, token, owner, waited_ms, key, time.monotonic())
+            key = key.partition(b"\r")[0]
             pending = self._pending.get((opcode in _ABOUT_ACQUIRES, owner or token, key))
             if opcode == frames.DENIED:
                 pending = self._pending.get((True, token, key)) or pending
@@ -167,6 +168,11 @@ class WireSession(asyncio.Protocol):
         owner, now_us = fresh_owner(), time.monotonic_ns() // 1000
         frame = frames.encode_w(wait, lease, owner, keys, limit, now_us, now_us, options)
         return self._request(True, owner, keys[0], frame)
+
+    def inspect(self, key: bytes, version: int = frames.AT_ONCE, token: int = 0) -> asyncio.Future[Response]:
+        """Send `I`. In an `S` response, `key` is the whole text."""
+        ident = fresh_owner()
+        return self._request(True, ident, key, frames.encode_inspect(ident, key, version, token))
 
     def release(self, token: int, key: bytes) -> asyncio.Future[Response]:
         return self._request(False, token, key, frames.encode_release(token, key))

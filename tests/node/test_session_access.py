@@ -169,6 +169,13 @@ def test_session_on_a_removed_secret(cluster, steps, closed):
     assert client.closed == closed
 
 
+def test_inspection_at_a_follower_names_the_leader_and_keeps_the_session():
+    cluster = formed()
+    client = cluster.connect(cluster.followers[0])
+    cluster.request(client, frames.encode_inspect(OWNER, b"key"), b"V")
+    assert (client.opcodes(), client.closed) == ("VL", False)
+
+
 def test_banner_reports_an_outage_but_not_an_election(cluster):
     def outage(machine):
         client = machine.connect()

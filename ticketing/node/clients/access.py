@@ -85,7 +85,7 @@ class SessionAccess:
         elif op == frames.HELLO or rights.allows(key):
             return b""
         self.denied[rights.name] = self.denied.get(rights.name, 0) + 1
-        if session.reads_denied:
+        if session.reads_denied or op == frames.INSPECT:
             return frames.encode_denied(ident, key)
         # An older client would drop the session on `D`, and with it all other open requests.
         if op == frames.ACQUIRE:

@@ -127,6 +127,7 @@ class Clients:
                 extended=True,
                 scheduling=True,
                 readers=True,
+                inspection=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,

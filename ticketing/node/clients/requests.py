@@ -145,7 +145,11 @@ class Requests:
                 self._deny(session, denial)
                 continue
             op, wait, lease, ident, key = request
-            if lease > leases.covered_s and not leases.covers(lease):
+            if op == frames.INSPECT:
+                manager.inspect(
+                    session, ident, key, wait, lease, now_ns
+                )  # The numbers are a version and a token.
+            elif lease > leases.covered_s and not leases.covers(lease):
                 if leases.growing:
                     self._wait_for_disk(session, [request, *remaining], now_ns)
                     return
@@ -183,7 +187,7 @@ class Requests:
         """Return whether a request may overtake those that wait for the disk, so that a slow one costs no lock."""
         if self.state is not State.DRAINING or not self._leases.growing:
             return False
-        return request[0] == frames.RELEASE or (
+        return request[0] in (frames.RELEASE, frames.INSPECT) or (
             request[0] == frames.EXTEND and self._leases.covers(request[2])
         )
 
@@ -232,7 +236,7 @@ class Requests:
     def _reject(self, session: ClientSession, request: Request) -> None:
         """Reject or redirect a request that this node cannot serve."""
         op, _wait, _lease, ident, key = request
-        if op in _ACQUIRE_OPS:
+        if op in _ACQUIRE_OPS or op == frames.INSPECT:
             self._counters["not_leading"] += 1
             encode = frames.encode_busy if op == frames.ACQUIRE else frames.encode_not_leading
             self._output.append(session, encode(ident, frames.reply_key(op, key)))
