@@ -210,3 +210,11 @@ async def test_inspection_names_no_key_outside_the_scope(connect):
 
     assert await view(full) == ((SPARE, b"shop/held"), 1, b"shop/held")
     assert await view(scoped) == ((), 1, b"")
+
+
+async def test_a_client_name_cannot_pose_as_a_note(connect):
+    session = await connect("named")
+    session.send(b"Hjob\rnote\n")
+    await session.acquire(b"a", 5, LEASE)
+    (holder,) = parse_state((await session.inspect(b"a")).key).holders
+    assert (holder.name, holder.note) == ("job?note", "")

@@ -269,4 +269,6 @@ def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
 
 def _display_name(text: bytes) -> str:
     """Decode a client's name leniently. It is only displayed, so invalid UTF-8 is not an error."""
-    return text.decode("utf-8", "replace")
+    return text.decode("utf-8", "replace").replace(
+        "\r", "?"
+    )  # In a holder's label, that would start the note.
