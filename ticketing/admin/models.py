@@ -317,6 +317,7 @@ class Waiter(Model, frozen=True):
     """For a permit, the limit that it asks for."""
     renews: bool = False
     """It asked for the longest wait, so its client usually asks again when `wait_left_ms` runs out."""
+    note: str | None = None
 
 
 class LockPage(Model, frozen=True):

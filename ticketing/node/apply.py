@@ -8,6 +8,7 @@ import msgspec
 
 from ticketing.locks.codec import UnknownEntry
 from ticketing.native import mypyc_attr
+from ticketing.node.admin.activity import Activity
 from ticketing.node.admin.commands import audit_revocations
 from ticketing.node.events import EventLog
 from ticketing.node.leader.state import ServingLeader
@@ -25,11 +26,13 @@ class Applier:
         self,
         shell: Shell,
         events: EventLog,
+        activity: Activity,
         checksums: Checksums,
         on_configuration: Callable[[MemberState, int], None],
     ) -> None:
         self._shell = shell
         self._events = events
+        self._activity = activity
         self._checksums = checksums
         self._on_configuration = on_configuration
 
@@ -49,6 +52,7 @@ class Applier:
                 raise
             if applied is not None:
                 if table.revocations:
+                    self._activity.note_revocations(table.revocations)
                     audit_revocations(table, self._shell, self._events)
                 if leader is not None:
                     leader.applied(*applied, now_ns, mine=decoded and entry.term == leader.term)

@@ -9,8 +9,10 @@ from typing import Any
 
 from ticketing.locks.table.table import LockTable
 from ticketing.native import mypyc_attr
+from ticketing.node.admin.activity import Activity
 from ticketing.node.admin.commands import Commands
 from ticketing.node.admin.event_source import EventSource
+from ticketing.node.admin.history import HistoryQueries
 from ticketing.node.admin.queries import Queries
 from ticketing.node.admin.status import StatusReporter
 from ticketing.node.apply import Applier
@@ -93,7 +95,8 @@ class Node:
             local, shell, clients, peers, clock, snapshots, stops, journal, records
         )
         self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, leadership.transfer)
-        applier = applier_type(shell, events, self.checksums, self._configuration_applied)
+        self._activity = Activity(shell, events, leadership.stats.key_waits)
+        applier = applier_type(shell, events, self._activity, self.checksums, self._configuration_applied)
         self.iteration = iteration = iteration_type(
             local, shell, clients, peers, leadership, snapshots, applier
         )
@@ -129,6 +132,7 @@ class Node:
         self._status = status = StatusReporter(local, shell, clients, peers, clock, leadership)
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
         self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
+        self.history = HistoryQueries(local, shell, leadership, self._activity)
         self.operations = Commands(local, shell, leadership, self.shutdown, self.checksums, iteration.begin)
 
     # --- iterations and time
@@ -204,6 +208,7 @@ class Node:
             self.journal.tick(local.member, now_ns)
             if local.member.state.applied_index:
                 self._records.reserve_tokens(local.member.state.table.next_token)
+            self._activity.collect(local.member.state.table, now_ns)
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
@@ -293,6 +298,7 @@ class Node:
 
     def _discard_state(self, member: MemberState) -> None:
         self.checksums.drop()
+        self._activity.collect(member.state.table, self.shell.elapsed_ns())
         self._discarded.append(member.state.table)
 
     def _configuration_applied(self, member: MemberState, now_ns: int) -> None:

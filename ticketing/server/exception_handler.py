@@ -11,7 +11,7 @@ from ticketing.server.log import Log
 
 EXIT_STATUS = 1
 _ADMIN = "ticketing.server.admin"
-_READ_ONLY = frozenset(("ticketing.node.admin.queries", "ticketing.node.admin.status"))
+_READ_ONLY = frozenset(f"ticketing.node.admin.{name}" for name in ("history", "queries", "status"))
 """Modules that only read state. A bug in them spoils one response but cannot corrupt the node."""
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from ticketing.node.admin.commands import Commands
+from ticketing.node.admin.history import HistoryQueries
 from ticketing.node.admin.queries import Queries
 from ticketing.node.events import EventLog
 from ticketing.node.session import ClientSession
@@ -81,6 +82,7 @@ class NodeApi(Protocol):
 
     events: EventLog
     reports: Queries
+    history: HistoryQueries
     operations: Commands
 
     def clock_source(self, *, synchronised: bool, detail: str) -> None:

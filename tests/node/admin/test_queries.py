@@ -126,6 +126,7 @@ def test_key_detail_has_holder_and_queue() -> None:
 def test_unused_key_has_an_empty_detail() -> None:
     cluster = formed()
     assert cluster.leader.up.reports.key(b"free", None, 3) == {
+        "blocked_by": None,
         "lock": None,
         "waiters": [],
         "waiting": 0,
@@ -278,3 +279,24 @@ def test_sets_and_permits_are_listed_shown_and_revoked():
     cluster.world.run(100 * MS)
     assert [result["revoked"] for result in results] == [True, True]
     assert sorted(keys_of(node.reports.first("age", b"", 10))) == ["b", "c", "pool", "pool"]
+
+
+def test_free_key_names_the_key_that_blocks_its_waiting_set() -> None:
+    cluster = formed()
+    hold(cluster, [b"a"])
+    cluster.connect(cluster.leader).send(frames.encode_w(255, 5, OWNER + 9, [b"a", b"b"], 0, 0, 0))
+    cluster.world.run(100 * MS)
+    reports = cluster.leader.up.reports
+    rows = reports.first("queue", b"", 9)["locks"]
+    assert [(row["key"], row["blocked_by"]) for row in rows] == [("a", None), ("b", "a")]
+    detail = reports.key(b"b", None, 9)
+    assert (detail["lock"], detail["blocked_by"], detail["waiters"][0]["renews"]) == (None, "a", True)
+
+
+def test_filter_can_match_holders() -> None:
+    cluster = formed()
+    hold(cluster, [b"a"])
+    reports = cluster.leader.up.reports
+    for text, expected in ((b"sho", ["a"]), (b"a", ["a"]), (b"x", [])):
+        matches = reports.or_holder(lambda name, text=text: text in name)
+        assert keys_of(reports.first("age", b"", 9, matches)) == expected

@@ -155,6 +155,11 @@ def test_list_pages_prefixes_and_orders(on_loop: Run, tmp_path: Path) -> None:
         "/v1/locks/k?after=x",
         "/v1/locks/" + "k" * 129,
         "/v1/locks/a%20b",
+        "/v1/locks?holders=yes",
+        "/v1/history?kinds=granted,lost",
+        "/v1/history?key=a%20b",
+        "/v1/history?key=a&prefix=a",
+        "/v1/hot?order=age",
         "/v1/events?kinds=none",
         "/v1/events?after=-1",
         "/v1/can-stop",
@@ -465,5 +470,24 @@ def test_contains_finds_substrings_in_both_unicode_forms(on_loop, tmp_path, orde
             ):
                 page = await server.get(f"/v1/locks?order={order}&limit=2&contains={quote(text)}")
                 assert {lock["key"] for lock in page["locks"]} == expected
+
+    on_loop(scenario())
+
+
+def test_history_and_hot_keys(on_loop: Run, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with standalone(tmp_path) as server:
+            token = await server.hold("k")
+            await request(server.admin, "POST", "/v1/locks/k/revoke", {"token": token, "reason": "stuck"})
+            events = (await server.get("/v1/history?key=k"))["events"]
+            assert [(event["what"], event["why"]) for event in events] == [
+                ("revoked", "stuck"),
+                ("granted", None),
+            ]
+            assert (await server.get("/v1/history?kinds=expired"))["events"] == []
+            assert [(row["key"], row["grants"]) for row in (await server.get("/v1/hot"))["keys"]] == [
+                ("k", 1)
+            ]
+            assert (await server.get("/v1/hot?contains=x"))["keys"] == []
 
     on_loop(scenario())

@@ -16,6 +16,7 @@ from ticketing.admin import models
 from ticketing.locks.table.listing import KeyPage
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.activity import keys_of
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.status import StatusReporter, as_json, describe_nodes, describe_resize
@@ -27,7 +28,7 @@ from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.manager import SnapshotManager
 from ticketing.node.state.local import LocalProcess
-from ticketing.protocol.fields import SHARED
+from ticketing.protocol.fields import SHARED, WAIT_MAX
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
 from ticketing.units import MS, SECOND
@@ -35,6 +36,8 @@ from ticketing.units import MS, SECOND
 ORDERS = ("age", "lease_left", "queue")
 FILTERED_MAX = 2_000
 """A filtered query examines only this many locks at the head of its order."""
+HOLDERS_MAX = 64
+"""A filter examines only this many holders of a semaphore."""
 REMOTES_MAX = 8
 SLICE = 2_048
 """Keys examined in one step of a listing, which takes a few hundred microseconds."""
@@ -96,6 +99,19 @@ class Queries:
             lambda page: self._lock_page(list(zip(page.keys, page.result, strict=True)), page.last_key),
         )
 
+    def or_holder(self, matches: Callable[[bytes], object]) -> Callable[[bytes], object]:
+        """Widen a filter, so that a key also passes if the name of a holder does."""
+
+        def matches_either(key: bytes) -> object:
+            index = require_member(self._local).state.table.held
+            semaphore = index.semaphores.get(key)
+            holders = (
+                [index.get(key)] if semaphore is None else islice(semaphore.permits.values(), HOLDERS_MAX)
+            )
+            return matches(key) or any(held is not None and matches(held.name.encode()) for held in holders)
+
+        return matches_either
+
     def first(self, order: str, prefix: bytes, limit: int, matches: KeyFilter = None) -> dict[str, Any]:
         """Return the first page in one of `ORDERS`. The order `queue` needs the leader."""
         assert order in ORDERS, order
@@ -106,7 +122,7 @@ class Queries:
             rows = [(queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count)]
         else:
             records = table.oldest(count) if order == "age" else table.least_left(count)
-            rows = [(key, held) for held in records for key in _keys_of(held)]
+            rows = [(key, held) for held in records for key in keys_of(held)]
         rows = [row for row in rows if row[0].startswith(prefix) and (matches is None or matches(row[0]))]
         return self._lock_page(rows[:limit], None)
 
@@ -125,6 +141,7 @@ class Queries:
             models.Waiter(
                 owner=str(waiter.owner),
                 name=waiter.name,
+                note=waiter.note or None,
                 token_name=waiter.token_name or None,
                 remote=waiter.source,
                 waited_ms=max(0, now_ns - waiter.since_ns) // MS,
@@ -133,11 +150,19 @@ class Queries:
                 keys=_set_keys(waiter.keys),
                 shared=waiter.limit == SHARED,
                 limit=waiter.limit if 0 < waiter.limit < SHARED else None,
+                renews=waiter.due_ns - waiter.since_ns >= WAIT_MAX * SECOND,
             )
             for waiter in page.queue
         )
         cursor = f"{page.queue[-1].since_ns}.{page.queue[-1].owner}" if page.more else None
-        return as_json(models.LockDetail(lock, waiters, manager.waiting_for(key), cursor, permits))
+        return as_json(
+            models.LockDetail(lock, waiters, manager.waiting_for(key), cursor, permits, self._blocked_by(key))
+        )
+
+    def _blocked_by(self, key: bytes) -> str | None:
+        leader = self._leadership.serving
+        blocking = None if leader is None else leader.lock_manager.blocked_by(key)
+        return None if blocking is None else blocking.decode()
 
     def _lock_page(
         self, rows: list[tuple[bytes, LockRecord | None]], last_key: bytes | None
@@ -159,13 +184,17 @@ class Queries:
         waiting = None if leader is None else leader.lock_manager.waiting_for(key)
         head = leader.lock_manager.queue_page(key, None, 1).queue if leader is not None and waiting else ()
         longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS if head else None
-        if held is None:  # The key has waiters, and its grant is in flight or the clock gate is closed.
-            return models.Lock(key.decode(), waiting=waiting, longest_wait_ms=longest_wait_ms)
+        if held is None:  # The key has waiters: a set that waits elsewhere, or ones whose grant is pending.
+            blocked_by = self._blocked_by(key)
+            return models.Lock(
+                key.decode(), waiting=waiting, longest_wait_ms=longest_wait_ms, blocked_by=blocked_by
+            )
         return models.Lock(
             key=key.decode(),
             token=str(held.token),
             owner=str(held.owner),
             name=held.name,
+            note=held.note or None,
             token_name=held.token_name or None,
             lease_s=held.lease,
             lease_left_ms=max(0, held.stamp_ns + held.lease * SECOND - now_ns) // MS,
@@ -174,7 +203,7 @@ class Queries:
             waiting=waiting,
             longest_wait_ms=longest_wait_ms,
             remote=remotes.get(held.name),
-            keys=_set_keys(_keys_of(held)),
+            keys=_set_keys(keys_of(held)),
             slot=None if permit is None else permit.slot,
             limit=None if limit == SHARED else limit,
             shared=limit == SHARED,
@@ -251,10 +280,6 @@ class Queries:
 def _any_grant(table: LockTable, key: bytes) -> LockRecord | None:
     semaphore = table.held.semaphores.get(key)
     return table.held.get(key) if semaphore is None else next(iter(semaphore.permits.values()))
-
-
-def _keys_of(held: LockRecord) -> tuple[bytes, ...]:
-    return held.keys if isinstance(held, GroupRecord) else (held.key,)
 
 
 def _set_keys(keys: tuple[bytes, ...]) -> tuple[str, ...]:

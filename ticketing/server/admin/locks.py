@@ -1,4 +1,4 @@
-"""The routes that list, show and revoke locks."""
+"""The routes that list, show and revoke locks, and report their history."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from functools import partial
 
 from aiohttp import web
 
-from ticketing.admin.models import LOCK_ORDERS, PAGE_MAX
+from ticketing.admin.models import HISTORY_KINDS, HOT_ORDERS, LOCK_ORDERS, PAGE_MAX
 from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
 from ticketing.server.admin.commands import (
     CommandBody,
@@ -46,7 +46,7 @@ class RevokeBody(CommandBody):
 
 
 class LockRoutes:
-    """The handlers of `/v1/locks`."""
+    """The handlers of `/v1/locks`, `/v1/history` and `/v1/hot`."""
 
     def __init__(self, node: NodeApi, commands: CommandRunner) -> None:
         self._node = node
@@ -59,12 +59,18 @@ class LockRoutes:
         # aiohttp's default pattern excludes braces, which keys may contain.
         router.add_get("/v1/locks/{key:[^/]+}", self._show)
         router.add_post("/v1/locks/{key:[^/]+}/revoke", self._revoke)
+        router.add_get("/v1/history", self._history)
+        router.add_get("/v1/hot", self._hot)
 
     async def _list(self, request: web.Request) -> web.Response:
-        query = read_query(request, "prefix", "contains", "after", "limit", "order")
+        query = read_query(request, "prefix", "contains", "holders", "after", "limit", "order")
         limit = _limit(query)
         prefix, after = _utf8("prefix", query["prefix"]), _utf8("after", query["after"])
         order, matches = query["order"], _substring_filter(query["contains"])
+        if query["holders"] not in ("", "true", "false"):
+            raise bad_request("holders must be true or false")
+        if matches is not None and query["holders"] == "true":
+            matches = self._node.reports.or_holder(matches)
         if order and order != "key":
             if order not in LOCK_ORDERS.values():
                 raise bad_request(f"order must be one of {', '.join(LOCK_ORDERS.values())}")
@@ -91,6 +97,25 @@ class LockRoutes:
                 parse_number("after", owner, _OWNER_LIMIT),
             )
         return json_response(self._node.reports.key(key, after, _limit(query)))
+
+    async def _history(self, request: web.Request) -> web.Response:
+        query = read_query(request, "key", "prefix", "kinds", "limit")
+        key, prefix = _utf8("key", query["key"]), _utf8("prefix", query["prefix"])
+        if key and (problem := "give either key or prefix" if prefix else key_problem(key)):
+            raise bad_request(problem)
+        kinds = query["kinds"].split(",") if query["kinds"] else HISTORY_KINDS
+        if not set(kinds) <= set(HISTORY_KINDS):
+            raise bad_request(f"kinds must be among {', '.join(HISTORY_KINDS)}")
+        return json_response(self._node.history.events(key, prefix, kinds, _limit(query)))
+
+    async def _hot(self, request: web.Request) -> web.Response:
+        query = read_query(request, "order", "prefix", "contains", "limit")
+        order, prefix = query["order"] or HOT_ORDERS[0], _utf8("prefix", query["prefix"])
+        if order not in HOT_ORDERS:
+            raise bad_request(f"order must be one of {', '.join(HOT_ORDERS)}")
+        return json_response(
+            self._node.history.hot(order, prefix, _limit(query), _substring_filter(query["contains"]))
+        )
 
     async def _revoke(self, request: web.Request) -> web.Response:
         body = await read_body(request, RevokeBody)
@@ -122,7 +147,7 @@ class LockRoutes:
         return await self._commands.run(request, body, action)
 
 
-def _substring_filter(text: str) -> Callable[[bytes], bool] | None:
+def _substring_filter(text: str) -> Callable[[bytes], object] | None:
     """Match keys that contain `text` as given, in NFC or in NFD, so that a search finds keys that look alike."""
     if not text:
         return None

@@ -1,0 +1,148 @@
+"""Read-only admin requests about the past: the history of grants, and the hottest keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from heapq import nlargest
+from itertools import islice
+from typing import Any, NamedTuple
+
+from ticketing.admin import models
+from ticketing.locks.table.record import GroupRecord, LockRecord
+from ticketing.locks.table.table import LockTable
+from ticketing.node.admin.activity import Activity, End, Revoked, keys_of
+from ticketing.node.admin.preconditions import require_leader, require_member
+from ticketing.node.admin.status import as_json
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.shell import Shell
+from ticketing.node.state.local import LocalProcess
+from ticketing.units import MS, SECOND
+
+HELD_EXAMINED_MAX = 2_000
+"""A history of several keys looks for running grants only among this many of the newest."""
+
+
+class _Item(NamedTuple):
+    """An event before it is rendered."""
+
+    order: tuple[int, int, int]
+    """By fencing token, because grants and ends are timed by different clocks. An end precedes the next grant."""
+    what: str
+    key: bytes
+    held: LockRecord
+    end: End | None
+
+
+@dataclass(eq=False)
+class HistoryQueries:
+    """Responds to `/v1/history` and `/v1/hot` with JSON values."""
+
+    _local: LocalProcess
+    _shell: Shell
+    _leadership: Leadership
+    _activity: Activity
+
+    def events(self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int) -> dict[str, Any]:
+        """Return the newest events of one key, or else of all keys with a prefix."""
+        table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
+        self._activity.collect(table, now_ns)
+        items = list(self._ended(key, prefix, kinds, limit))
+        if "granted" in kinds:
+            items += (_grant(name, held) for name, held in _running(table, key, prefix, limit))
+        offset_ns = self._shell.wall_ns() - now_ns
+        newest = nlargest(limit, items, key=lambda item: item.order)
+        events = tuple(_render(item, offset_ns) for item in newest)
+        return as_json(models.History(events, (self._activity.since_ns + offset_ns) // MS))
+
+    def _ended(self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int) -> Iterator[_Item]:
+        activity = self._activity
+        stores = {"released": activity.released, "expired": activity.expired, "revoked": activity.revoked}
+        for what, store in stores.items():
+            if what not in kinds and "granted" not in kinds:
+                continue
+            found = [(key, store.of(key))]
+            if not key:
+                # Only the keys with the newest ends can have any of the newest ends.
+                matching = (pair for pair in store.items() if pair[0].startswith(prefix))
+                found = nlargest(limit, matching, key=lambda pair: pair[1][-1][1])
+            ends = nlargest(limit, ((name, end) for name, each in found for end in each), key=_end_order)
+            for name, end in ends:
+                if what in kinds:
+                    yield _Item(_end_order((name, end)), what, name, end[0], end)
+                if "granted" in kinds:
+                    yield _grant(name, end[0])
+
+    def hot(
+        self, order: str, prefix: bytes, limit: int, matches: Callable[[bytes], object] | None
+    ) -> dict[str, Any]:
+        """Return the keys with the highest totals in one of `HOT_ORDERS`. This needs the leader."""
+        manager, now_ns = require_leader(self._local, self._leadership).lock_manager, self._shell.elapsed_ns()
+        activity = self._activity
+        activity.collect(require_member(self._local).state.table, now_ns)
+        grants, wait_ns, timeouts = (
+            each.totals() for each in (activity.grants, activity.wait_ns, activity.timeouts)
+        )
+        first = {"grants": grants, "wait": wait_ns, "timeouts": timeouts}[order]
+        keys = (
+            key
+            for key in grants | wait_ns | timeouts
+            if key.startswith(prefix) and (matches is None or matches(key))
+        )
+        hottest = nlargest(limit, keys, key=lambda key: (first[key], grants[key], wait_ns[key]))
+        rows = tuple(
+            models.HotKey(
+                key.decode(), grants[key], wait_ns[key] // MS, timeouts[key], manager.waiting_for(key)
+            )
+            for key in hottest
+        )
+        return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
+
+
+def _end_order(pair: tuple[bytes, End]) -> tuple[int, int, int]:
+    _, (_, stamp_ns, next_token, _) = pair
+    return next_token, 0, stamp_ns
+
+
+def _grant(key: bytes, held: LockRecord) -> _Item:
+    return _Item((held.token, 1, 0), "granted", key, held, None)
+
+
+def _running(table: LockTable, key: bytes, prefix: bytes, limit: int) -> Iterator[tuple[bytes, LockRecord]]:
+    """Yield the newest grants that have not ended, with their keys."""
+    index = table.held
+    if key in index.semaphores:
+        yield from ((key, held) for held in islice(reversed(index.semaphores[key].permits.values()), limit))
+    elif key and (found := index.get(key)) is not None:
+        yield key, found
+    elif not key:
+        held = index.tokens.older
+        for _ in range(HELD_EXAMINED_MAX if prefix else limit):
+            if held is index.tokens:
+                break
+            yield from ((name, held) for name in keys_of(held) if name.startswith(prefix))
+            held = held.older
+
+
+def _render(item: _Item, offset_ns: int) -> models.HistoryEvent:
+    """`offset_ns` turns an elapsed time into a wall time."""
+    held, granted_ms = item.held, item.held.granted_wall_ms
+    time_ms = granted_ms if item.end is None else max(granted_ms, (item.end[1] + offset_ns) // MS)
+    cause = None if item.end is None else item.end[3]
+    group = held if isinstance(held, GroupRecord) else None
+    return models.HistoryEvent(
+        time_ms=time_ms,
+        what=item.what,
+        key=item.key.decode(),
+        token=str(held.token),
+        name=held.name,
+        note=held.note or None,
+        token_name=held.token_name or None,
+        held_ms=None if item.end is None else time_ms - granted_ms,
+        lease_s=held.lease,
+        slot=group.slot if group is not None and group.limit and not group.shared else None,
+        shared=group is not None and group.shared,
+        set_size=len(group.keys) if group is not None and not group.limit else None,
+        who=cause.who if isinstance(cause, Revoked) else None,
+        why=cause.why if isinstance(cause, Revoked) else None,
+    )
