@@ -37,6 +37,8 @@ ROUTES = {
     "GET /v1/events": (READERS, 200),
     "GET /v1/locks": (READERS, 200),
     "GET /v1/locks/{key}": (READERS, 200),
+    "GET /v1/history": (READERS, 200),
+    "GET /v1/hot": (READERS, 200),
     "GET /v1/members": (READERS, 200),
     "GET /v1/can-stop": (READERS, 400),
     "GET /v1/sessions": (ADMIN, 400),

@@ -15,7 +15,7 @@ from ticketing.node.peers.links import PEER
 from ticketing.node.shell import Link
 from ticketing.protocol.fields import split_address
 from ticketing.server.log import Log
-from ticketing.server.net.admission import Admission, PendingConnection
+from ticketing.server.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.net.connection import Connection, prepare_socket
 from ticketing.server.net.handshakes import Handshakes
 from ticketing.server.net.listener import Acceptor
@@ -138,10 +138,8 @@ class PeerLinks:
         self._links: dict[PeerLink, None] = {}
         self._connections: dict[PeerConnection, None] = {}
         """All connections, including those still draining after the node hung up."""
-        self._admission = Admission(
-            ShellLimits(
-                unauthenticated=UNAUTHENTICATED_MAX, unauthenticated_per_source=UNAUTHENTICATED_PER_SOURCE
-            )
+        self._admission = AdmissionPool(
+            total=UNAUTHENTICATED_MAX, per_group=UNAUTHENTICATED_PER_SOURCE, stalled_s=limits.silent_s
         )
         self._unauthenticated: dict[PendingConnection, PeerLink] = {}
         self._acceptor: Acceptor | None = None

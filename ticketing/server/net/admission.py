@@ -10,7 +10,6 @@ from collections import OrderedDict
 from typing import Any
 
 from ticketing.server.net.listener import network_of
-from ticketing.server.settings import ShellLimits
 
 
 class PendingConnection:
@@ -102,10 +101,3 @@ class AdmissionPool:
     def first(self, group: str) -> PendingConnection | None:
         """Return the connection that entered a group first."""
         return self.oldest(group, math.inf)
-
-
-def Admission(limits: ShellLimits) -> AdmissionPool:  # noqa: N802
-    """Build a pool under its former name, which `server.peers` still uses."""
-    return AdmissionPool(
-        total=limits.unauthenticated, per_group=limits.unauthenticated_per_source, stalled_s=limits.silent_s
-    )
