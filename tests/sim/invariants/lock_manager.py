@@ -133,8 +133,8 @@ class ManagerChecks:
         most = max(
             manager.waiting,
             len(manager.keys.states) + len(manager._table.held),
-            len(clients._ready),
-            len(clients._held),
+            len(clients.sessions.ready),
+            len(clients.requests.deferred),
         )
         if most <= min(
             limits.waiters_per_session, limits.waiters_per_key, limits.keys, limits.sessions, limits.held_back
@@ -156,8 +156,8 @@ class ManagerChecks:
             ("waiters for one key", longest, limits.waiters_per_key),
             ("waiters in one session", max(per_session, default=0), limits.waiters_per_session),
             ("keys", len(held) + free, limits.keys),
-            ("sessions", len(clients._ready), limits.sessions),
-            ("held back", len(clients._held), limits.held_back),
+            ("sessions", len(clients.sessions.ready), limits.sessions),
+            ("held back", len(clients.requests.deferred), limits.held_back),
         ):
             if count > limit:
                 raise Violation("bounded queues", f"{process.name}: {count} {what}, the limit is {limit}")

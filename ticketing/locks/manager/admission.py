@@ -92,20 +92,20 @@ class Admission:
             return
         keys, scheduler, groups = self._keys, self._scheduler, self._groups
         held = self._held.get(key)
-        contended = held is not None or key in keys.states or key in keys.paused
-        shared = key in self._held.semaphores or key in groups.pending
-        if held is None and (contended or shared) and (limit := groups.conflict(key, None)) is not None:
+        shared = held is None and (key in self._held.semaphores or key in groups.pending)
+        contended = held is not None or shared or key in keys.states or key in keys.paused
+        if contended and held is None and (limit := groups.conflict(key, None)) is not None:
             self._replies.conflict(waiter, key, limit)
             return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
         state = keys.activate(held.key if held is not None and held.key == key else key, held is None)
         # Revoking a free key activates it even beyond the limit, so an existing state does not imply admission.
         new_key = not contended or not (
-            held or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
+            held or shared or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED
         )
-        if new_key and not shared and groups.keys_left() < 0:
+        if new_key and groups.keys_left() < 0:
             self._replies.busy(waiter, key, "busy_keys")
-        elif contended or shared:
+        elif contended:
             self._admit_contended(waiter, state, held, now_ns, age_ns)
             return
         elif not scheduler.gate_open and not waiter.wait:

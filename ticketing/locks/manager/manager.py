@@ -188,10 +188,17 @@ class LockManager:
             if held is None:
                 self.barriers.add(request)
                 return
-            if type(held) is LockRecord and self._scheduler.propose_end(
-                state or self.keys.activate(key), held, request, now_ns
-            ):
-                return
+            if type(held) is LockRecord:
+                if state is None and now_ns >= self._scheduler.pause_until_ns:  # Nobody waits or may return.
+                    proposed = self._commands.propose_end(
+                        self.keys.activate(key), held, None, request, now_ns
+                    )
+                else:
+                    proposed = self._scheduler.propose_end(
+                        state or self.keys.activate(key), held, request, now_ns
+                    )
+                if proposed:
+                    return
         self._submit(request, now_ns)
 
     def extend(self, session: ManagerSession, token: int, lease: int, key: bytes, now_ns: int) -> None:
