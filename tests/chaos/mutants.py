@@ -25,6 +25,7 @@ SHARED = (
     "expires-early",
     "extension-not-counted",
     "second-in-queue",
+    "set-overtakes",
     "stale-token-releases",
     "token-twice",
     "wait-too-short",

@@ -1,7 +1,7 @@
 """The client program: `python -m tests.chaos.workload NAME CLIENT_TOML DATABASE HISTORY SEED`.
 
-Workers acquire, extend, release, cancel, abandon and overstay locks, key sets and semaphore permits, and make fenced
-writes. On SIGTERM they finish their current action and exit.
+Workers acquire, extend, release, cancel, abandon and overstay locks, shared locks, key sets and semaphore permits, and
+make fenced writes. On SIGTERM they finish their current action and exit.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ HOT_KEYS = 8
 COLD_KEYS = 300
 SEATS = tuple(f"seat-{number}" for number in range(16))
 """Keys that are taken both singly and in overlapping sets."""
+READ_SEATS = 2
+"""Readers use only this many seats, so that they often meet."""
 POOLS = {"pool-1": 1, "pool-3": 3}
 """Semaphore names and limits."""
 MIXED_WORKERS = 6
@@ -77,6 +79,8 @@ class Program:
         self._dsn = dsn
         self._rng = Random(seed)
         self._number = 0
+        self._readers: set[int] = set()
+        """The calls that were granted a shared lock."""
         self._over = asyncio.Event()
         self._connections: asyncio.Queue[psycopg.AsyncConnection[Any]] = asyncio.Queue()
         self._actions: dict[Callable[[Random, Target], Awaitable[None]], int] = {
@@ -215,9 +219,10 @@ class Program:
             raise
         assert set(ticket.keys) == set(target.keys), (ticket, target)
         assert ticket.slot in (range(POOLS[key]) if key in POOLS else (None,)), (ticket, target)
-        write(
-            "granted", n=number, key=key, resources=_resources(ticket), token=ticket.token, until=_end(ticket)
-        )
+        resources = () if target.method == "reader" else _resources(ticket)
+        write("granted", n=number, key=key, resources=resources, token=ticket.token, until=_end(ticket))
+        if not resources:
+            self._readers.add(number)
         return number, ticket
 
     def _call(
@@ -226,10 +231,12 @@ class Program:
         key = target.keys[0]
         if target.method == "acquire":
             return self._broker.acquire(key, wait, lease, 0.05)
+        options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
+        if target.method == "reader":
+            return self._broker.lock(key, shared=True, on_retry=on_retry, **options).acquire()
         arguments = {"lock": (key,), "lock_all": (target.keys,), "semaphore": (key, POOLS.get(key))}[
             target.method
         ]
-        options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
         return getattr(self._broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
 
     async def _release(self, number: int, ticket: Ticket) -> None:
@@ -253,6 +260,8 @@ class Program:
             self.record.write("extended", n=number, held=held, until=_end(ticket) if held else 0)
 
     async def _write(self, number: int, ticket: Ticket) -> None:
+        if number in self._readers:
+            return
         connection = await self._connections.get()
         try:
             await sell(connection, _resources(ticket), ticket.token, self.name)
@@ -276,7 +285,9 @@ def _resources(ticket: Ticket) -> tuple[str, ...]:
 
 
 def _mixed(rng: Random) -> Target:
-    method = rng.choices(("acquire", "lock", "lock_all", "semaphore"), (1, 2, 3, 5))[0]
+    method = rng.choices(("acquire", "lock", "lock_all", "semaphore", "reader"), (1, 2, 3, 5, 4))[0]
+    if method == "reader":
+        return Target(method, (rng.choice(SEATS[:READ_SEATS]),))
     if method == "semaphore":
         return Target(method, tuple(rng.choices(list(POOLS), (1, 6))))
     size = rng.choices((2, 4, len(SEATS)), (20, 8, 1))[0] if method == "lock_all" else 1
