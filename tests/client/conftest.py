@@ -24,7 +24,7 @@ async def no_leaks():
 @pytest.fixture
 async def clock(monkeypatch):
     # The background thread runs on real time, and would mistake a clock jump for a stalled loop.
-    monkeypatch.setattr("ticketing.client.runtime.SUPERVISE_S", 3600)
+    monkeypatch.setattr("ticketing.client.fast_path.SUPERVISE_S", 3600)
     return FakeClock()
 
 

@@ -103,8 +103,8 @@ MUTANTS = (
         "wait-rounded-down",
         "the_wire_carries_the_remaining_wait_rounded_up",
         "client/net/session.py",
-        "wait = -((now - wait) // SECOND)",
-        "wait = (wait - now) // SECOND",
+        "-((now - request.wait_end_ns) // SECOND)",
+        "(request.wait_end_ns - now) // SECOND",
     ),
     Mutant(
         "legacy-session-kept-after-cancel",
@@ -124,7 +124,7 @@ MUTANTS = (
         "requests-stay-with-a-silent-leader",
         "open_requests_are_repeated_as_soon_as_another_leader_is_known",
         "client/net/dispatcher.py",
-        "self.retries.repeat_at(self._leader_session.node)",
+        "self.retries.repeat_at(leader.node)",
         "pass",
     ),
     Mutant(
@@ -320,7 +320,7 @@ MUTANTS = (
         "holds-not-sent",
         "a_nested_lock_names_what_its_caller_holds",
         "client/lock_call.py",
-        "self._holdings.tokens(runtime)",
+        "oldest_tokens(self._holdings, runtime)",
         "()",
     ),
     Mutant(

@@ -79,15 +79,16 @@ def retry_pause_ns(redirects: int) -> int:
 
 
 async def acquire(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
-    """Send a request, and return the granted lease or raise TicketError."""
-    if dispatcher.settings.events is not None:
-        dispatcher.settings.events.emit(EventKind.ASKED, request.key)
+    """Send a request unless a direct connection has. Return the granted lease, or raise TicketError."""
     try:
-        if len(dispatcher.waiting) >= WAITING_MAX:
-            text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
-            raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
-        request.future = dispatcher.loop.create_future()
-        dispatcher.submit(request, request.started_ns)
+        if request.state == QUEUED:
+            if dispatcher.settings.events is not None:
+                dispatcher.settings.events.emit(EventKind.ASKED, request.key)
+            if len(dispatcher.waiting) >= WAITING_MAX:
+                text = f"{WAITING_MAX} acquires are already waiting for a connection; retry later"
+                raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
+            request.future = dispatcher.loop.create_future()
+            dispatcher.submit(request, request.started_ns)
         redirects = 0
         while await request.future == NOT_LEADING and (request.wait_ns or not redirects):
             # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
@@ -99,15 +100,15 @@ async def acquire(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
     except BaseException as interruption:
         give_up(dispatcher, request, interruption)
         raise
-    return conclude(dispatcher, request)
+    return conclude(dispatcher, request, dispatcher.clock())
 
 
-def conclude(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
-    """Return the lease of a finished request, or release an unusable grant and raise."""
+def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
+    """Return the lease of a finished request, or release an unusable grant and raise. Any thread may call this."""
     if request.outcome not in GRANTS:
         raise _failed(dispatcher, request, _failure(dispatcher, request))
     end_ns = conservative_end_ns(request.sent_ns, request.read_ns, request.lease, request.waited_ms)
-    left_ns = end_ns - dispatcher.clock()
+    left_ns = end_ns - now
     if left_ns < request.budget_ns or left_ns <= 0 or dispatcher.closing:
         dispatcher.release_unwanted(request)
         raise _failed(dispatcher, request, _unusable_grant(dispatcher, request, left_ns))
@@ -233,7 +234,7 @@ def _failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
         semaphore = "" if request.claim else "it names a semaphore, "
         return ServerBusy(
             f"the server refused the acquire of '{key}': {semaphore}the client token is at its quota, "
-            "the server is at a limit, or the nodes' clocks disagree; retry later"
+            "the server is at a limit, or the nodes' clocks disagree or their disks have failed; retry later"
         )
     if outcome in (WAIT_OVER, NO_SESSION):
         if request.session is None:

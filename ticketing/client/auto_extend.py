@@ -45,7 +45,9 @@ class AutoExtender:
     def add(self, lease: LeaseState, now: int) -> None:
         """Start extending a lease."""
         self.leases[lease] = None
-        wake_ns = _next_check_ns(lease, now)
+        # At or before `_next_check_ns`, which costs more than the rest of a short block's extension.
+        twelfth_ns = lease.lease_s * (SECOND // 12)
+        wake_ns = min(now + twelfth_ns, lease.end_ns - 8 * twelfth_ns)
         if wake_ns < self._timer.at_ns:
             post(self._dispatcher.loop, self._timer.wake_by, wake_ns)
 

@@ -12,7 +12,7 @@ import os
 import sys
 from types import FrameType
 
-from ticketing.client.errors import TicketError, TicketErrorKind
+from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
 from ticketing.client.ticket import Ticket
 
 _DELEGATES = frozenset(
@@ -46,17 +46,38 @@ class LossWatcher:
 
 
 class Block:
-    """One entered block. `frame` is the caller of the lock's entry method, and `owner` the result of `_owner`."""
+    """One entered block. Only a lock's entry method may create one."""
 
-    __slots__ = ("_frame", "_owner_position", "_position", "pid", "ticket", "watcher")
+    __slots__ = ("_frame", "_owner_position", "_position", "lease", "owner", "pid", "ticket", "watcher")
 
-    def __init__(self, frame: FrameType, owner: object, ticket: Ticket, watcher: LossWatcher | None) -> None:
+    def __init__(self, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
         self.ticket = ticket
+        self.lease = ticket._lease
         self.watcher = watcher
         self.pid = os.getpid()
-        self._frame = frame
+        frame = self._frame = _calling_frame()
+        owner = self.owner = _owner(frame) if frame.f_code.co_name in _DELEGATES else frame
         self._position = frame.f_lasti
         self._owner_position = owner.f_lasti if type(owner) is FrameType else 0
+
+    def release_soon(self) -> None:
+        """End the block without waiting. A ticket that re-entered blocks share is released by the last."""
+        if self.lease.nested_blocks:
+            self.lease.nested_blocks -= 1
+        else:
+            self.ticket.close()
+
+    def report_loss(self, error: BaseException | None) -> None:
+        """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
+        if not self.ticket.lost_while_held or self.pid != os.getpid():
+            return
+        text = (
+            f"the lease of {self.ticket.key!r} (token {self.ticket.token}) was lost inside the block, so another "
+            "client may have held the lock; check any writes that were not fenced"
+        )
+        if error is None:
+            raise LeaseLost(text)
+        error.add_note(text)
 
     def was_entered_here(self, frame: FrameType, owner: object) -> bool:
         """Return whether the exit comes from the very call that entered, which `with` never does.
@@ -79,49 +100,42 @@ def _owner(frame: FrameType) -> object:
     return frame
 
 
-def calling_frame() -> FrameType:
-    """Return the frame that called or awaits this function's caller. A greenlet's first function has none."""
+def _calling_frame() -> FrameType:
+    """Return the frame that calls or awaits the lock's entry or exit method. A greenlet's first function has none."""
     try:
-        return sys._getframe(2)
+        return sys._getframe(3)
     except ValueError:
-        return sys._getframe(1)
+        return sys._getframe(2)
 
 
-class OpenBlocks:
-    """The entered blocks of one `Lock`. Each `frame` is the caller of the lock's entry or exit method."""
+class OpenBlocks(list[Block]):
+    """The entered blocks of one `Lock`, oldest first."""
 
-    __slots__ = ("_by_owner", "_unmatched_exits")
+    _unmatched_exits = 0
 
-    def __init__(self) -> None:
-        self._by_owner: dict[object, list[Block]] = {}
-        self._unmatched_exits = 0
-
-    def push(self, frame: FrameType, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
-        """Record an entry."""
-        owner = _owner(frame)
-        self._by_owner.setdefault(owner, []).append(Block(frame, owner, ticket, watcher))
-
-    def pop(self, frame: FrameType) -> Block:
-        """Remove and return the block that is ending."""
-        owner = _owner(frame)
+    def end(self) -> Block:
+        """Remove and return the block that is ending. Only a lock's exit method may call this."""
         try:
-            own = self._by_owner.get(owner)
-            if not own or own[-1].was_entered_here(frame, owner):
-                owner = self._only_owner()
-                own = self._by_owner[owner]
-            if len(own) == 1:
-                del self._by_owner[owner]
-            return own.pop()
+            block = self[0] if len(self) == 1 else self._match(_calling_frame())
+            self.remove(block)
+            return block
         finally:
-            if self._unmatched_exits:
-                self._release_unmatched()
+            # The tickets of refused exits are known once no other block remains.
+            if self._unmatched_exits and len(left := list(self)) <= self._unmatched_exits:
+                self._unmatched_exits = 0
+                for each in left:
+                    self.remove(each)
+                    each.release_soon()
 
-    def _only_owner(self) -> object:
-        blocks = [(owner, block) for owner, own in list(self._by_owner.items()) for block in own]
+    def _match(self, frame: FrameType) -> Block:
+        blocks, owner = list(self), _owner(frame)
+        own = next((block for block in reversed(blocks) if block.owner is owner), None)
+        if own is not None and not own.was_entered_here(frame, owner):
+            return own
         # A forked child inherits the blocks of threads that it does not have.
-        blocks = [(owner, block) for owner, block in blocks if block.pid == os.getpid()] or blocks
+        blocks = [block for block in blocks if block.pid == os.getpid()] or blocks
         if len(blocks) == 1:
-            return blocks[0][0]
+            return blocks[0]
         if not blocks:
             raise TicketError(TicketErrorKind.INVALID_INPUT, "cannot exit this Lock: it has not been entered")
         self._unmatched_exits += 1
@@ -130,12 +144,3 @@ class OpenBlocks:
             "all have ended; use a `with` statement, or create a separate Lock for each block"
         )
         raise TicketError(TicketErrorKind.INVALID_INPUT, text)
-
-    def _release_unmatched(self) -> None:
-        """The tickets of refused exits are known once no other block remains."""
-        left = [(owner, block) for owner, own in list(self._by_owner.items()) for block in own]
-        if len(left) <= self._unmatched_exits:
-            self._unmatched_exits = 0
-            for owner, block in left:
-                self._by_owner.pop(owner, None)
-                block.ticket.close()

@@ -288,7 +288,7 @@ class TicketBroker:
         extend_ns = 0 if auto_extend is False else _extend_ns(auto_extend)
         loop = asyncio.get_running_loop()
         runtime = self._runtime
-        if runtime is not None and (dispatcher := runtime.direct(loop)):
+        if runtime is not None and (dispatcher := runtime.dispatcher_on(loop)):
             granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
             return note_origin(Ticket(self, runtime, granted, extend_ns))
         runtime = self._get_runtime(loop)
@@ -427,7 +427,7 @@ class TicketBroker:
         runtime = self._runtime
         if runtime is not None and runtime.pid == os.getpid():
             return runtime
-        with _starting:
+        with _starting.held:
             if runtime := self._own_runtime():
                 return runtime
             if self._closed:

@@ -55,7 +55,7 @@ class DomainTracker:
 
         Legacy servers report no domain. They count as current until some node reports one.
         """
-        with _switching:
+        with _switching.held:
             verdict = self._observe(banner)
         if verdict is Verdict.NEWER:
             for listener in list(self.listeners):

@@ -17,7 +17,7 @@ class TicketErrorKind(StrEnum):
     TIMEOUT = "timeout"
     """Not acquired: the wait expired, or it was 0 and the key was held."""
     BUSY = "busy"
-    """Not acquired: the client token is at its quota, the server is at a limit, or its clock check failed."""
+    """Not acquired: the client token is at its quota, the server is at a limit, or a clock or disk failed."""
     INDETERMINATE = "indeterminate"
     """The request may have been sent and got no response. A grant may exist until it is cancelled or expires."""
     INSUFFICIENT_LEASE = "insufficient_lease"
@@ -72,7 +72,7 @@ class LockTimeout(_FixedKindError):  # noqa: N818
 
 
 class ServerBusy(_FixedKindError):  # noqa: N818
-    """The server refused the request because of a quota, a limit or a failed clock check."""
+    """The server refused the request because of a quota, a limit, a failed clock check or failed disks."""
 
     kind = TicketErrorKind.BUSY
 

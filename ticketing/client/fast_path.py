@@ -1,7 +1,7 @@
 """Connections on the application's own event loop, which save its tasks two thread switches per request.
 
-The application may block, stop or close that loop at any time. The background thread therefore calls `supervise`
-regularly, and takes over every release, cancel and extension that the loop does not complete.
+The application may block, stop or close that loop at any time. The background thread therefore supervises it,
+and takes over every release, cancel and extension that the loop does not complete.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Callable
 from functools import partial
 
 from ticketing.client.auto_extend import AutoExtender
-from ticketing.client.futures import post
+from ticketing.client.futures import post, running_loop
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
 from ticketing.client.net.requests import SENT, UNANSWERED, Extension, Retryable
 from ticketing.protocol.frames import RELEASED
@@ -34,14 +34,18 @@ class FastPath:
         dispatcher: Dispatcher,
         fallback: Dispatcher,
         fallback_extender: AutoExtender,
-        on_closed: Callable[[], object],
+        on_retired: Callable[[], object],
     ) -> None:
+        """`on_retired` runs on the background thread once all work has moved there."""
         self.dispatcher = dispatcher
         self.loop = dispatcher.loop
         self.extender = AutoExtender(dispatcher)
         self._fallback = fallback
         self._fallback_extender = fallback_extender
-        self._on_closed = on_closed
+        self._on_retired = on_retired
+        self._retired = asyncio.Event()
+        self._supervision: asyncio.TimerHandle | None = None
+        self._shutting_down = False
         self._closed = False
         self._close_task: asyncio.Task[None] | None = None
         self._missed_checks = 0
@@ -59,10 +63,11 @@ class FastPath:
             self.dispatcher.refuse_acquires()
             self._close_task = self.loop.create_task(self._close(DRAIN_S), name="ticketing close")
 
-    def abort(self) -> None:
-        """Close at once, for a caller that blocks the loop or knows that it is not running."""
-        self.dispatcher.stop()
-        self._mark_closed()
+    def close_unless_running_elsewhere(self) -> None:
+        """Close at once if the loop cannot do it: it is not running, or the caller is about to block it."""
+        if not self.loop.is_closed() and (self.loop is running_loop() or not self.loop.is_running()):
+            self.dispatcher.stop()
+            self._mark_closed()
 
     async def _close_with_loop(self) -> AsyncGenerator[None, None]:
         """`asyncio.run` finalizes async generators after all tasks, so their last releases are included."""
@@ -82,32 +87,51 @@ class FastPath:
         if self._shutdown_hook is not None:
             with contextlib.suppress(StopIteration):
                 self._shutdown_hook.aclose().send(None)
-        self._on_closed()
+        post(self._fallback.loop, self.supervise)
 
     def _answer_check(self) -> None:
         self._missed_checks = 0
 
     # --- On the background thread
 
-    def supervise(self, *, closing: bool) -> bool:
-        """Take over overdue work. Return True once all work has moved and this object can be dropped."""
-        if closing or self.dispatcher.retries.open:
-            self._missed_checks += 1
-            if self._missed_checks == 1:
-                post(self.loop, self._answer_check)
-        stalled = self._missed_checks > _STALL_CHECKS
+    async def shut_down(self) -> None:
+        """Ask the loop to close its connections, and wait until it has, or has stalled."""
+        self._shutting_down = True
+        post(self.loop, self.start_closing)
+        self.supervise()
+        await self._retired.wait()
+
+    def supervise(self) -> None:
+        """Take over overdue work, now and every `SUPERVISE_S` until the loop is finished."""
+        if self._supervision is not None:
+            self._supervision.cancel()
+        if self._retired.is_set():
+            return
+        stalled = self._is_stalled()
         # The close task may have been cancelled, in which case `_closed` is never set.
         cancelled = self._close_task is not None and self._close_task.cancelled()
-        finished = self._closed or cancelled or self.loop.is_closed() or (closing and stalled)
-        now = self._fallback.clock()
-        for lease in list(self.extender.leases):
-            if finished or lease.end_ns - now < lease.lease_s * SECOND // 2:
-                self._fallback_extender.add(lease, now)
+        finished = self._closed or cancelled or self.loop.is_closed() or (self._shutting_down and stalled)
+        self._take_over_extensions(final=finished)
         if finished or stalled:
             self.take_over_requests(final=finished)
         if finished:
             self._retire()
-        return finished
+        else:
+            self._supervision = self._fallback.loop.call_later(SUPERVISE_S, self.supervise)
+
+    def _is_stalled(self) -> bool:
+        """Check the loop, but only while something depends on it."""
+        if self._shutting_down or self.dispatcher.retries.open:
+            self._missed_checks += 1
+            if self._missed_checks == 1:
+                post(self.loop, self._answer_check)
+        return self._missed_checks > _STALL_CHECKS
+
+    def _take_over_extensions(self, *, final: bool) -> None:
+        now = self._fallback.clock()
+        for lease in list(self.extender.leases):
+            if final or lease.end_ns - now < lease.lease_s * SECOND // 2:
+                self._fallback_extender.add(lease, now)
 
     def take_over_requests(self, *, final: bool) -> None:
         """Repeat the open releases and cancels through the fallback. `final`: the loop will not finish them."""
@@ -138,3 +162,5 @@ class FastPath:
                     retries.add(self.dispatcher.cancel_for(request))
         if self.loop.is_closed():
             pool.drop_sockets()
+        self._retired.set()
+        self._on_retired()

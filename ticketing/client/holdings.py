@@ -5,56 +5,37 @@ from __future__ import annotations
 import asyncio
 import weakref
 from contextvars import ContextVar
+from itertools import islice
 from threading import get_ident
 
 from ticketing.client.futures import running_loop
 from ticketing.client.lease import LeaseState
 from ticketing.protocol.fields import HOLDS_MAX
 
+Holdings = dict[LeaseState, object]
+"""One caller's unreleased `Lock` grants, oldest first, each with its runtime. Any thread or finalizer may remove one.
 
-class Holdings:
-    """One caller's unreleased `Lock` grants.
+Another broker, or the same one in a forked child, has another runtime.
+"""
+SEARCHED_MAX = 256
+"""A nested lock looks at this many of the latest grants, so a caller with thousands of tickets stays fast."""
 
-    Any thread or finalizer may call `remove`. A race can only hide a grant, and the caller then queues as usual.
-    """
 
-    __slots__ = ("caller", "leases")
+def held_on(holdings: Holdings, runtime: object, keys: tuple[bytes, ...]) -> list[LeaseState]:
+    """Return the grants on any of these keys, latest first."""
+    latest, wanted = list(islice(reversed(holdings), SEARCHED_MAX)), set(keys)
+    mine = [lease for lease in latest if not wanted.isdisjoint(lease.keys) and holdings.get(lease) is runtime]
+    return [lease for lease in mine if not lease.release_started]
 
-    def __init__(self, caller: object) -> None:
-        self.caller = caller
-        self.leases: dict[tuple[object, bytes], tuple[LeaseState, ...]] = {}
-        """By runtime and key. Another broker, or this one in a forked child, has another runtime."""
 
-    def add(self, runtime: object, lease: LeaseState) -> None:
-        """Record a grant."""
-        for key in lease.keys:
-            self.leases[runtime, key] = (*self.leases.get((runtime, key), ()), lease)
-
-    def remove(self, runtime: object, lease: LeaseState) -> None:
-        """Forget a grant."""
-        for key in lease.keys:
-            held = self.leases.pop((runtime, key), ())
-            if held and held != (lease,):
-                self.leases[runtime, key] = tuple(each for each in held if each is not lease)
-
-    def tokens(self, runtime: object) -> tuple[int, ...]:
-        """Return the oldest fencing tokens, as many as a request can name."""
-        tokens: dict[int, None] = {}
-        for (owner, _), held in self.leases.copy().items():
-            for lease in held if owner is runtime else ():
-                tokens[lease.token] = None
-                if len(tokens) == HOLDS_MAX:
-                    return tuple(tokens)
-        return tuple(tokens)
-
-    def on(self, runtime: object, keys: tuple[bytes, ...]) -> list[LeaseState]:
-        """Return the grants on any of these keys."""
-        held = (lease for key in keys for lease in self.leases.get((runtime, key), ()))
-        return [lease for lease in held if not (lease.release_started or lease.detached)]
+def oldest_tokens(holdings: Holdings, runtime: object) -> tuple[int, ...]:
+    """Return as many fencing tokens as a request can name."""
+    oldest = list(islice(holdings, HOLDS_MAX))
+    return tuple(lease.token for lease in oldest if holdings.get(lease) is runtime)
 
 
 # A context variable, because a pool's thread serves unrelated callers, each in its own context.
-_holdings: ContextVar[Holdings] = ContextVar("ticketing_holdings")
+_holdings: ContextVar[tuple[object, Holdings]] = ContextVar("ticketing_holdings")
 
 
 def callers_holdings() -> Holdings:
@@ -62,8 +43,8 @@ def callers_holdings() -> Holdings:
     loop = running_loop()
     task = None if loop is None else asyncio.current_task(loop)
     caller = get_ident() if task is None else weakref.ref(task)
-    holdings = _holdings.get(None)
-    if holdings is None or holdings.caller != caller:
-        holdings = Holdings(caller)
-        _holdings.set(holdings)
-    return holdings
+    found = _holdings.get(None)
+    if found is None or found[0] != caller:
+        found = (caller, {})
+        _holdings.set(found)
+    return found[1]

@@ -146,10 +146,11 @@ class LeaseState:
 
     def new_release(self, now: int) -> Retryable:
         """Build a release whose outcome updates this state."""
+        request = Retryable(RELEASE, self.token, self.key, self.domain, now + RETRY_NS, 0, self._on_release)
         if not self.release_started:
-            self.release_started = True
             self.lost_while_held = self.is_lost(now)
-        return Retryable(RELEASE, self.token, self.key, self.domain, now + RETRY_NS, 0, self._on_release)
+            self.release_started = True  # last, because a signal can interrupt any call
+        return request
 
     def _on_release(self, request: Retryable, outcome: int) -> None:
         if self.released is None and outcome not in UNCONFIRMED:

@@ -10,17 +10,16 @@ Invariants, in addition to those of `lock_call`:
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar, cast
 
 from ticketing.client import arguments
-from ticketing.client.blocks import Block, LossWatcher, OpenBlocks, calling_frame
+from ticketing.client.blocks import Block, LossWatcher, OpenBlocks
 from ticketing.client.decorator import Keys, decorate, is_async
-from ticketing.client.errors import LeaseLost, TicketError
+from ticketing.client.errors import TicketError
 from ticketing.client.lock_call import GetRuntime, LockCall, LockOptions
-from ticketing.client.ticket import Ticket, begin_nested_block, end_nested_block, note_origin
+from ticketing.client.ticket import Ticket, note_origin
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -51,67 +50,76 @@ class Lock:
     async def acquire(self) -> Ticket:
         """Wait for the lock without a block. Keep the ticket: it is extended until it is released or dropped."""
         self._refuse_reentrant()
-        return note_origin(await self._new_call(asyncio.get_running_loop()).run())
+        return note_origin(
+            await LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options).run()
+        )
 
     def acquire_sync(self) -> Ticket:
         """Blocking form of `acquire`."""
         self._refuse_reentrant()
-        return note_origin(self._new_call(None).run_sync())
-
-    def _new_call(self, loop: asyncio.AbstractEventLoop | None) -> LockCall:
-        keys = arguments.key_set(self._keys) if callable(self._keys) else self._keys
-        raw = tuple(map(arguments.key_bytes, keys))
-        # `get_runtime` references the broker.
-        return LockCall(self._get_runtime, self._get_runtime(loop), raw, self._options)
+        return note_origin(LockCall(self._get_runtime, None, self._keys, self._options).run_sync())
 
     def __enter__(self) -> Ticket:
         if self._options.cancel_on_loss:
             _refuse_cancel_on_loss()
-        call = self._new_call(None)
+        call = LockCall(self._get_runtime, None, self._keys, self._options)
         ticket = call.reentered or call.run_sync()
         try:
-            self._blocks.push(calling_frame(), ticket)
+            self._blocks.append(block := Block(ticket))
         except BaseException:  # Ctrl-C: no exit follows, and a shared lock would keep the ticket for ever
             if not call.reentered:
                 ticket.close()
             raise
-        return begin_nested_block(ticket) if call.reentered else ticket
+        if call.reentered:
+            block.lease.nested_blocks += 1
+        return ticket
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._blocks.pop(calling_frame())
+        block = self._blocks.end()
         try:
-            if not end_nested_block(block.ticket):
+            if block.lease.nested_blocks:
+                block.release_soon()
+            else:
                 block.ticket.__exit__(kind, error, trace)
         except TicketError:
-            _report_loss(block, error)
+            block.report_loss(error)
             raise
-        _report_loss(block, error)
+        except BaseException:  # Ctrl-C, perhaps before the release started
+            block.release_soon()
+            raise
+        if block.lease.lost_while_held or not block.lease.released:
+            block.report_loss(error)
 
     async def __aenter__(self) -> Ticket:
-        call = self._new_call(asyncio.get_running_loop())
+        call = LockCall(self._get_runtime, asyncio.get_running_loop(), self._keys, self._options)
         ticket = call.reentered or await call.run()
-        watcher = LossWatcher(ticket) if self._options.cancel_on_loss else None
-        self._blocks.push(calling_frame(), ticket, watcher)
-        return begin_nested_block(ticket) if call.reentered else await ticket.__aenter__()
+        self._blocks.append(
+            block := Block(ticket, LossWatcher(ticket) if self._options.cancel_on_loss else None)
+        )
+        if call.reentered:
+            block.lease.nested_blocks += 1
+        return ticket
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._blocks.pop(calling_frame())
-        nested = end_nested_block(block.ticket)
-        if block.watcher is not None and block.watcher.stop() and isinstance(error, asyncio.CancelledError):
-            # The cluster may be unreachable, so do not delay the error by waiting for the release.
-            block.ticket.close()
-            _report_loss(block, None)
+        block = self._blocks.end()
+        cancelled = (
+            block.watcher is not None and block.watcher.stop() and isinstance(error, asyncio.CancelledError)
+        )
         try:
-            if not nested:
+            # After a loss the cluster may be unreachable, so do not delay the error by waiting for the release.
+            if cancelled or block.lease.nested_blocks:
+                block.release_soon()
+            else:
                 await block.ticket.__aexit__(kind, error, trace)
         except TicketError:
-            _report_loss(block, error)
+            block.report_loss(error)
             raise
-        _report_loss(block, error)
+        if block.lease.lost_while_held or not block.lease.released:
+            block.report_loss(None if cancelled else error)
 
     def _refuse_reentrant(self) -> None:
         if self._options.reentrant:
@@ -137,16 +145,3 @@ class Lock:
 def _refuse_cancel_on_loss() -> NoReturn:
     problem = "blocking code cannot be cancelled; use `async with`, or check `ticket.lost`"
     raise arguments.invalid("cancel_on_loss", True, "False in blocking code", problem)
-
-
-def _report_loss(block: Block, error: BaseException | None) -> None:
-    """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-    if not block.ticket.lost_while_held or block.pid != os.getpid():
-        return
-    text = (
-        f"the lease of {block.ticket.key!r} (token {block.ticket.token}) was lost inside the block, so another "
-        "client may have held the lock; check any writes that were not fenced"
-    )
-    if error is None:
-        raise LeaseLost(text)
-    error.add_note(text)

@@ -14,7 +14,9 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ticketing.client.acquire import acquire, describe_keys
+from ticketing.client import arguments
+from ticketing.client.acquire import acquire, conclude, describe_keys, give_up
+from ticketing.client.decorator import Keys
 from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
@@ -25,12 +27,15 @@ from ticketing.client.errors import (
     LockTimeout,
     TicketError,
 )
-from ticketing.client.holdings import callers_holdings
+from ticketing.client.futures import post
+from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
 from ticketing.client.lease import LeaseState
+from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.runtime import Runtime
+from ticketing.client.telemetry import EventKind
 from ticketing.client.ticket import Ticket
 from ticketing.protocol.fields import SHARED, WAIT_MAX, escaped
 from ticketing.protocol.frames import DENIED, Options
@@ -65,26 +70,34 @@ class LockCall:
         "_nested",
         "_options",
         "_runtime",
+        "_sent",
         "reentered",
     )
 
     def __init__(
-        self, broker: object, runtime: Runtime, keys: tuple[bytes, ...], options: LockOptions
+        self,
+        get_runtime: GetRuntime,
+        loop: asyncio.AbstractEventLoop | None,
+        keys: Keys,
+        options: LockOptions,
     ) -> None:
-        """The ticket keeps `broker` alive."""
+        """`loop` is None for a blocking call."""
+        raw = tuple(map(arguments.key_bytes, arguments.key_set(keys) if callable(keys) else keys))
         self.reentered: Ticket | None = None
         """The caller's own ticket, if a re-entrant lock reuses it. The call must then not run."""
-        self._broker = broker
-        self._runtime = runtime
-        self._claim = Claim(keys, options.limit)
+        self._broker = get_runtime  # references the broker, which must outlive the ticket
+        runtime = self._runtime = get_runtime(loop)
+        self._claim = Claim(raw, options.limit)
         self._options = options
         self._deadline_ns = 0
         self._nested = ""
+        self._sent: Acquire | None = None
+        """A request on the direct connection for which the loop has no coroutine yet."""
         self._holdings = callers_holdings()
-        if self._holdings.leases or options.other_limits:
+        if self._holdings or options.other_limits:
             # The leader lets this request pass a waiter that is waiting for one of the caller's grants.
-            self._claim.options = Options(options.other_limits, self._holdings.tokens(runtime))
-            self._check_nesting(self._holdings.on(runtime, keys))
+            self._claim.options = Options(options.other_limits, oldest_tokens(self._holdings, runtime))
+            self._check_nesting(held_on(self._holdings, runtime, raw))
 
     def _check_nesting(self, held: list[LeaseState]) -> None:
         options, keys = self._options, self._claim.keys
@@ -94,7 +107,7 @@ class LockCall:
         held = [lease for lease in held if (lease.slot is None) == (not permits)]
         covering = [each for each in held if set(keys) <= set(each.keys) and (reading or not each.shared)]
         if options.reentrant and covering:
-            self.reentered = self._reenter(covering[-1])
+            self.reentered = self._reenter(covering[0])
             if self.reentered is not None:
                 return
         held = [lease for lease in held if not (lease.is_lost() or (reading and lease.shared))]
@@ -131,13 +144,56 @@ class LockCall:
         except IndeterminateCancelledError as error:
             # anyio recognizes its own cancellation by the original arguments.
             raise asyncio.CancelledError(*(error.__cause__ or error).args) from None
-        return result.__enter__()
+        return await result.__aenter__()
 
     def run_sync(self) -> Ticket:
         """Blocking form of `run`."""
-        while isinstance(result := self._runtime.call_sync(self._attempt, _discard), TicketError):
-            self._report_retry(result)
+        runtime = self._runtime
+        runtime.check_may_block()
+        connection = runtime.dialer.connection
+        try:
+            if connection is not None and (ticket := self._attempt_directly(connection)):
+                return ticket.__enter__()
+            while isinstance(result := runtime.call_sync(self._attempt_and_offer, _discard), TicketError):
+                self._report_retry(result)
+        except BaseException as error:
+            if self._sent is not None:
+                post(runtime.shared.loop, self._abandon, connection, error)
+            raise
         return result.__enter__()
+
+    def _attempt_directly(self, connection: DirectConnection) -> Ticket | None:
+        """Send the first request from this thread. Return None if the call must continue on the loop."""
+        dispatcher = self._runtime.shared
+        if not connection.borrow(self._claim):
+            return None
+        request = self._sent = self._next_request(dispatcher.clock())
+        assert request is not None
+        if dispatcher.settings.events is not None:
+            dispatcher.settings.events.emit(EventKind.ASKED, request.key)
+        if not connection.acquire(request):
+            return None
+        try:
+            ticket = self._ticket(conclude(dispatcher, request, request.read_ns))
+        except TicketError as error:
+            self._sent = None
+            if isinstance(error, LockTimeout):
+                raise self._timeout(str(error)) from None
+            raise
+        self._sent = None
+        return ticket
+
+    def _abandon(self, connection: DirectConnection, interruption: BaseException) -> None:
+        request, self._sent = self._sent, None
+        if request is not None:
+            connection.rescue(request)
+            give_up(self._runtime.shared, request, interruption)
+
+    async def _attempt_and_offer(self, dispatcher: Dispatcher) -> Ticket | TicketError:
+        try:
+            return await self._attempt(dispatcher)
+        finally:
+            self._runtime.dialer.offer()
 
     def _report_retry(self, error: TicketError) -> None:
         assert self._options.on_retry is not None
@@ -160,10 +216,11 @@ class LockCall:
         """Return a ticket, or an error for `on_retry` after which the caller attempts again. Raise other errors."""
         options, claim = self._options, self._claim
         while True:
-            if claim.cancel is not None:
+            request, self._sent = self._sent, None
+            if request is None and claim.cancel is not None:
                 await self._confirm(dispatcher, claim.cancel)
                 claim.cancel = None
-            request = self._next_request(dispatcher.recent_ns())
+            request = request or self._next_request(dispatcher.recent_ns())
             if request is None:
                 break
             try:

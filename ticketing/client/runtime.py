@@ -3,7 +3,8 @@
 Invariants, each tested in tests/client/lifecycle or tests/frameworks:
 
 1. No caller depends on another caller's loop or thread. The background thread serves everyone. One application loop
-   at a time may also have a `FastPath`, which carries only that loop's requests.
+   at a time may also have a `FastPath`, and one blocking caller at a time a `DirectConnection`. Both only save
+   thread switches: the background thread takes over whatever they leave unfinished.
 2. A ticket belongs to the process, not to a loop. Its `LeaseState` can be used from anywhere.
 3. Leaving a block stops extension and queues the release before anything is awaited, so cancellation cannot skip it.
 4. Queued releases and cancels, and the extension of an entered block, continue if any application loop blocks, stops
@@ -15,27 +16,27 @@ Invariants, each tested in tests/client/lifecycle or tests/frameworks:
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import os
-import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
+from ticketing.client import process
 from ticketing.client.auto_extend import AutoExtender
 from ticketing.client.background import BackgroundLoop
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
-from ticketing.client.fast_path import SUPERVISE_S, FastPath
+from ticketing.client.fast_path import FastPath
 from ticketing.client.futures import post, running_loop
 from ticketing.client.lease import LeaseState
+from ticketing.client.net.direct import DirectDialer
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
 from ticketing.client.settings import Settings
-from ticketing.client.threads import GlobalLock, after_fork, green_library
+from ticketing.client.threads import GlobalLock, green_library
 
 T = TypeVar("T")
 Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
@@ -44,9 +45,6 @@ FAST_PATH_CALLS = 100
 """A later loop gets a vacant fast path after this many calls, so per-request loops open no connections."""
 
 _attaching = GlobalLock()
-_running: set[Runtime] = set()
-_inherited: list[Runtime] = []
-"""The parent's runtimes, kept alive because their finalizers would modify selectors that the parent still uses."""
 
 
 class Runtime:
@@ -65,12 +63,11 @@ class Runtime:
         self.shared = Dispatcher(self._background.loop, settings, domains)
         """The background thread's dispatcher. It connects when it first has a request."""
         self.extender = AutoExtender(self.shared)
+        self.dialer = DirectDialer(self.shared)
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
-        self._supervision: asyncio.TimerHandle | None = None
-        self._fast_path_retired = asyncio.Event()
         self._shutdown: asyncio.Task[None] | None = None
         domains.listeners.add(self._domain_replaced)
-        _running.add(self)
+        process.running.add(self)
         self._first_loop = loop if loop is not None and self._attach(loop) else None
 
     @property
@@ -83,7 +80,7 @@ class Runtime:
         fast = self.fast_path
         return [self.shared] if fast is None else [fast.dispatcher, self.shared]
 
-    def direct(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher | None:
+    def dispatcher_on(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher | None:
         """Return the dispatcher that code on `loop` can use without switching threads, if there is one."""
         fast = self.fast_path
         if fast is None or fast.loop is not loop or fast.dispatcher.retries.stopped:
@@ -96,7 +93,7 @@ class Runtime:
     def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> Awaitable[T]:
         """Run `work` on a dispatcher's loop. `discard` receives a result whose caller has left."""
         loop = asyncio.get_running_loop()
-        if dispatcher := self.direct(loop):
+        if dispatcher := self.dispatcher_on(loop):
             return work(dispatcher)
         self.check_process()
         if self.fast_path is None:
@@ -115,6 +112,13 @@ class Runtime:
         """Block until a request has an outcome or the runtime stops. Call `check_may_block` first."""
         self._background.wait_sync(request.subscribe)
 
+    def rescue_release(self, request: Retryable) -> None:
+        """On the background loop: send a release whose caller was interrupted while it was starting it."""
+        if request.session is None and request.outcome is None and (connection := self.dialer.connection):
+            connection.close("a call was interrupted")
+        if request.session is None and request.outcome is None and not self.shared.retries.add(request):
+            request.resolve(UNANSWERED)
+
     def check_process(self) -> None:
         """Refuse to use a parent's ticket in a forked child."""
         if self.inherited:
@@ -124,7 +128,8 @@ class Runtime:
 
     def check_may_block(self) -> None:
         """Refuse a blocking call on a loop whose tasks it could be waiting for."""
-        self.check_process()
+        if self.pid != os.getpid():
+            self.check_process()
         loop = running_loop()
         if loop is not None and loop in (self._first_loop, self.shared.loop):
             text = "a blocking call would stall the event loop that uses this broker; use `await` or `async with`"
@@ -134,9 +139,9 @@ class Runtime:
         """Extend a lease automatically for at most `limit_ns`."""
         fast, now = self.fast_path, self.settings.clock()
         lease.extend_until_ns = now + limit_ns
-        if fast is not None and self.direct(running_loop()):
+        if fast is not None and self.dispatcher_on(running_loop()):
             fast.extender.add(lease, now)
-        elif not self.inherited:
+        elif self.pid == os.getpid():
             self.extender.add(lease, now)
 
     def stop_extending(self, lease: LeaseState) -> None:
@@ -149,6 +154,8 @@ class Runtime:
         """Implement `TicketBroker.settled` across both dispatchers."""
         queues = [dispatcher.retries for dispatcher in self.dispatchers()]
         requests = [request for queue in queues for request in list(queue.open)]
+        if connection := self.dialer.connection:
+            requests = connection.releases() + requests
         if any(self.settings.clock() < queue.unsettled_until_ns for queue in queues):
             return False
         return await all_answered(requests, timeout_s)
@@ -157,24 +164,15 @@ class Runtime:
         # All greenlets of a thread see the same running loop, so it cannot identify a caller.
         if green_library() or loop is self.shared.loop:
             return False
-        supervise = partial(post, self.shared.loop, self._supervise)
-        with _attaching:
+        with _attaching.held:
             if self.fast_path is not None or self.closing:
                 return False
             dispatcher = Dispatcher(loop, self.settings, self.domains)
-            self.fast_path = FastPath(dispatcher, self.shared, self.extender, supervise)
-        return supervise()
+            fast = self.fast_path = FastPath(dispatcher, self.shared, self.extender, self._detach)
+        return post(self.shared.loop, fast.supervise)
 
-    def _supervise(self) -> None:
-        if self._supervision is not None:
-            self._supervision.cancel()
-        if self.fast_path is None:
-            return
-        if self.fast_path.supervise(closing=self.closing):
-            self.fast_path = None
-            self._fast_path_retired.set()
-        else:
-            self._supervision = self.shared.loop.call_later(SUPERVISE_S, self._supervise)
+    def _detach(self) -> None:
+        self.fast_path = None
 
     def _domain_replaced(self) -> None:
         for dispatcher in self.dispatchers():
@@ -200,8 +198,8 @@ class Runtime:
     def close(self) -> None:
         """Shut down and block until that is done."""
         fast = self.fast_path
-        if fast and not fast.loop.is_closed() and (fast.loop is running_loop() or not fast.loop.is_running()):
-            fast.abort()
+        if fast is not None:
+            fast.close_unless_running_elsewhere()
         self.close_soon()
         with contextlib.suppress(BrokerClosed):
             self._background.call_sync(self._wait_closed)
@@ -220,13 +218,12 @@ class Runtime:
         deadline = shared.loop.time() + DRAIN_S
         try:
             shared.refuse_acquires()
-            with _attaching:
+            if connection := self.dialer.connection:
+                connection.close("the client closed the connection")
+            with _attaching.held:
                 fast = self.fast_path
             if fast is not None:
-                post(fast.loop, fast.start_closing)
-                self._fast_path_retired.clear()
-                self._supervise()
-                await self._fast_path_retired.wait()
+                await fast.shut_down()
             await shared.close(deadline - shared.loop.time())
             if unanswered := list(shared.retries.open):
                 self.settings.logger.warning("closed with %d releases or cancels unanswered", len(unanswered))
@@ -235,7 +232,7 @@ class Runtime:
             for request in list(fast.dispatcher.retries.open) if fast else ():
                 request.resolve(UNANSWERED)
         finally:
-            _running.discard(self)
+            process.running.discard(self)
             shared.loop.stop()
 
     def prepare_for_exit(self) -> None:
@@ -250,29 +247,11 @@ class Runtime:
 
     def disown(self) -> None:
         """In a forked child, drop the copies of the parent's sockets and disable this runtime."""
-        if self not in _running:
+        if not process.inherit(self):
             return
-        _running.discard(self)
-        _inherited.append(self)
         self.domains.listeners.clear()
+        if connection := self.dialer.connection:
+            connection.transport.drop_socket()
         for dispatcher in self.dispatchers():
             dispatcher.closing = dispatcher.retries.stopped = True
             dispatcher.pool.drop_sockets()
-
-
-def _at_exit(action: Callable[[Runtime], None]) -> None:
-    for runtime in list(_running):
-        if not runtime.inherited:
-            action(runtime)
-
-
-def _disown_all() -> None:
-    for runtime in list(_running):
-        runtime.disown()
-
-
-after_fork(_disown_all)
-atexit.register(_at_exit, Runtime.close)
-# `atexit` runs after threads are joined, and not at all in a `multiprocessing` child. This hook runs before the join.
-with contextlib.suppress(RuntimeError):  # a thread imports this module after the main thread has exited
-    getattr(threading, "_register_atexit", atexit.register)(_at_exit, Runtime.prepare_for_exit)

@@ -6,6 +6,7 @@ Its exceptions are logged and otherwise ignored.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import logging
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from typing import Any, NamedTuple
 from ticketing.client.errors import TicketError
 from ticketing.client.threads import GlobalLock, call_application
 
-_counting = GlobalLock()
+_counting = GlobalLock(_thread.RLock)  # a signal handler may take a lock while its thread is counting
 
 
 class EventKind(StrEnum):
@@ -116,7 +117,7 @@ class Counters:
 
     def __call__(self, event: Event) -> None:
         """Count one event."""
-        with _counting:
+        with _counting.held:
             self._count(event)
 
     def _count(self, event: Event) -> None:

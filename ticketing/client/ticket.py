@@ -99,7 +99,7 @@ class Ticket:
         """`<first token>.<16 hex digits>`, or None from a legacy server."""
         if holdings is not None:
             lease.ticket = weakref.ref(self)
-            holdings.add(runtime, lease)
+            holdings[lease] = runtime
 
     def __repr__(self) -> str:
         if self._lease.released is None:
@@ -185,11 +185,13 @@ class Ticket:
         if self._lease.released is not None:
             return self._lease.released
         self._runtime.check_may_block()
-        request = self._start_release(None)
         try:
-            self._runtime.wait_sync(request)
+            request = self._start_release(None, blocking=True)
+            if request.outcome is None:
+                self._runtime.wait_sync(request)
         except BaseException:
-            self._leave_unattended(request)
+            if (unfinished := self._lease.release) is not None:
+                self._leave_unattended(unfinished)
             raise
         return self._release_result(request, None)
 
@@ -203,7 +205,7 @@ class Ticket:
         self._lease.detached = True
         self._runtime.stop_extending(self._lease)
         if self._holdings is not None:
-            self._holdings.remove(self._runtime, self._lease)
+            self._holdings.pop(self._lease, None)
         self._lease.report_end("detached")
 
     def close(self) -> None:
@@ -218,11 +220,13 @@ class Ticket:
             self._runtime.shared.retries.mark_unsettled(self._lease.expired_by_ns())
             post(self._runtime.shared.loop, self._runtime.settings.logger.warning, "%s", str(error))
 
-    def _start_release(self, loop: asyncio.AbstractEventLoop | None, *, defer: bool = False) -> Retryable:
+    def _start_release(
+        self, loop: asyncio.AbstractEventLoop | None, *, defer: bool = False, blocking: bool = False
+    ) -> Retryable:
         """Queue a release, or return the one in progress. Finalizers `defer`, as they may interrupt the dispatcher."""
         lease, runtime = self._lease, self._runtime
-        direct = runtime.direct(loop)
-        if direct is None:
+        local = None if blocking else runtime.dispatcher_on(loop)
+        if local is None and not blocking:
             runtime.check_process()
         now = runtime.settings.clock()
         request = lease.new_release(now)
@@ -230,13 +234,22 @@ class Ticket:
         if (current := lease.release) is not None:
             return current
         lease.release = request
-        if lease.extend_until_ns:
-            runtime.stop_extending(lease)
-        if self._holdings is not None:
-            self._holdings.remove(runtime, lease)
-        retries = (direct or runtime.shared).retries
-        if retries.add(request, now) if direct and not defer else retries.add_threadsafe(request):
-            return request
+        retries = (local or runtime.shared).retries
+        try:
+            if lease.extend_until_ns:
+                runtime.stop_extending(lease)
+            if self._holdings is not None:
+                self._holdings.pop(lease, None)
+            connection = runtime.dialer.connection
+            if blocking and connection and connection.session.domain == lease.domain and connection.borrow():
+                connection.release(request)
+                return request
+            if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
+                return request
+        except BaseException:
+            if local is None:  # Ctrl-C: the request may be unsent, or sent with its response unread
+                post(runtime.shared.loop, runtime.rescue_release, request)
+            raise
         if defer:
             post(runtime.shared.loop, request.resolve, UNANSWERED)
         else:
@@ -254,7 +267,7 @@ class Ticket:
 
     def _release_result(self, request: Retryable, loop: asyncio.AbstractEventLoop | None) -> bool:
         if self._lease.released is None:
-            raise (self._runtime.direct(loop) or self._runtime.shared).retries.failure(request)
+            raise (self._runtime.dispatcher_on(loop) or self._runtime.shared).retries.failure(request)
         return self._lease.released
 
     async def extend(self, lease: Seconds | None = None) -> bool:
@@ -342,10 +355,10 @@ class Ticket:
             return
         runtime = self._runtime
         if self._holdings is not None:
-            self._holdings.remove(runtime, lease)
+            self._holdings.pop(lease, None)
         if runtime.inherited or runtime.shared.retries.stopped:
             return
-        post((runtime.direct(running_loop()) or runtime.shared).loop, lease.report_end, "collected")
+        post((runtime.dispatcher_on(running_loop()) or runtime.shared).loop, lease.report_end, "collected")
         message = f"{self!r} was never released; releasing it now"
         self._release_in_background(defer=True)
         if lease.lost_while_held:
@@ -368,17 +381,3 @@ def note_origin(ticket: Ticket) -> Ticket:
     frame = frame.f_back or frame  # a greenlet's first function has no caller
     ticket._origin = (frame.f_code.co_filename, frame.f_lineno)
     return ticket
-
-
-def begin_nested_block(ticket: Ticket) -> Ticket:
-    """Count a re-entered `Lock` block."""
-    ticket._lease.nested_blocks += 1
-    return ticket
-
-
-def end_nested_block(ticket: Ticket) -> bool:
-    """Count the end of a `Lock` block. Return whether another block still uses the ticket."""
-    if not ticket._lease.nested_blocks:
-        return False
-    ticket._lease.nested_blocks -= 1
-    return True

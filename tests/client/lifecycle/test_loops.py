@@ -149,7 +149,7 @@ def test_short_lived_loops_share_connections_and_a_busy_loop_gets_its_own(thread
 
     async def busy():
         await use(FAST_PATH_CALLS)
-        await until(lambda: broker._runtime.direct(asyncio.get_running_loop()))
+        await until(lambda: broker._runtime.dispatcher_on(asyncio.get_running_loop()))
         await use(1)
         assert threaded.server.log[-1].session is not threaded.server.log[0].session
         with broker.lock("key"):  # blocking calls worked on this loop before, so they still must

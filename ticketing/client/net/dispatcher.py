@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 
 from ticketing.client.domain import DomainTracker
+from ticketing.client.futures import running_loop
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.requests import (
     ABANDONED,
@@ -21,7 +22,7 @@ from ticketing.client.net.requests import (
     Retryable,
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
-from ticketing.client.net.session import FLUSH_S, CloseReason, Session
+from ticketing.client.net.session import FLUSH_S, CloseReason, Session, SessionListener
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
@@ -39,10 +40,12 @@ class Dispatcher:
         self.settings = settings
         self.domains = domains
         self.clock = settings.clock
-        self.pool = ConnectionPool(loop, settings, domains, self._new_session, self._pool_changed)
+        self.pool = ConnectionPool(loop, settings, domains, self.new_session, self._pool_changed)
         self.retries = RetryQueue(loop, settings, domains, self.pool)
         self.waiting: dict[Acquire, None] = {}
         """Unsent acquires that have no session, in arrival order."""
+        self.other_sessions: list[Session] = []
+        """Open sessions outside the pool, which carry only adopted requests."""
         self.closing = False
         """Acquires are refused. Releases and extensions work until `retries` stops."""
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
@@ -50,8 +53,9 @@ class Dispatcher:
         self._starting = True
         self._leader_session: Session | None = None
 
-    def _new_session(self, address: str, token: str) -> Session:
-        return Session(self.loop, self.settings, address, token, self.pool, self, self.retries)
+    def new_session(self, address: str, token: str, listener: SessionListener | None = None) -> Session:
+        """Create a session for the pool, or for another `listener`."""
+        return Session(self.loop, self.settings, address, token, listener or self.pool, self, self.retries)
 
     def recent_ns(self) -> int:
         """Return a clock reading from this loop iteration, which is cheaper than a new one."""
@@ -78,6 +82,20 @@ class Dispatcher:
             pool.start()
         else:
             request.settle(NO_SESSION)
+
+    def adopt(self, session: Session, request: Acquire | Retryable) -> None:
+        """Take over a request that another thread may have written to `session`, which may have closed since."""
+        if isinstance(request, Acquire):
+            request.future, request.session = self.loop.create_future(), session
+            if session.open:
+                session.adopt(request)
+            else:
+                self.reclaim([request], session.closed.result(), session.token)
+        elif not self.retries.add(request, send=not session.open):
+            request.resolve(UNANSWERED)
+        elif session.open:
+            request.session = session
+            session.adopt(request)
 
     def withdraw(self, request: Acquire) -> None:
         """Drop an unsent acquire."""
@@ -109,11 +127,13 @@ class Dispatcher:
         return cancel
 
     def release_unwanted(self, request: Acquire) -> None:
-        """Release a grant that no caller will receive."""
+        """Release a grant that no caller will receive. Any thread may call this."""
         now = self.clock()
         expired_by = expired_by_ns(now, request.lease)
         release = Retryable(RELEASE, request.token, request.key, request.domain, now + RETRY_NS, expired_by)
-        if not self.retries.add(release):
+        add = self.retries.add if running_loop() is self.loop else self.retries.add_threadsafe
+        if not add(release):
+            self.retries.mark_unsettled(expired_by)
             self.settings.logger.warning("cannot queue a release; the key is held until its lease expires")
 
     def reclaim(self, requests: list[Acquire], reason: CloseReason, token: str) -> None:
@@ -145,15 +165,23 @@ class Dispatcher:
         self.retries.resume()
         previous, self._leader_session = self._leader_session, self.pool.leader_session
         if self._leader_session is not None and self._leader_session is not previous:
-            self.retries.repeat_at(self._leader_session.node)
-            self._move_claims(self._leader_session.node)
+            self.follow_leader(*self.pool.sessions, *self.other_sessions)
 
-    def _move_claims(self, leader: str) -> None:
-        """Cancel waiting `Lock` requests on other nodes at the new leader, so that their calls can repeat them.
+    def follow_leader(self, *sessions: Session) -> None:
+        """Move the requests of those sessions that reach another node than the leader.
 
         A partitioned leader sends no `V`, and its response timeout is longer than the new leader waits for repeats.
+        A waiting `Lock` request is therefore cancelled at the new leader, so that its call can repeat it.
         """
-        for session in [each for each in self.pool.sessions if each.node != leader and each.extended]:
+        leader = self.pool.leader_session
+        if leader is None:
+            return
+        self.retries.repeat_at(leader.node)
+        for session in [
+            each for each in sessions if each.node != leader.node and each.extended and each.open
+        ]:
+            if session in self.other_sessions:
+                session.mark_superseded()  # the pool does this for its own
             for request in session.acquires():
                 if request.claim and request.wait_end_ns and request.state == SENT:
                     request.settle(UNANSWERED, ABANDONED)

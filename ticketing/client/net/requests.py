@@ -35,7 +35,7 @@ UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
 
 
-_NO_OPTIONS = Options()
+NO_OPTIONS = Options()
 
 
 class Carrier(Protocol):
@@ -60,7 +60,7 @@ class Claim:
     keys: tuple[bytes, ...]
     limit: int
     """A semaphore's limit, `SHARED` for a reader, or 0."""
-    options: Options = _NO_OPTIONS
+    options: Options = NO_OPTIONS
     first_ns: int = 0
     """The queue position of the previous request, or 0 if there was none."""
     cancel: Retryable | None = None

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol, cast
 from ticketing.client.net.in_flight import InFlight, RetryListener
 from ticketing.client.net.requests import (
     ABANDONED,
+    NO_OPTIONS,
     NO_SESSION,
     QUEUED,
     SENT,
@@ -24,6 +25,7 @@ from ticketing.client.net.requests import (
     Extension,
     Retryable,
 )
+from ticketing.client.net.resolver import SocketAddress
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol import frames
@@ -47,6 +49,7 @@ from ticketing.protocol.frames import (
     TIMEOUT,
     UNSUPPORTED,
     Q,
+    W,
     encode_hello,
 )
 from ticketing.protocol.handshake import PROTOCOL, READY, Banner, ClientHandshake
@@ -75,6 +78,7 @@ BATCH = 1024
 """Limit on requests per write, so that the transport can apply back-pressure between writes."""
 # The protocol's encoders repeat the checks in `arguments`, so the hot path packs frames directly.
 _pack_acquire = frames.ACQUIRE_HEADER.pack
+_pack_w = Struct(frames.ACQUIRE_HEADER.format + frames.W_OPTIONS.format[1:]).pack
 _pack_id = frames.ID_HEADER.pack
 _owners = Struct(">Q").iter_unpack
 
@@ -138,6 +142,7 @@ class Session(asyncio.BufferedProtocol):
     ) -> None:
         self.address = address
         """The address that was dialled."""
+        self.token = token
         self.node = address
         """The address that leader hints use for this node. It differs from `address` behind a proxy."""
         self.extended = False
@@ -161,7 +166,6 @@ class Session(asyncio.BufferedProtocol):
         self._loop = loop
         self._clock = settings.clock
         self._hello = settings.hello()
-        self._token = token
         self._handshake = ClientHandshake(token)
         self._decoder = ReplyDecoder()
         self._transport: asyncio.Transport | None = None
@@ -331,7 +335,6 @@ class Session(asyncio.BufferedProtocol):
     def _write(self, batch: list[Acquire | Retryable], now: int) -> None:
         assert self._transport is not None
         earliest = NEVER_NS
-        opcode = Q if self.extended else frames.ACQUIRE
         parts = []
         owners: Iterator[tuple[int]] | None = None
         for item in batch:
@@ -339,43 +342,55 @@ class Session(asyncio.BufferedProtocol):
                 # A cancelled caller may not have withdrawn its request yet.
                 if item.state != QUEUED or item.future.done():
                     continue
-                wait = item.wait_end_ns
-                if wait:
-                    wait = -((now - wait) // SECOND)
-                    if wait <= 0:
-                        item.settle(WAIT_OVER)
-                        continue
-                item.state = SENT
-                item.sent_ns = now
-                item.domain = self.domain
+                if item.wait_end_ns and now >= item.wait_end_ns:
+                    item.settle(WAIT_OVER)
+                    continue
                 if owners is None:
                     # One system call provides the owner IDs for the whole batch.
                     owners = _owners(os.urandom(OWNER_BYTES * len(batch)))
-                owner = item.owner = next(owners)[0] | OWNER_TOP_BIT
-                due_ns = now + wait * SECOND + RESPONSE_NS
-                self._acquires[owner] = item
-                if (item.claim or item.first_ns) and self.banner.scheduling:
-                    parts.append(_encode_ranked(item, wait, now, self.banner))
-                else:
-                    parts.append(_pack_acquire(opcode, wait, item.lease, owner) + item.key + b"\n")
-                item.first_ns = item.first_ns or now
+                parts.append(self.encode_acquire(item, next(owners)[0], now))
+                self._acquires[item.owner] = item
             else:
                 assert isinstance(item, Retryable)
                 if item.session is not self or not self._in_flight.register(item, now):
                     continue
-                due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
+                item.response_due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
                 item.attempts += 1
                 if isinstance(item, Extension):
                     parts.append(frames.encode_extend(item.ident, item.lease, item.key))
                 else:
                     parts.append(_pack_id(item.opcode, item.ident) + item.key + b"\n")
-            item.response_due_ns = due_ns
-            if due_ns < earliest:
-                earliest = due_ns
+            if item.response_due_ns < earliest:
+                earliest = item.response_due_ns
         if parts:
             if earliest < self._timer.at_ns:
                 self._timer.wake_by(earliest)
             self._transport.write(b"".join(parts) if len(parts) > 1 else parts[0])
+
+    def encode_acquire(self, request: Acquire, random_bits: int, now: int) -> bytes:
+        """Mark a request as sent and return its frame. This changes only the request, so any thread may call it."""
+        wait = request.wait_end_ns and -((now - request.wait_end_ns) // SECOND)
+        owner = request.owner = random_bits | OWNER_TOP_BIT
+        request.sent_ns = now
+        request.response_due_ns = now + wait * SECOND + RESPONSE_NS
+        request.domain = self.domain
+        claim, first_ns = request.claim, request.first_ns
+        request.first_ns = first_ns or now
+        request.state = SENT
+        if not ((claim or first_ns) and self.banner.scheduling):
+            opcode = Q if self.extended else frames.ACQUIRE
+            return _pack_acquire(opcode, wait, request.lease, owner) + request.key + b"\n"
+        keys, limit = (claim.keys, claim.limit) if claim else ((request.key,), 0)
+        options = claim.options if claim and self.banner.readers else None
+        # `now` may be a cached reading from before `first_ns`.
+        first_us = (first_ns if 0 < first_ns < now else now) // 1000
+        if options is NO_OPTIONS:
+            return (
+                _pack_w(W, wait, request.lease, owner, limit, first_us, now // 1000)
+                + b" ".join(keys)
+                + b"\r\n"
+            )
+        return frames.encode_w(wait, request.lease, owner, keys, limit, first_us, now // 1000, options)
 
     def supports(self, claim: Claim) -> bool:
         """Return whether the node understands this kind of request."""
@@ -398,21 +413,48 @@ class Session(asyncio.BufferedProtocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is queued or unanswered."""
-        return not (self._queue or self._acquires or self._in_flight.has_open_requests)
+        """Whether no request is queued or unanswered, and no response is incomplete."""
+        return not (
+            self._queue or self._acquires or self._in_flight.has_open_requests or self._decoder.pending
+        )
 
     def acquires(self) -> list[Acquire]:
         """Return the unanswered acquires, followed by the queued ones."""
         queued = [item for item in self._queue if isinstance(item, Acquire)]
         return [*self._acquires.values(), *queued]
 
+    # --- Lending the socket to another thread
+
+    def peer(self) -> SocketAddress:
+        """Return the address that the session is connected to, or raise OSError."""
+        assert self._transport is not None
+        sock = self._transport.get_extra_info("socket")
+        return sock.family, sock.getpeername()
+
+    def suspend(self) -> None:
+        """Stop checking the deadlines of an idle session to the leader."""
+        self.clear_superseded()
+        self._timer.stop()
+
+    def resume(self) -> None:
+        """Check the deadlines again."""
+        self._received_ns = self._clock()
+        self._timer.wake_by(self._received_ns + SILENCE_NS)
+
+    def adopt(self, request: Acquire | Retryable) -> None:
+        """Await the response to a request that another thread has written to this open session."""
+        if isinstance(request, Acquire):
+            self._acquires[request.owner] = request
+        else:
+            now = self._clock()
+            self._in_flight.register(request, now)
+            request.response_due_ns = now + ATTEMPT_NS
+        self._timer.wake_by(request.response_due_ns)
+
     # --- Responses
 
     def _on_grant(self, reply: tuple[int, int, int, int, bytes], now: int) -> None:
-        opcode, token, owner, waited_ms, key = reply
-        slot = None
-        if opcode == PERMIT:
-            slot, waited_ms = frames.split_permit(waited_ms)
+        opcode, token, owner, _, key = reply
         request = self._acquires.get(owner)
         if request is None or request.key != key:
             if not self._in_flight.take_ignored((owner, key)):
@@ -420,29 +462,34 @@ class Session(asyncio.BufferedProtocol):
                 return
             # The cancel was already answered. Release this late grant too.
             request = Acquire(key, 0, LEASE_MAX, 0, now)
-            request.domain = self.domain
-            request.state = ABANDONED
-        elif (opcode != GRANTED) is not self.extended or (
-            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
-        ):
-            self.close(PROTOCOL, f"malformed response: a grant that waited {waited_ms} ms")
-            return
-        elif (request.claim or slot is not None) and not _slot_fits(request, slot):
-            self.close(PROTOCOL, f"malformed response: a grant with slot {slot}")
+            request.token, request.domain, request.state = token, self.domain, ABANDONED
+        elif problem := self.read_grant(request, reply, now):
+            self.close(PROTOCOL, f"malformed response: {problem}")
             return
         else:
             del self._acquires[owner]
         if not self._granted_once:
             self._granted_once = True
             self._listener.check_domain(self)
-        request.token = token
-        request.slot = slot
-        request.waited_ms = waited_ms
-        request.read_ns = now
         if request.state == ABANDONED:
             self._dispatcher.release_unwanted(request)
         else:
             request.settle(opcode)
+
+    def read_grant(self, request: Acquire, reply: tuple[int, int, int, int, bytes], now: int) -> str | None:
+        """Copy a grant into its request, or return why it is malformed. Any thread may call this."""
+        opcode, token, _, waited_ms, _ = reply
+        slot, limit = None, request.claim.limit if request.claim else 0
+        if opcode == PERMIT:
+            slot, waited_ms = frames.split_permit(waited_ms)
+        if (opcode != GRANTED) is not self.extended or (
+            waited_ms * MS * 1000 > (now - request.sent_ns) * 1003 + 2000 * MS
+        ):
+            return f"a grant that waited {waited_ms} ms"
+        if not (limit in (0, SHARED) if slot is None else slot < limit < SHARED):
+            return f"a grant with slot {slot}"
+        request.token, request.slot, request.waited_ms, request.read_ns = token, slot, waited_ms, now
+        return None
 
     def _on_refusal(self, opcode: int, owner: int, key: bytes, limit_in_use: int = 0) -> None:
         assert opcode in (TIMEOUT, BUSY, NOT_LEADING, CONFLICT, CONFLICT_LIMIT, UNSUPPORTED, DENIED), opcode
@@ -574,7 +621,7 @@ class Session(asyncio.BufferedProtocol):
         retryable = [request for request in retryable if request.session is self]
         self._queue, self._acquires = [], {}
         self._listener.session_closed(self)
-        self._dispatcher.reclaim(acquires, reason, self._token)
+        self._dispatcher.reclaim(acquires, reason, self.token)
         for request in retryable:
             request.session = None
             request.fatal = False
@@ -598,21 +645,6 @@ class Session(asyncio.BufferedProtocol):
             self._loop.call_later(FLUSH_S, transport.abort)
         else:
             transport.abort()
-
-
-def _encode_ranked(request: Acquire, wait_s: int, now: int, banner: Banner) -> bytes:
-    """Encode an acquire with its queue position. `now` may be a cached reading from before `first_ns`."""
-    keys, limit = (request.claim.keys, request.claim.limit) if request.claim else ((request.key,), 0)
-    first_ns = min(request.first_ns or now, now)
-    options = request.claim.options if request.claim and banner.readers else None
-    return frames.encode_w(
-        wait_s, request.lease, request.owner, keys, limit, first_ns // 1000, now // 1000, options
-    )
-
-
-def _slot_fits(request: Acquire, slot: int | None) -> bool:
-    limit = request.claim.limit if request.claim else 0
-    return limit in (0, SHARED) if slot is None else slot < limit < SHARED
 
 
 GRANTS = frozenset((GRANTED, GRANTED_WAITED, PERMIT))

@@ -1,0 +1,295 @@
+"""Blocking callers use a connection themselves, and hand anything unusual to the background loop."""
+
+import contextlib
+import gc
+import itertools
+import os
+import signal
+import sys
+import threading
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.client.support.threaded_server import ThreadedServer
+from tests.client.test_tls import certificate, server_context
+from ticketing import Counters, InsufficientLease, LockTimeout, TicketBroker, TicketError
+from ticketing.client.futures import post
+from ticketing.client.net import direct
+from ticketing.protocol import frames
+
+
+@pytest.fixture(autouse=True)
+def timing(monkeypatch):
+    """Dial at once, and let nothing depend on the machine's speed."""
+    monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 1)
+    monkeypatch.setattr(direct, "SECOND", 0)
+    monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
+    monkeypatch.setattr(direct, "TICK_S", 60)
+
+
+@pytest.fixture
+def broker(threaded):
+    with TicketBroker([threaded.address], on_event=Counters()) as broker:
+        yield broker
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(2) as pool:
+        yield pool
+
+
+def pair(broker, key="key", **options):
+    with broker.lock(key, **options) as ticket:
+        return ticket.token
+
+
+def lent(threaded, broker):
+    """Lock until the next call will use the direct connection. Return the server's end of it."""
+
+    def is_free():
+        pair(broker, "warm-up")
+        connection = broker._runtime.dialer.connection
+        return connection is not None and connection._free and not broker._runtime.shared.retries.open
+
+    threaded.wait_until(is_free)
+    pair(broker, "warm-up")
+    return threaded.server.log[-1].session
+
+
+def on_server(threaded, callback, *args):
+    post(threaded._loop, callback, *args)
+
+
+def intercept(threaded, opcode, action=lambda request: None):
+    """Give the next request with this opcode to `action` instead of the lock table."""
+    respond, seen = threaded.server.answer, []
+
+    def answer(request):
+        if request.opcode != opcode or seen:
+            return respond(request)
+        seen.append(request)
+        return action(request)
+
+    threaded.server.answer = answer
+    return seen
+
+
+@contextlib.contextmanager
+def background_blocked(broker):
+    blocked, resume = threading.Event(), threading.Event()
+    post(broker._runtime.shared.loop, lambda: (blocked.set(), resume.wait(20)))
+    assert blocked.wait(10)
+    try:
+        yield
+    finally:
+        resume.set()
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_common_outcomes_need_no_background_thread(tmp_path, tls):
+    pem = certificate(tmp_path) if tls else None
+    threaded, counters = ThreadedServer(pem and server_context(pem)), Counters()
+    with contextlib.ExitStack() as stack:
+        stack.callback(threaded.stop)
+        broker = stack.enter_context(TicketBroker([threaded.address], tls=pem, on_event=counters))
+        session = lent(threaded, broker)
+        with background_blocked(broker), broker.lock("key") as ticket:
+            assert threaded.locks.holder(b"key") == ticket.token
+            with pytest.raises(LockTimeout, match="already holds"):
+                pair(broker, wait=0)
+        assert [request.session for request in threaded.server.log[-3:]] == [session] * 3
+        assert (counters.waiting, counters.holding, counters.failed) == (0, 0, {"timeout": 1})
+    assert counters.sessions == 0
+
+
+def test_occasional_calls_open_no_connection(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 2)
+    for _ in range(5):
+        pair(broker)
+    assert broker._runtime.dialer.connection is None
+
+
+def test_long_wait_moves_to_the_loop_without_a_new_request(threaded, broker, pool, monkeypatch):
+    ticket = broker.acquire_sync("key", 5, 30, 0)
+    session = lent(threaded, broker)
+    monkeypatch.setattr(direct, "PATIENCE_MS", 0)
+    waiter = pool.submit(pair, broker)
+    threaded.wait_until(broker._runtime.dialer.connection.session.acquires)
+    ticket.release_sync()
+    assert waiter.result() > ticket.token
+    assert [each.session for each in threaded.server.log if each.key == b"key"][1] is session
+    assert frames.CANCEL not in [request.opcode for request in threaded.server.log]
+    monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
+    assert lent(threaded, broker) is session
+
+
+def test_try_acquire_is_not_sent_on_a_closed_connection(threaded, broker):
+    on_server(threaded, lent(threaded, broker).end)
+    threaded.wait_until(lambda: broker._runtime.dialer.connection.transport.poll(0))
+    assert pair(broker, wait=0)
+
+
+@pytest.mark.parametrize("opcode", [frames.Q, frames.RELEASE])
+@pytest.mark.parametrize("fault", ["disconnect", "garbage", "another request's response", "split response"])
+def test_faults_are_handled_by_the_loop(threaded, broker, opcode, fault):
+    def misbehave(request):
+        session = request.session
+        sent = []
+        session.send = sent.append
+        respond(request)
+        del session.send
+        if fault == "disconnect":
+            session.end()
+        elif fault == "split response":
+            session.send(sent[0][:5])
+            threaded._loop.call_later(0.01, session.send, sent[0][5:])
+        else:
+            session.send(b"?" if fault == "garbage" else sent[0].replace(b"key", b"kex"))
+
+    session, respond = lent(threaded, broker), threaded.server.answer
+    seen = intercept(threaded, opcode, misbehave)
+    assert pair(broker)
+    assert seen[0].session is session
+    assert threaded.locks.holder(b"key") is None
+    assert (lent(threaded, broker) is session) == (fault == "split response")
+
+
+@pytest.mark.parametrize("opcode", [frames.Q, frames.RELEASE])
+@pytest.mark.parametrize("still_borrowed", [False, True])
+def test_request_leaves_a_silent_leader(threaded, pool, monkeypatch, opcode, still_borrowed):
+    successor = ThreadedServer()
+    successor.server.leader = threaded.address
+    with contextlib.ExitStack() as stack:
+        stack.callback(successor.stop)
+        broker = stack.enter_context(TicketBroker([threaded.address, successor.address]))
+        session, shared = lent(threaded, broker), broker._runtime.shared
+        threaded.wait_until(lambda: len(shared.pool.sessions) == 2)
+        monkeypatch.setattr("ticketing.client.net.session.ATTEMPT_NS", 60 * 10**9)
+        monkeypatch.setattr("ticketing.client.net.session.SUPERSEDED_NS", 60 * 10**9)
+        seen = intercept(threaded, opcode)
+        call = pool.submit(pair, broker)
+        threaded.wait_until(lambda: seen)
+        if not still_borrowed:
+            on_server(threaded, session.send, frames.KEEPALIVE)
+            threaded.wait_until(lambda: shared.other_sessions)
+        on_server(successor, successor.server.broadcast, frames.encode_leader(successor.address))
+        threaded.wait_until(lambda: shared.pool.leader == successor.address)
+        on_server(threaded, session.send, frames.KEEPALIVE)  # instead of waiting for the caller's patience
+        assert call.result(10)
+        expected = [frames.CANCEL, frames.Q, frames.RELEASE] if opcode == frames.Q else [frames.RELEASE]
+        assert [request.opcode for request in successor.server.log] == expected
+
+
+def test_unusable_grant_is_released(threaded, broker):
+    lent(threaded, broker)
+    with pytest.raises(InsufficientLease):
+        pair(broker, lease=1, min_work_budget=1)
+    assert pair(broker, wait=0)
+
+
+def test_acquire_does_not_overtake_a_background_release(threaded, broker, pool):
+    lent(threaded, broker)
+    ticket = broker.lock("key").acquire_sync()
+    with background_blocked(broker):
+        ticket.close()
+        call = pool.submit(pair, broker, wait=0)
+        threaded.wait_until(lambda: call.done() or len(broker._runtime.shared.loop._ready) >= 2)
+    assert call.result()
+
+
+def test_block_is_extended_and_an_idle_connection_is_closed(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "TICK_S", 0.1)
+    monkeypatch.setattr(direct, "IDLE_TICKS", 4)
+    session = lent(threaded, broker)
+    with broker.lock("key", lease=2, auto_extend=True):
+        threaded.wait_until(lambda: threaded.server.log[-1].opcode == frames.EXTEND and session.lost)
+
+
+@contextlib.contextmanager
+def signalled_during(threaded, opcode, handler):
+    """Run `handler` as a signal handler while the main thread waits for the response to this request."""
+    previous = signal.signal(signal.SIGUSR1, lambda *_: handler())
+    main = threading.get_ident()
+    try:
+        yield intercept(threaded, opcode, lambda _: signal.pthread_kill(main, signal.SIGUSR1))
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_signal_handler_can_lock_and_close_while_the_connection_is_borrowed(threaded, broker):
+    lent(threaded, broker)
+    with signalled_during(threaded, frames.Q, lambda: (pair(broker, "other"), broker.close())) as seen:  # noqa: SIM117
+        with pytest.raises(TicketError):
+            pair(broker)
+    assert (threaded.server.log[-1].opcode, threaded.server.log[-1].ident) == (frames.CANCEL, seen[0].ident)
+
+
+def test_signal_handler_can_wait_for_the_release_that_it_interrupted(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "TICK_S", 0.1)
+    lent(threaded, broker)
+    ticket, results = broker.lock("key").acquire_sync(), []
+    with signalled_during(threaded, frames.RELEASE, lambda: results.append(ticket.release_sync())):
+        results.append(ticket.release_sync())
+    assert results == [True, True]
+
+
+def test_alarm_is_not_mistaken_for_a_socket_error(threaded, broker):
+    def alarm():
+        raise TimeoutError
+
+    lent(threaded, broker)
+    with signalled_during(threaded, frames.Q, alarm), pytest.raises(TimeoutError):
+        pair(broker)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("patience_ms", [10_000, 0], ids=["answered", "handed over"])
+def test_ctrl_c_at_any_point_frees_the_key(threaded, broker, monkeypatch, patience_ms):
+    """Python runs signal handlers when a function starts and after a built-in returns."""
+
+    def interrupt(frame, event, _):
+        if event in ("call", "c_return") and next(points) == chosen:
+            raise KeyboardInterrupt
+
+    for chosen in itertools.count():
+        monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
+        lent(threaded, broker)
+        monkeypatch.setattr(direct, "PATIENCE_MS", patience_ms)
+        points = itertools.count()
+        with contextlib.suppress(KeyboardInterrupt):
+            sys.setprofile(interrupt)
+            try:
+                pair(broker)
+            finally:
+                sys.setprofile(None)
+        if next(points) <= chosen:
+            break
+        broker.wait_ready_sync(5)  # the loop has run what the interrupted call posted
+        threaded.wait_until(lambda: threaded.locks.holder(b"key") is None or gc.collect(0) < 0)
+        assert broker.settled_sync(5), chosen
+        assert threaded.locks.holder(b"key") is None, chosen
+        connection = broker._runtime.dialer.connection
+        if connection._lent and not connection._free:
+            post(broker._runtime.shared.loop, connection.close, "as the next ticks would")
+    assert chosen > 50
+
+
+def test_forked_child_leaves_the_connection_alone(threaded, broker):
+    session = lent(threaded, broker)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)
+        child = os.fork()
+    if child == 0:
+        try:
+            pair(broker, "child")
+            broker.close()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0
+    assert session not in [request.session for request in threaded.server.log if request.key == b"child"]
+    assert lent(threaded, broker) is session

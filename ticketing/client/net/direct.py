@@ -1,0 +1,244 @@
+"""A second connection to the leader that blocking callers use themselves, which saves two thread switches per request.
+
+A caller borrows the connection, sends one request and reads the expected response. On anything else (another
+response, a wait, a failure) it hands the connection and the request to the background loop, where they are an
+ordinary `Session` and an ordinary request. Retries, cancels, deadlines and leader changes therefore exist only there.
+
+Invariants:
+
+1. One thread at a time uses the socket: the caller that popped `_free`, or else the loop while `_lent` is false.
+2. Whoever pops a request from `_in_flight` completes it. A request is there before its first byte is sent.
+3. Nothing waits for a borrower. Closing the session takes its request away, and the loop cancels or repeats it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+
+from ticketing.client.futures import post
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.requests import FINISHED, SENT, UNANSWERED, Acquire, Claim, Retryable
+from ticketing.client.net.session import GRANTS, Session
+from ticketing.client.net.socket_transport import SocketTransport
+from ticketing.client.telemetry import EventKind
+from ticketing.client.threads import green_library
+from ticketing.protocol.decoder import ReplyDecoder
+from ticketing.protocol.fields import OWNER_BYTES, split_address
+from ticketing.protocol.frames import RELEASED, TIMEOUT, encode_release
+from ticketing.units import SECOND
+
+PATIENCE_MS = 25
+"""How long a caller waits for its response. It notices a leader change only afterwards."""
+TICK_S = 0.5
+"""The loop takes back a connection that was unused for one tick, and closes it if its borrower stalls for two."""
+IDLE_TICKS = 120
+DIAL_AFTER_CALLS = 16
+"""Only this many blocking calls within a second are worth a connection."""
+
+
+class DirectConnection:
+    """One session beside the pool's session to the leader. Implements `SessionListener`."""
+
+    def __init__(self, dispatcher: Dispatcher, leader: Session) -> None:
+        """Start connecting to the node that `leader` reached, or raise OSError."""
+        self.session = dispatcher.new_session(leader.address, leader.token, self)
+        self._dispatcher = dispatcher
+        self._leader = leader
+        self._lent = False
+        self._free: list[bool] = []
+        self._in_flight: list[Acquire | Retryable] = []
+        self._decoder = ReplyDecoder()
+        self._uses = self._uses_seen = self._quiet_ticks = 0
+        self._accepted = False
+        tls, host = dispatcher.settings.access.current_tls(), split_address(leader.address)[0]
+        self.transport = SocketTransport(dispatcher.loop, self.session, leader.peer(), tls, host)
+        self.session.connection_made(self.transport)
+        self._timer = dispatcher.loop.call_later(TICK_S, self._tick)
+
+    # --- On the caller's thread
+
+    def borrow(self, claim: Claim | None = None) -> bool:
+        """Reserve the connection, if it is free, for one acquire of `claim` or else for one release."""
+        dispatcher = self._dispatcher
+        # An acquire must not overtake a background release or cancel of its key.
+        if (
+            dispatcher.pool.leader_session is not self._leader
+            or dispatcher.retries.open
+            or dispatcher.closing
+        ):
+            return False
+        try:
+            self._free.pop()
+        except IndexError:
+            return False
+        self._uses += 1
+        # Read first: an acquire would be indeterminate on a connection that has already closed.
+        if claim is not None and (self.transport.poll(0) or not self.session.supports(claim)):
+            post(dispatcher.loop, self._take_back, b"")
+            return False
+        return True
+
+    def acquire(self, request: Acquire) -> bool:
+        """Send a request. Return True if it has its outcome, or False if the loop has taken it over."""
+        session, decoder = self.session, self._decoder
+        frame = session.encode_acquire(request, int.from_bytes(os.urandom(OWNER_BYTES)), request.started_ns)
+        self._in_flight.append(request)
+        data = self.transport.exchange(frame, PATIENCE_MS)
+        replies = decoder.feed(data)
+        if len(replies) == 1 and not decoder.pending and decoder.problem is None:
+            opcode, _, owner, _, key = reply = replies[0]
+            if owner == request.owner and key == request.key:
+                now = request.read_ns = self._dispatcher.clock()
+                if opcode in GRANTS:
+                    expected = session.read_grant(request, reply, now) is None
+                else:
+                    expected = opcode == TIMEOUT and not request.wait_ns
+                if expected and self._pop_request():
+                    request.outcome, request.state = opcode, FINISHED
+                    self._free.append(True)
+                    return True
+        post(self._dispatcher.loop, self._take_back, data)
+        return False
+
+    def release(self, request: Retryable) -> None:
+        """Send a release. Either it has its outcome afterwards, or the loop has taken it over."""
+        frame = encode_release(request.ident, request.key)
+        request.attempts += 1
+        self._in_flight.append(request)
+        data = self.transport.exchange(frame, PATIENCE_MS)
+        if data == frame and self._pop_request():  # "released" echoes the request
+            request.resolve(RELEASED)
+            self._free.append(True)
+        elif not post(self._dispatcher.loop, self._take_back, data):
+            request.resolve(UNANSWERED)
+
+    def _pop_request(self) -> Acquire | Retryable | None:
+        try:
+            return self._in_flight.pop()
+        except IndexError:
+            return None
+
+    def releases(self) -> list[Retryable]:
+        """Return the borrower's release, if there is one."""
+        return [request for request in list(self._in_flight) if isinstance(request, Retryable)]
+
+    # --- On the background loop
+
+    def lend(self) -> None:
+        """Make the connection available to callers, unless the loop is using it."""
+        if not self._lent and self._accepted and self._is_current() and self.session.is_idle:
+            self._lent, self._quiet_ticks = True, 0
+            self._dispatcher.other_sessions.remove(self.session)
+            self.session.suspend()
+            self.transport.pause_reading()
+            self._free.append(True)
+
+    def close(self, detail: str) -> None:
+        """Close the session, whatever its borrower is doing."""
+        self._recall()
+        self.session.close("closed", detail)
+
+    def rescue(self, request: Acquire) -> None:
+        """Cancel the acquire of a borrower that was interrupted, and may have dropped input that it had read."""
+        if request.state == SENT and request.session is None:
+            self.close("a call was interrupted")
+        if request.state == SENT and request.session is None:
+            self._dispatcher.adopt(self.session, request)
+
+    def _is_current(self) -> bool:
+        return self.session.open and self._dispatcher.pool.leader_session is self._leader
+
+    def _recall(self) -> bool:
+        """Take the connection back if no caller has it."""
+        try:
+            self._free.pop()
+        except IndexError:
+            return False
+        self._take_back(b"")
+        return True
+
+    def _take_back(self, data: bytes) -> None:
+        """Continue where the borrower stopped. `data` is what it has read."""
+        self._lent, self._decoder = False, ReplyDecoder()
+        self.transport.resume_reading()
+        if self.session.open:
+            self._dispatcher.other_sessions.append(self.session)
+            self.session.resume()
+        if request := self._pop_request():
+            self._dispatcher.adopt(self.session, request)
+        if data:
+            self.session.data_received(data)
+        self._dispatcher.follow_leader(self.session)
+
+    def _tick(self) -> None:
+        self._timer = self._dispatcher.loop.call_later(TICK_S, self._tick)
+        uses = self._uses
+        self._quiet_ticks = self._quiet_ticks + 1 if uses == self._uses_seen else 0
+        self._uses_seen = uses
+        if self._lent and self._quiet_ticks and not self._recall() and self._quiet_ticks > 1:
+            self.close("its borrower has stalled")
+        outdated = self._dispatcher.pool.leader_session is not self._leader
+        if not self._lent and self.session.is_idle and (outdated or self._quiet_ticks >= IDLE_TICKS):
+            self.close("it is no longer needed")
+
+    def session_opened(self, session: Session, leader: str | None) -> None:  # noqa: ARG002 - the pool knows the leader
+        """Accept the session if it reached the same node. A load balancer may have chosen another."""
+        if (session.node, session.domain) != (self._leader.node, self._leader.domain):
+            session.close("closed", "it reached another node")
+            return
+        self._accepted = True
+        self._dispatcher.other_sessions.append(session)
+        if (events := self._dispatcher.settings.events) is not None:
+            events.emit(EventKind.SESSION_OPENED, b"", session.address)
+
+    def session_closed(self, session: Session) -> None:
+        """Take over the borrower's request. The socket is shut down by now, so no later request can be sent."""
+        dispatcher = self._dispatcher
+        self._timer.cancel()
+        with contextlib.suppress(ValueError):
+            dispatcher.other_sessions.remove(session)
+        if request := self._pop_request():
+            dispatcher.adopt(session, request)
+        if self._accepted and (events := dispatcher.settings.events) is not None:
+            events.emit(EventKind.SESSION_ENDED, b"", session.address, dispatcher.clock() - session.opened_ns)
+
+    # The pool's own session to this node gets the same news, in the right order for the pool.
+
+    def leader_hinted(self, session: Session, address: str) -> None:
+        """Ignore a hint."""
+
+    def leadership_denied(self, session: Session) -> None:
+        """Ignore a denial."""
+
+    def check_domain(self, session: Session) -> bool:  # noqa: ARG002
+        """Accept the domain."""
+        return True
+
+
+class DirectDialer:
+    """Decides when a process has a direct connection. It has at most one, because each is a session on the leader."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.connection: DirectConnection | None = None
+        self._dispatcher = dispatcher
+        self._calls = self._count_until_ns = 0
+
+    def offer(self) -> None:
+        """On the loop, after it has served a blocking call: let the next call do without it."""
+        dispatcher, connection = self._dispatcher, self.connection
+        if connection is not None and not connection.session.closed.done():
+            connection.lend()
+            return
+        now = dispatcher.clock()
+        if now >= self._count_until_ns:
+            self._calls, self._count_until_ns = 0, now + SECOND
+        self._calls += 1
+        leader = dispatcher.pool.leader_session
+        # Equality allows one attempt per second. A greenlet must not block its thread.
+        if self._calls != DIAL_AFTER_CALLS or leader is None or dispatcher.closing or green_library():
+            return
+        if hasattr(select, "poll"):
+            with contextlib.suppress(OSError):  # the pool's connections still work
+                self.connection = DirectConnection(dispatcher, leader)

@@ -1,0 +1,145 @@
+"""A minimal transport whose socket another thread can use while the loop is not reading it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import select
+import socket
+import ssl
+import weakref
+from typing import Any
+
+from ticketing.client.net.resolver import SocketAddress
+from ticketing.client.net.session import Session
+from ticketing.client.threads import disconnect_descriptor
+
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError)
+_READ_BYTES = 400
+"""Holds any one response, and is small enough for Python's fast allocator."""
+
+
+class SocketTransport(asyncio.Transport):
+    """Carries one request at a time, so it has no write buffer: a write that does not fit breaks the connection."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        session: Session,
+        target: SocketAddress,
+        tls: ssl.SSLContext | None,
+        host: str,
+    ) -> None:
+        """Start connecting, or raise OSError."""
+        super().__init__()
+        self._loop = loop
+        self._session = session
+        self._reading = True
+        self._closing = False
+        self._handshaking = False
+        plain = socket.socket(target[0], socket.SOCK_STREAM)
+        try:
+            plain.setblocking(False)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            plain.connect_ex(target[1])
+        except BaseException:
+            plain.close()
+            raise
+        self._use(plain)
+        self._descriptor = plain.fileno()
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        self.poll = poll.poll
+        """Waits for input for this many milliseconds."""
+        loop.add_writer(plain, self._connected, tls, host)
+
+    def _use(self, sock: socket.socket) -> None:
+        self._socket = sock
+        # Closing while another thread polls the descriptor would let an unrelated socket take its number.
+        self._close_socket = weakref.finalize(self, sock.close)
+        self._close_socket.atexit = False
+
+    def exchange(self, frame: bytes, within_ms: int) -> bytes:
+        """While reading is paused, on any one thread: send a frame and return the first input, if any."""
+        try:
+            if self._socket.send(frame) == len(frame):
+                try:
+                    return self._socket.recv(_READ_BYTES) if self.poll(within_ms) else b""
+                except _WOULD_BLOCK:
+                    return b""
+        except OSError as error:
+            if error.errno is None:
+                raise  # from a signal handler, such as the TimeoutError of an alarm
+        self._shut_down()
+        return b""
+
+    def pause_reading(self) -> None:
+        """Leave the socket to another thread."""
+        self._reading = False
+        self._loop.remove_reader(self._socket)
+
+    def resume_reading(self) -> None:
+        """Take the socket back from a thread that has stopped using it."""
+        self._reading = True
+        if self._closing:
+            self._close_socket()
+        else:
+            self._loop.add_reader(self._socket, self._read)
+            self._loop.call_soon(self._read)  # TLS may have buffered input
+
+    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
+        """Send now. After a failure the next read closes the session."""
+        with contextlib.suppress(OSError):
+            if self._socket.send(data) == len(data):
+                return
+        self._shut_down()
+
+    def abort(self) -> None:
+        """Close the connection, which also wakes a thread in `exchange`."""
+        self._closing = True
+        self._loop.remove_writer(self._descriptor)
+        self._loop.remove_reader(self._descriptor)
+        self._shut_down()
+        if self._reading:
+            self._close_socket()
+
+    def drop_socket(self) -> None:
+        """Give up a forked child's reference to the socket."""
+        if self._close_socket.alive:
+            disconnect_descriptor(self._descriptor)
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing."""
+
+    def _shut_down(self) -> None:
+        # Not `SSLSocket.shutdown`, after which another thread's `send` would bypass TLS.
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def _connected(self, tls: ssl.SSLContext | None, host: str) -> None:
+        self._loop.remove_writer(self._socket)
+        try:
+            self._socket.getpeername()
+            if tls is not None:
+                self._use(tls.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False))
+                self._handshaking = True
+        except OSError as error:
+            self._session.connection_lost(error)
+        self.resume_reading()
+
+    def _read(self) -> None:
+        while self._reading and not self._closing:
+            try:
+                if self._handshaking and isinstance(self._socket, ssl.SSLSocket):
+                    self._socket.do_handshake()
+                    self._handshaking = False
+                data = self._socket.recv(_READ_BYTES)
+            except _WOULD_BLOCK:
+                return
+            except OSError as error:
+                self._session.connection_lost(error)
+                return
+            if data:
+                self._session.data_received(data)
+            else:
+                self._session.eof_received()
