@@ -125,6 +125,15 @@ class Broker:
         times = {"wait_ms": milliseconds(wait), "lease_ms": 120_000, "budget_ms": 0}
         return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times, **options))
 
+    def adopt(self, key: str, token: int) -> Acquire:
+        return Acquire(self.driver, self.begin("adopt", key=key, token=str(token)))
+
+    async def watch(self, key: str) -> Callable[[], Call]:
+        """Return a function that starts waiting for the next state."""
+        call = self.begin("watch", key=key)
+        await call.answer()
+        return lambda: self.driver.begin("next", watch=call.number)
+
     async def ready(self, within_s: float = 15) -> bool:
         ready: bool = (await self.begin("wait_ready", timeout_ms=milliseconds(within_s)).answer())["ready"]
         return ready
@@ -259,7 +268,7 @@ class Context:
 
 def refuse_everything(request: Request) -> None:
     """Time out every acquire and answer everything else with "not held"."""
-    request.answer("T" if request.frame.opcode in "AQW" else "N")
+    request.answer({"A": "T", "Q": "T", "W": "T", "I": "B"}.get(request.frame.opcode, "N"))
 
 
 def milliseconds(seconds: float) -> int:

@@ -8,10 +8,10 @@ import json
 import logging
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from ticketing.client import InvalidInputError, Ticket, TicketBroker, TicketError
+from ticketing.client import InvalidInputError, KeyState, Ticket, TicketBroker, TicketError
 
 LINE_BYTES = 1024 * 1024
 SERVING = "call"
@@ -28,6 +28,20 @@ def seconds(milliseconds: int) -> int | float:
     """Convert to seconds, using int for whole values as applications do."""
     whole, rest = divmod(milliseconds, 1000)
     return milliseconds / 1000 if rest else whole
+
+
+def describe(state: KeyState) -> dict[str, Any]:
+    holders = [
+        {
+            "token": str(each.token),
+            "name": each.name,
+            "note": each.note,
+            "shared": each.shared,
+            "slot": each.slot,
+        }
+        for each in state.holders
+    ]
+    return {"holders": holders, "waiting": state.waiting, "blocked_by": state.blocked_by}
 
 
 class Caller:
@@ -76,12 +90,17 @@ class Driver:
         self._tickets: dict[int, Ticket] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._callers: dict[int, Caller] = {}
+        self._watches: dict[int, AsyncIterator[KeyState]] = {}
         self._dropped: set[int] = set()
         self._handlers: dict[str, Callable[[Call], Awaitable[dict[str, Any]]]] = {
             "connect": self._connect,
             "wait_ready": self._wait_ready,
             "acquire": self._acquire,
             "lock": self._lock,
+            "inspect": self._inspect,
+            "watch": self._watch,
+            "next": self._next,
+            "adopt": self._adopt,
             "drop": self._drop,
             "release": self._release,
             "extend": self._extend,
@@ -161,7 +180,7 @@ class Driver:
         broker, keys = self._broker(call), call["keys"]
         wait, lease, budget = (seconds(call[name]) for name in ("wait_ms", "lease_ms", "budget_ms"))
         options = {"wait": wait, "lease": lease, "min_work_budget": budget, "auto_extend": False}
-        options |= {name: True for name in ("shared", "allow_other_limits") if call.get(name)}
+        options |= {name: call[name] for name in ("shared", "allow_other_limits", "note") if call.get(name)}
         if call.get("limit") is not None:
             lock = broker.semaphore(keys[0], call["limit"], **options)
         else:
@@ -173,6 +192,22 @@ class Driver:
                 self._callers[call["inside"]] if "inside" in call else Caller()
             )
             ticket = await caller.run(lock.acquire)
+        return self._locked(call, ticket)
+
+    async def _inspect(self, call: Call) -> dict[str, Any]:
+        return describe(await self._broker(call).inspect(call["key"]))
+
+    async def _watch(self, call: Call) -> dict[str, Any]:
+        self._watches[call["id"]] = self._broker(call).watch(call["key"])
+        return {}
+
+    async def _next(self, call: Call) -> dict[str, Any]:
+        return describe(await anext(self._watches[call["watch"]]))
+
+    async def _adopt(self, call: Call) -> dict[str, Any]:
+        return self._locked(call, await self._broker(call).adopt(call["key"], int(call["token"])))
+
+    def _locked(self, call: Call, ticket: Ticket) -> dict[str, Any]:
         described = {"keys": list(ticket.keys), "slot": ticket.slot, "shared": ticket.shared}
         return self._granted(call, ticket) | described
 

@@ -331,6 +331,20 @@ MUTANTS = (
         "return True",
     ),
     Mutant(
+        "watch-stays-with-a-silent-leader",
+        "a_watch_follows_the_leader",
+        "client/net/dispatcher.py",
+        "session.inspections.give_up()\n            if session in",
+        "if session in",
+    ),
+    Mutant(
+        "adopted-without-a-confirmed-extension",
+        "adopting_a_grant_that_has_ended_is_lease_lost",
+        "client/inspection.py",
+        "if await dispatcher.retries.extend(request):",
+        "if await dispatcher.retries.extend(request) or True:",
+    ),
+    Mutant(
         "owner-ids-not-random",
         "owners_are_unique_and_random_with_the_top_bit_set",
         "client/net/session.py",

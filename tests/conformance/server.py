@@ -45,6 +45,10 @@ class Request(NamedTuple):
             assert self.frame.opcode == "A", self.frame
             self.session.send(wire.granted(token, number, key))
 
+    def state(self, version: int, *holders: tuple[object, ...], **fields: Any) -> None:
+        """Reply to an `I` with `S`."""
+        self.session.send(wire.state(self.frame.number, self.frame.key, version, *holders, **fields))
+
     def answer(self, opcode: str) -> None:
         """Reply with an opcode that echoes the request's number and key.
 
@@ -98,6 +102,7 @@ class Session(asyncio.Protocol):
         if server.extended:
             head += "+x+w" if server.scheduling else "+x"
             head += "+r" if server.readers else ""
+            head += "+i" if server.inspection else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -186,6 +191,7 @@ class Server:
         """False models a legacy (0.3.0) server, whose banner has no `+x`."""
         self.scheduling = False
         self.readers = False
+        self.inspection = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

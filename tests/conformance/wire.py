@@ -11,8 +11,9 @@ import struct
 from typing import NamedTuple
 
 TOP_BIT = 1 << 63
+AT_ONCE = (1 << 64) - 1
 KEEP_ALIVE = b"\n"
-ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13, "W": 31}
+ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13, "W": 31, "I": 25}
 """Bytes before the key, the opcode included."""
 
 
@@ -32,6 +33,9 @@ class Frame(NamedTuple):
     """How long the call behind a `W` has waited."""
     options: tuple[str, ...] | None = None
     """The words after a `W`'s carriage return, or None if it has none."""
+    version: int = 0
+    token: int = 0
+    """The holder that an `I` asks about."""
 
 
 def frames(buffer: bytearray) -> list[Frame]:
@@ -62,6 +66,9 @@ def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
         return Frame(
             opcode, raw, keys[0], owner, wait, lease, keys, limit, (now_us - first_us) / 1e6, options
         )
+    if opcode == "I":
+        ident, version, token = struct.unpack_from(">QQQ", raw, 1)
+        return Frame(opcode, raw, text, ident, version=version, token=token)
     if opcode == "X":
         token, lease = struct.unpack_from(">QH", raw, 1)
         return Frame(opcode, raw, text, token, 0, lease)
@@ -103,6 +110,28 @@ def permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes) -> byt
 def conflict_limit(owner: int, limit: int, key: bytes) -> bytes:
     """`J` of a server."""
     return b"J" + struct.pack(">QH", owner, limit) + key + b"\n"
+
+
+def holder(
+    token: int, *, name="job host 7", note="", limit=0, slot=0, lease=30, keys=""
+) -> tuple[object, ...]:
+    """The fields of one holder in `S`."""
+    return token, 1500, 20_000, lease, limit, slot, name, note, keys
+
+
+def state(
+    ident: int, key: bytes, version: int, *holders: tuple[object, ...], waiting=0, blocked_by=""
+) -> bytes:
+    """`S` of a server."""
+    fields = [
+        key.decode(),
+        version,
+        len(holders),
+        waiting,
+        blocked_by,
+        *(each for one in holders for each in one),
+    ]
+    return numbered("S", ident, "\r".join(map(str, fields)).encode())
 
 
 def text(opcode: str, words: str) -> bytes:

@@ -18,6 +18,7 @@ from ticketing.client.errors import (
     TicketErrorKind,
     Unsupported,
 )
+from ticketing.client.key_state import Holder, KeyState
 from ticketing.client.lock import Lock
 from ticketing.client.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
@@ -30,10 +31,12 @@ __all__ = [
     "Counters",
     "Event",
     "EventKind",
+    "Holder",
     "Indeterminate",
     "IndeterminateCancelledError",
     "InsufficientLease",
     "InvalidInputError",
+    "KeyState",
     "LeaseLost",
     "Lock",
     "LockConflict",

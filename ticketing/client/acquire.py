@@ -207,6 +207,8 @@ def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
 
 
 def _feature(claim: Claim | None) -> str:
+    if claim and claim.options.note:
+        return "notes"
     if claim and claim.options.other_limits:
         return "allow_other_limits"
     return "shared locks" if claim and claim.limit == SHARED else "key sets and semaphores"

@@ -17,13 +17,16 @@ from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
     LEASE_MAX,
     LEASE_MIN,
+    NOTE_BYTES_MAX,
     PERMITS_MAX,
     SET_KEYS_MAX,
     TOKEN_LIMIT,
     WAIT_MAX,
     address_problem,
     key_problem,
+    note_problem,
 )
+from ticketing.protocol.frames import AT_ONCE
 from ticketing.units import SECOND
 
 Seconds = float | timedelta
@@ -99,6 +102,27 @@ def key_set(keys: object) -> tuple[str, ...]:
     if not 1 <= len(distinct) <= SET_KEYS_MAX:
         raise invalid("keys", keys, allowed, f"expected {allowed}, not {keys!r:.160}")
     return tuple(distinct)
+
+
+def note_text(note: object) -> str:
+    """Validate the note of a grant."""
+    allowed = f"up to {NOTE_BYTES_MAX} bytes of text without control characters"
+    if not isinstance(note, str):
+        raise invalid("note", note, allowed, f"expected a str, not {type(note).__name__}")
+    if problem := note_problem(note):
+        raise invalid("note", note, allowed, problem)
+    return note
+
+
+def version(since: object) -> int:
+    """Validate the version that a watch starts from. None means that any version is new."""
+    if since is None:
+        return AT_ONCE
+    if type(since) is not int or not 0 <= since < AT_ONCE:
+        raise invalid(
+            "since", since, "a KeyState's version", f"expected a KeyState's version, not {since!r:.80}"
+        )
+    return since
 
 
 def permit_limit(limit: object) -> int:

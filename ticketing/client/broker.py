@@ -8,19 +8,21 @@ import math
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, NoReturn
 
-from ticketing.client import arguments
+from ticketing.client import arguments, inspection
 from ticketing.client import tls as tls_modes
 from ticketing.client.access import ClusterAccess, ConfigFile, Configured
 from ticketing.client.acquire import acquire, refusal_error
 from ticketing.client.arguments import Seconds
 from ticketing.client.decorator import Keys
 from ticketing.client.domain import DomainTracker
-from ticketing.client.errors import BrokerClosed, TicketError
+from ticketing.client.errors import BrokerClosed, LockTimeout, TicketError
+from ticketing.client.holdings import callers_holdings
+from ticketing.client.key_state import KeyState
 from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Lock
 from ticketing.client.lock_call import LockOptions
@@ -163,6 +165,7 @@ class TicketBroker:
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
+        note: str = "",
         shared: bool = False,
     ) -> Lock:
         """Return a lock for use in `with`, in `async with` or as a decorator.
@@ -180,6 +183,7 @@ class TicketBroker:
             cancel_on_loss: Cancel an async block as soon as its lease is lost.
             on_retry: Called with the error when a request is lost and will be replaced.
             reentrant: If this thread or task already holds the key, reuse its ticket instead of queueing.
+            note: Up to 256 bytes of text that `inspect` and `watch` show with the grant, such as an address.
             shared: Hold the key together with other readers. Writers use the default, and all share one queue.
                 Entering raises `Unsupported` if a node is too old for readers.
 
@@ -189,7 +193,16 @@ class TicketBroker:
         """
         limit = SHARED if shared else 0
         return self._lock(
-            (key,), on_retry, limit, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+            (key,),
+            on_retry,
+            note,
+            limit,
+            wait,
+            lease,
+            min_work_budget,
+            auto_extend,
+            cancel_on_loss,
+            reentrant,
         )
 
     def lock_all(
@@ -203,6 +216,7 @@ class TicketBroker:
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
+        note: str = "",
     ) -> Lock:
         """Like `lock`, for 1 to 16 keys that are granted together, with one fencing token and one lease.
 
@@ -211,7 +225,7 @@ class TicketBroker:
         """
         keys = keys if callable(keys) else arguments.key_set(keys)
         return self._lock(
-            keys, on_retry, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+            keys, on_retry, note, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
         )
 
     def semaphore(
@@ -226,6 +240,7 @@ class TicketBroker:
         cancel_on_loss: bool = False,
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
+        note: str = "",
         allow_other_limits: bool = False,
     ) -> Lock:
         """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
@@ -238,6 +253,7 @@ class TicketBroker:
         return self._lock(
             (name,),
             on_retry,
+            note,
             limit,
             wait,
             lease,
@@ -248,7 +264,9 @@ class TicketBroker:
             allow_other_limits,
         )
 
-    def _lock(self, keys: Keys, on_retry: Callable[[TicketError], object] | None, *given: Any) -> Lock:
+    def _lock(
+        self, keys: Keys, on_retry: Callable[[TicketError], object] | None, note: str, *given: Any
+    ) -> Lock:
         try:
             options = _cached_lock_options(*given)
         except TypeError:  # an argument is unhashable
@@ -256,6 +274,8 @@ class TicketBroker:
         if on_retry is not None:
             arguments.check_callback("on_retry", on_retry)
             options = options._replace(on_retry=on_retry)
+        if note != "":
+            options = options._replace(note=arguments.note_text(note))
         return Lock(self._get_runtime, keys, options)
 
     async def acquire(
@@ -289,7 +309,10 @@ class TicketBroker:
         loop = asyncio.get_running_loop()
         runtime = self._runtime
         if runtime is not None and (dispatcher := runtime.dispatcher_on(loop)):
-            granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+            try:  # `_acquire`, without the cost of another coroutine
+                granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+            except LockTimeout as error:
+                raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
             return note_origin(Ticket(self, runtime, granted, extend_ns))
         runtime = self._get_runtime(loop)
         return note_origin(
@@ -315,7 +338,10 @@ class TicketBroker:
     async def _acquire(
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
-        granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+        try:
+            granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+        except LockTimeout as error:
+            raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
         return Ticket(self, runtime, granted, extend_ns)
 
     async def release(self, key: str, token: int) -> bool:
@@ -346,6 +372,82 @@ class TicketBroker:
         """Blocking form of `extend`."""
         work = _extension(key, token, lease)
         return self._get_runtime(None).call_sync(work)
+
+    async def inspect(self, key: str) -> KeyState:
+        """Return who holds and awaits a key. This takes no lock, so the answer may be out of date when it arrives.
+
+        Raises:
+            TicketError: `NotConnected` if no leader answers within 5 s, `Unsupported` if the leader is too old,
+                `AccessDenied`, `AuthError` or `ServerBusy`.
+
+        """
+        work = partial(inspection.inspect, arguments.key_bytes(key), 0)
+        return await self._get_runtime(asyncio.get_running_loop()).call(work)
+
+    def inspect_sync(self, key: str) -> KeyState:
+        """Blocking form of `inspect`."""
+        work = partial(inspection.inspect, arguments.key_bytes(key), 0)
+        return self._get_runtime(None).call_sync(work)
+
+    async def watch(self, key: str, *, since: int | None = None) -> AsyncIterator[KeyState]:
+        """Yield the state of a key, and again whenever its holders have changed. A slow reader skips to the newest.
+
+        It waits through outages and leader changes. Other errors are those of `inspect`.
+
+        Args:
+            key: The key.
+            since: The `version` of a state that the caller already has, which is then not yielded again.
+
+        """
+        raw, version = arguments.key_bytes(key), arguments.version(since)
+        while True:
+            runtime = self._get_runtime(asyncio.get_running_loop())
+            state = await runtime.call(partial(inspection.next_change, raw, version))
+            version = state.version
+            yield state
+
+    def watch_sync(self, key: str, *, since: int | None = None) -> Iterator[KeyState]:
+        """Blocking form of `watch`."""
+        raw, version = arguments.key_bytes(key), arguments.version(since)
+        while True:
+            state = self._get_runtime(None).call_sync(partial(inspection.next_change, raw, version))
+            version = state.version
+            yield state
+
+    async def adopt(
+        self, key: str, token: int, *, lease: Seconds | None = None, auto_extend: bool | Seconds = True
+    ) -> Ticket:
+        """Take over a grant that another process has detached, and restart its lease.
+
+        Nothing stops two processes from adopting one grant, so hand each token to one process only.
+
+        Args:
+            key: The key, any key of a set, or the semaphore's name.
+            token: The grant's fencing token.
+            lease: Seconds, 1 to 250. The default and the minimum is the grant's own lease.
+            auto_extend: Extend the lease until the ticket is released. A duration stops extending after that time.
+
+        Returns:
+            The ticket, which is a context manager.
+
+        Raises:
+            LeaseLost: The token does not hold the key.
+            TicketError: As for `inspect` and `Ticket.extend`.
+
+        """
+        work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
+        runtime = self._get_runtime(asyncio.get_running_loop())
+        ticket = Ticket(self, runtime, await runtime.call(work), extend_ns, callers_holdings())
+        return note_origin(ticket.__enter__())
+
+    def adopt_sync(
+        self, key: str, token: int, *, lease: Seconds | None = None, auto_extend: bool | Seconds = True
+    ) -> Ticket:
+        """Blocking form of `adopt`."""
+        work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
+        runtime = self._get_runtime(None)
+        ticket = Ticket(self, runtime, runtime.call_sync(work), extend_ns, callers_holdings())
+        return note_origin(ticket.__enter__())
 
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Return True once a serving leader is connected, or False after `timeout` seconds.
@@ -476,6 +578,11 @@ def _extend_ns(value: bool | Seconds) -> int:
     if isinstance(value, bool):
         return NEVER_NS if value else 0
     return arguments.nanoseconds("auto_extend", value)
+
+
+def _adoption(key: str, token: int, lease: Seconds | None) -> Work[LeaseState]:
+    lease_s = 0 if lease is None else arguments.lease_seconds(lease)
+    return partial(inspection.adopt, arguments.key_bytes(key), arguments.fencing_token(token), lease_s)
 
 
 def _extension(key: str, token: int, lease: Seconds) -> Work[float | None]:

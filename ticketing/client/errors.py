@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from enum import StrEnum
 
+from ticketing.client.key_state import KeyState
+
 OUT_OF_SCOPE = "the client token is limited to other keys; `ticketing token list` shows its prefixes"
 
 
@@ -69,6 +71,8 @@ class LockTimeout(_FixedKindError):  # noqa: N818
     """The key was not granted within the wait."""
 
     kind = TicketErrorKind.TIMEOUT
+    state: KeyState | None = None
+    """The key that was held or reserved right after the timeout, if the leader said so at once."""
 
 
 class ServerBusy(_FixedKindError):  # noqa: N818
@@ -102,7 +106,7 @@ class AccessDenied(_FixedKindError):  # noqa: N818
 
 
 class NotConnected(_FixedKindError):  # noqa: N818
-    """A try-acquire found no serving leader."""
+    """A try-acquire or an inspection found no serving leader."""
 
     kind = TicketErrorKind.NOT_CONNECTED
 
@@ -114,7 +118,7 @@ class BrokerClosed(_FixedKindError):  # noqa: N818
 
 
 class LeaseLost(_FixedKindError):  # noqa: N818
-    """The lease was lost inside a `broker.lock()` block, so another client may have held the key."""
+    """The lease was lost inside a `broker.lock()` block, or before `adopt`. Another client may have held the key."""
 
     kind = TicketErrorKind.LEASE_LOST
 

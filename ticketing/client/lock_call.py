@@ -29,6 +29,7 @@ from ticketing.client.errors import (
 )
 from ticketing.client.futures import post
 from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
+from ticketing.client.inspection import explain_timeout
 from ticketing.client.lease import LeaseState
 from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
@@ -57,6 +58,7 @@ class LockOptions(NamedTuple):
     reentrant: bool
     other_limits: bool
     on_retry: Callable[[TicketError], object] | None = None
+    note: str = ""
 
 
 class LockCall:
@@ -94,9 +96,11 @@ class LockCall:
         self._sent: Acquire | None = None
         """A request on the direct connection for which the loop has no coroutine yet."""
         self._holdings = callers_holdings()
-        if self._holdings or options.other_limits:
+        if self._holdings or options.other_limits or options.note:
             # The leader lets this request pass a waiter that is waiting for one of the caller's grants.
-            self._claim.options = Options(options.other_limits, oldest_tokens(self._holdings, runtime))
+            self._claim.options = Options(
+                options.other_limits, oldest_tokens(self._holdings, runtime), options.note
+            )
             self._check_nesting(held_on(self._holdings, runtime, raw))
 
     def _check_nesting(self, held: list[LeaseState]) -> None:
@@ -175,10 +179,8 @@ class LockCall:
             return None
         try:
             ticket = self._ticket(conclude(dispatcher, request, request.read_ns))
-        except TicketError as error:
+        except TicketError:  # the grant is unusable, and is being released
             self._sent = None
-            if isinstance(error, LockTimeout):
-                raise self._timeout(str(error)) from None
             raise
         self._sent = None
         return ticket
@@ -227,7 +229,7 @@ class LockCall:
                 return self._ticket(await acquire(dispatcher, request))
             except LockTimeout as error:
                 if request.wait_ns == options.wait_ns:
-                    raise self._timeout(str(error)) from None
+                    raise await self._timeout(dispatcher, str(error)) from None
                 if request.wait_end_ns == self._deadline_ns:
                     break
             except Indeterminate as error:
@@ -236,8 +238,9 @@ class LockCall:
                 if options.on_retry is not None:
                     return error
         problems = "" if dispatcher.pool.is_ready else dispatcher.pool.describe_problems()
-        raise self._timeout(
-            f"'{describe_keys(claim.keys)}' was not granted within {options.wait_ns / SECOND:g} s{problems}"
+        raise await self._timeout(
+            dispatcher,
+            f"'{describe_keys(claim.keys)}' was not granted within {options.wait_ns / SECOND:g} s{problems}",
         )
 
     def _may_retry(self, dispatcher: Dispatcher) -> bool:
@@ -247,8 +250,10 @@ class LockCall:
             and dispatcher.clock() < self._deadline_ns
         )
 
-    def _timeout(self, text: str) -> LockTimeout:
-        return LockTimeout(f"{text}: {self._nested}" if self._nested else text)
+    async def _timeout(self, dispatcher: Dispatcher, text: str) -> LockTimeout:
+        if self._nested:
+            return LockTimeout(f"{text}: {self._nested}")
+        return await explain_timeout(dispatcher, self._claim.keys, text)
 
     async def _confirm(self, dispatcher: Dispatcher, cancel: Retryable) -> None:
         """Repeat the cancel of a lost request until the leader answers it, even through a long outage."""

@@ -118,7 +118,7 @@ class Ticket:
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             "cannot pickle a Ticket, which belongs to this process; to hand the lock over, call `ticket.detach()` "
-            "and pass `ticket.key` and `ticket.token` to the other process's `broker.extend()` and `broker.release()`"
+            "and pass `ticket.key` and `ticket.token` to the other process's `broker.adopt()`"
         )
 
     @property
@@ -198,7 +198,7 @@ class Ticket:
     def detach(self) -> None:
         """Let the lock outlive this object: stop extending it, and do not release it on garbage collection.
 
-        Any process can pass `key` and `token` to `TicketBroker.extend` and `TicketBroker.release`. Calling `release`
+        Any process can pass `key` and `token` to `TicketBroker.adopt`, `extend` or `release`. Calling `release`
         or leaving the ticket's block still releases the lock.
         """
         self._runtime.check_process()

@@ -89,7 +89,7 @@ def background_blocked(broker):
 
 
 @pytest.mark.parametrize("tls", [False, True])
-def test_common_outcomes_need_no_background_thread(tmp_path, tls):
+def test_uncontended_lock_needs_no_background_thread(tmp_path, tls):
     pem = certificate(tmp_path) if tls else None
     threaded, counters = ThreadedServer(pem and server_context(pem)), Counters()
     with contextlib.ExitStack() as stack:
@@ -98,9 +98,9 @@ def test_common_outcomes_need_no_background_thread(tmp_path, tls):
         session = lent(threaded, broker)
         with background_blocked(broker), broker.lock("key") as ticket:
             assert threaded.locks.holder(b"key") == ticket.token
-            with pytest.raises(LockTimeout, match="already holds"):
-                pair(broker, wait=0)
-        assert [request.session for request in threaded.server.log[-3:]] == [session] * 3
+        assert [request.session for request in threaded.server.log[-2:]] == [session] * 2
+        with broker.lock("key"), pytest.raises(LockTimeout, match="already holds"):
+            pair(broker, wait=0)
         assert (counters.waiting, counters.holding, counters.failed) == (0, 0, {"timeout": 1})
     assert counters.sessions == 0
 

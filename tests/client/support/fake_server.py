@@ -161,6 +161,7 @@ class ServerSession(asyncio.Protocol):
                 nonce,
                 extended=server.extended,
                 scheduling=server.scheduling,
+                inspection=server.inspection,
                 standalone=server.standalone,
                 domain=server.domain if server.extended else None,
                 node_address=server.address if server.extended else None,
@@ -223,6 +224,7 @@ class Server:
         self.address = ""
         self.extended = True
         self.scheduling = False
+        self.inspection = False
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN

@@ -26,7 +26,7 @@ from ticketing.client.telemetry import EventKind
 from ticketing.client.threads import green_library
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import OWNER_BYTES, split_address
-from ticketing.protocol.frames import RELEASED, TIMEOUT, encode_release
+from ticketing.protocol.frames import RELEASED, encode_release
 from ticketing.units import SECOND
 
 PATIENCE_MS = 25
@@ -81,7 +81,7 @@ class DirectConnection:
         return True
 
     def acquire(self, request: Acquire) -> bool:
-        """Send a request. Return True if it has its outcome, or False if the loop has taken it over."""
+        """Send a request. Return True if it is granted, or False if the loop has taken it over."""
         session, decoder = self.session, self._decoder
         frame = session.encode_acquire(request, int.from_bytes(os.urandom(OWNER_BYTES)), request.started_ns)
         self._in_flight.append(request)
@@ -89,16 +89,16 @@ class DirectConnection:
         replies = decoder.feed(data)
         if len(replies) == 1 and not decoder.pending and decoder.problem is None:
             opcode, _, owner, _, key = reply = replies[0]
-            if owner == request.owner and key == request.key:
-                now = request.read_ns = self._dispatcher.clock()
-                if opcode in GRANTS:
-                    expected = session.read_grant(request, reply, now) is None
-                else:
-                    expected = opcode == TIMEOUT and not request.wait_ns
-                if expected and self._pop_request():
-                    request.outcome, request.state = opcode, FINISHED
-                    self._free.append(True)
-                    return True
+            if (
+                opcode in GRANTS
+                and owner == request.owner
+                and key == request.key
+                and session.read_grant(request, reply, self._dispatcher.clock()) is None
+                and self._pop_request()
+            ):
+                request.outcome, request.state = opcode, FINISHED
+                self._free.append(True)
+                return True
         post(self._dispatcher.loop, self._take_back, data)
         return False
 

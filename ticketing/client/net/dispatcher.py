@@ -180,6 +180,7 @@ class Dispatcher:
         for session in [
             each for each in sessions if each.node != leader.node and each.extended and each.open
         ]:
+            session.inspections.give_up()
             if session in self.other_sessions:
                 session.mark_superseded()  # the pool does this for its own
             for request in session.acquires():
@@ -215,6 +216,7 @@ class Dispatcher:
         self._timer.stop()
         self._pool_changed()
         for session in list(self.pool.sessions):
+            session.inspections.give_up()
             for request in session.acquires():
                 if request.state == QUEUED:
                     request.settle(CLOSED)

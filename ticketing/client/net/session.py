@@ -13,6 +13,7 @@ from struct import Struct
 from typing import NamedTuple, Protocol, cast
 
 from ticketing.client.net.in_flight import InFlight, RetryListener
+from ticketing.client.net.inspections import Inspections, Response
 from ticketing.client.net.requests import (
     ABANDONED,
     NO_OPTIONS,
@@ -46,6 +47,7 @@ from ticketing.protocol.frames import (
     NOT_LEADING,
     PERMIT,
     RELEASED,
+    STATE,
     TIMEOUT,
     UNSUPPORTED,
     Q,
@@ -53,6 +55,7 @@ from ticketing.protocol.frames import (
     encode_hello,
 )
 from ticketing.protocol.handshake import PROTOCOL, READY, Banner, ClientHandshake
+from ticketing.protocol.inspection import parse_state
 from ticketing.units import MS, NEVER_NS, SECOND
 
 STEP_NS = 3 * SECOND
@@ -177,6 +180,7 @@ class Session(asyncio.BufferedProtocol):
         """While paused: when queued try-acquires fail."""
         self._acquires: dict[int, Acquire] = {}
         self._in_flight = InFlight(retries)
+        self.inspections = Inspections(loop)
         self._received_ns = 0
         self._step_by_ns = self._superseded_by_ns = NEVER_NS
         self._timer = DeadlineTimer(loop, self._clock, self._check_deadlines)
@@ -245,6 +249,10 @@ class Session(asyncio.BufferedProtocol):
             opcode = reply[0]
             if opcode in GRANTS:
                 self._on_grant(reply, now)
+            elif opcode == STATE or (
+                self.inspections.open and (reply[1] or reply[2]) in self.inspections.open
+            ):
+                self._on_inspection(opcode, reply[1] or reply[2], reply[4])
             elif opcode == DENIED and reply[1] in self._acquires:
                 # `D` also answers cancels, but the acquire was sent first.
                 self._on_refusal(opcode, reply[1], reply[4])
@@ -394,9 +402,19 @@ class Session(asyncio.BufferedProtocol):
 
     def supports(self, claim: Claim) -> bool:
         """Return whether the node understands this kind of request."""
+        if claim.options.note:
+            return self.banner.inspection
         if claim.limit == SHARED or claim.options.other_limits:
             return self.banner.readers
         return self.banner.scheduling or not (claim.limit or len(claim.keys) > 1)
+
+    def inspect(self, key: bytes, version: int, token: int) -> asyncio.Future[Response]:
+        """Ask for the state of a key, after the requests that are queued."""
+        assert self._transport is not None
+        frame, future = self.inspections.add(key, version, token)
+        self.flush()
+        self._transport.write(frame)
+        return future
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire on this session. A legacy server has no cancel, so its session is closed instead."""
@@ -515,6 +533,18 @@ class Session(asyncio.BufferedProtocol):
             # The server need not answer an acquire that its cancel removed from the queue.
             self._in_flight.ignore_response((number, key))
 
+    def _on_inspection(self, opcode: int, ident: int, text: bytes) -> None:
+        try:
+            state = parse_state(text) if opcode == STATE else None
+        except ValueError as error:
+            self.close(PROTOCOL, f"malformed response: the state of a key: {error}")
+            return
+        key = text if state is None else state.key
+        if not self.inspections.match(ident, key, state or opcode):
+            self._uncorrelated(opcode, key)
+        elif opcode == NOT_LEADING:
+            self._listener.leadership_denied(self)
+
     def _on_notice(self, opcode: int, text: bytes) -> None:
         if opcode == ERROR:
             self.close(text.decode("ascii"), f"the server closed the session: {escaped(text)}")
@@ -620,6 +650,7 @@ class Session(asyncio.BufferedProtocol):
         retryable = [item for item in self._queue if isinstance(item, Retryable)] + self._in_flight.drain()
         retryable = [request for request in retryable if request.session is self]
         self._queue, self._acquires = [], {}
+        self.inspections.give_up()
         self._listener.session_closed(self)
         self._dispatcher.reclaim(acquires, reason, self.token)
         for request in retryable:

@@ -1,0 +1,172 @@
+"""Inspect, watch, notes, adopt, and the holder in a timeout: the `I` request and its replies."""
+
+from __future__ import annotations
+
+from tests.conformance import wire
+from tests.conformance.context import Context, scenario
+from tests.conformance.scenarios.clusters import connected, until_queued
+
+CURRENT = {"scheduling": True, "readers": True, "inspection": True}
+
+
+async def leader_and_broker(ctx: Context):
+    server = await ctx.server(**CURRENT)
+    return server, await ctx.ready_broker(server)
+
+
+def tokens(state) -> list[int]:
+    return [int(holder["token"]) for holder in state["holders"]]
+
+
+@scenario("client-library")
+async def an_inspection_is_repeated_until_a_leader_answers(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    call = broker.begin("inspect", key="pool")
+    request = await server.next("I")
+    assert (request.frame.key, request.frame.version, request.frame.token) == (b"pool", wire.AT_ONCE, 0)
+    request.answer("V")
+    server.name_leader(server.address)
+    (await server.next("I")).session.end()
+    (await server.next("I")).state(3, wire.holder(5, note="é x", limit=4, slot=2), waiting=7)
+    holder = {"token": "5", "name": "job host 7", "note": "é x", "shared": False, "slot": 2}
+    assert await call.answer() == {"holders": [holder], "waiting": 7, "blocked_by": None}
+
+
+@scenario("client-library")
+async def a_refused_inspection_fails_and_a_malformed_state_closes_the_session(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    for reply, kind in (("D", "denied"), ("B", "busy")):
+        call = broker.begin("inspect", key="key")
+        (await server.next("I")).answer(reply)
+        assert (await call.failure()).kind == kind
+    assert len(server.sessions) == 2
+    broker.begin("inspect", key="key")
+    request = await server.next("I")
+    request.session.send(wire.numbered("S", request.frame.number, b"key\r1"))
+    await request.session.wait_closed()
+
+
+@scenario("client-library")
+async def a_watch_yields_only_changes(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    next_state = await broker.watch("key")
+    call = next_state()
+    (await server.next("I")).state(3, wire.holder(5))
+    assert tokens(await call.answer()) == [5]
+    call = next_state()
+    (await server.next("I")).state(3, wire.holder(5), waiting=1)
+    (await server.next("I")).answer("B")
+    request = await server.next("I")
+    assert request.frame.version == 3
+    request.state(4)
+    assert tokens(await call.answer()) == []
+
+
+@scenario("client-library")
+async def a_watch_follows_the_leader(ctx: Context) -> None:
+    old = await ctx.server(**CURRENT)
+    successor = await ctx.server(leader=old.address, **CURRENT)
+    next_state = await (await ctx.ready_broker(old, successor)).watch("key")
+    call = next_state()
+    (await old.next("I")).state(3, wire.holder(5))
+    await call.answer()
+    call = next_state()
+    stale = await old.next("I")
+    successor.name_leader(successor.address)
+    request = await successor.next("I", within_s=8)  # before the poll itself times out
+    assert request.frame.version == 3
+    stale.answer("V")
+    request.state(4, wire.holder(6))
+    assert tokens(await call.answer()) == [6]
+    assert len(old.sessions) == 1
+
+
+@scenario("client-library")
+async def a_note_is_the_last_option_and_is_checked_before_sending(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    for note in ("a\nb", "é" * 129):
+        assert await broker.lock("key", note=note).kind() == "invalid_input"
+    assert not server.log
+    broker.lock("pool", limit=2, allow_other_limits=True, note="10.0.3.7 é")
+    assert (await server.next("W")).frame.raw.endswith("pool\ro n10.0.3.7 é\n".encode())
+
+
+@scenario("client-library")
+async def an_adopted_grant_is_extended_and_released(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    adoption = broker.adopt("a", 5)
+    request = await server.next("I")
+    assert request.frame.token == 5
+    request.state(3, wire.holder(5, lease=12, keys="a b"))
+    extension = await server.next("X")
+    assert (extension.frame.number, extension.frame.lease) == (5, 12)
+    extension.answer("X")
+    ticket = await adoption.ticket()
+    assert (ticket.token, ticket.keys, ticket.shared) == (5, ["a", "b"], False)
+    assert 0 < await ticket.remaining() <= 12
+    await server.next("X")
+    server.answers = lambda request: request.answer(request.frame.opcode)
+    assert await ticket.released()
+
+
+@scenario("client-library")
+async def adopting_a_grant_that_has_ended_is_lease_lost(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    adoption = broker.adopt("key", 5)
+    (await server.next("I")).state(3)
+    assert await adoption.kind() == "lease_lost"
+    adoption = broker.adopt("key", 5)
+    (await server.next("I")).state(3, wire.holder(5))
+    (await server.next("X")).answer("N")
+    assert await adoption.kind() == "lease_lost"
+
+
+@scenario("client-library")
+async def a_timeout_names_the_holder_or_the_blocking_key_but_does_not_wait_for_them(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+
+    def answer(request) -> None:
+        if request.frame.opcode != "I":
+            request.answer("T")
+        elif request.frame.key == b"held":
+            request.state(3, wire.holder(5))
+        elif request.frame.key != b"silent":
+            request.state(3, blocked_by="other" if request.frame.key == b"reserved" else "")
+
+    async def names(words: str, *keys: str) -> bool:
+        """A busy machine can miss the lookup's short deadline."""
+        return any([words in (await broker.lock(*keys, wait=0).failure()).message for _ in range(10)])
+
+    server.answers = answer
+    assert await names("job host 7", "held")
+    assert await names("job host 7", "free", "held")
+    assert await names("other", "reserved")
+    assert await broker.lock("silent", wait=0).kind() == "timeout"
+
+
+@scenario("client-library")
+async def an_older_server_is_not_inspected(ctx: Context) -> None:
+    server = await ctx.server(scheduling=True, readers=True)
+    broker = await ctx.ready_broker(server)
+    assert (await broker.begin("inspect", key="key").failure()).kind == "unsupported"
+    assert await broker.adopt("key", 5).kind() == "unsupported"
+    assert await broker.lock("key", note="text").kind() == "unsupported"
+    assert not server.log
+
+
+@scenario("overview")
+async def a_follower_finds_the_leader_by_its_note_and_adopts_its_lock(ctx: Context) -> None:
+    cluster = await ctx.cluster()
+    leader, follower = await connected(ctx, cluster), await connected(ctx, cluster)
+    next_state = await follower.watch("elected")
+    assert tokens(await next_state().answer()) == []
+    change = next_state()
+    ticket = await leader.lock("elected", note="10.0.3.7:8080").ticket()
+    assert [holder["note"] for holder in (await change.answer())["holders"]] == ["10.0.3.7:8080"]
+    waiter = leader.lock("elected", "elected/spare")
+    await until_queued(cluster, "elected", 1)
+    assert (await follower.begin("inspect", key="elected/spare").answer())["blocked_by"] == "elected"
+    assert await (await follower.adopt("elected", ticket.token).ticket()).released()
+    successor = await waiter.ticket()
+    assert tokens(await next_state().answer()) == [successor.token]
+    assert await follower.adopt("elected", ticket.token).kind() == "lease_lost"

@@ -1,0 +1,134 @@
+"""Ask the leader who holds a key: for `inspect`, `watch` and `adopt`, and to explain a timeout."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from ticketing.client.acquire import refusal_error
+from ticketing.client.errors import (
+    OUT_OF_SCOPE,
+    AccessDenied,
+    BrokerClosed,
+    LeaseLost,
+    LockTimeout,
+    NotConnected,
+    ServerBusy,
+    Unsupported,
+)
+from ticketing.client.key_state import KeyState, key_state
+from ticketing.client.lease import LeaseState
+from ticketing.client.net.connection import jitter
+from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.inspections import Response
+from ticketing.client.net.requests import Extension
+from ticketing.client.net.retries import RETRY_NS
+from ticketing.protocol.fields import WATCH_S, escaped
+from ticketing.protocol.frames import AT_ONCE, BUSY, DENIED
+from ticketing.protocol.inspection import KeyInfo
+from ticketing.units import SECOND
+
+ANSWER_S = RETRY_NS / SECOND
+EXPLAIN_S = 0.1
+"""The longest that a `LockTimeout` waits for the name of the holder."""
+_RETRY_PAUSE_S = 0.02
+_BUSY_PAUSE_S = 1.0
+
+
+async def inspect(key: bytes, token: int, dispatcher: Dispatcher) -> KeyState:
+    """Return the state of a key. A `token` other than 0 lists only that holder."""
+    response = await _ask(dispatcher, key, AT_ONCE, token, ANSWER_S)
+    if isinstance(response, KeyInfo):
+        return key_state(response)
+    failed = f"cannot inspect '{escaped(key)}'"
+    if response == BUSY:
+        raise ServerBusy(f"{failed}: too many inspections and watches are in progress; retry later")
+    problems = dispatcher.pool.describe_problems()
+    raise NotConnected(f"{failed}: no leader answered within {ANSWER_S:g} s{problems}; retry later")
+
+
+async def next_change(key: bytes, version: int, dispatcher: Dispatcher) -> KeyState:
+    """Wait, through any outage, until the holders of a key differ from this version."""
+    while True:
+        response = await _ask(dispatcher, key, version, 0, WATCH_S + ANSWER_S)
+        if isinstance(response, KeyInfo) and response.version != version:
+            return key_state(response)
+        if response == BUSY:
+            await asyncio.sleep(jitter(_BUSY_PAUSE_S))
+
+
+async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, within_s: float) -> Response:
+    """Follow the leader until it answers. Return the state, `BUSY`, or None when the time is over."""
+    pool = dispatcher.pool
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(within_s):
+            while not dispatcher.closing:
+                if pool.refusal is not None:
+                    raise refusal_error(dispatcher)
+                if not pool.is_ready:
+                    await dispatcher.wait_ready(SECOND)
+                    continue
+                if pool.leader_session is None or not pool.leader_session.banner.inspection:
+                    raise Unsupported(
+                        f"cannot inspect '{escaped(key)}': the leader is too old; upgrade all nodes"
+                    )
+                response = await pool.leader_session.inspect(key, version, token)
+                if response == DENIED:
+                    raise AccessDenied(f"cannot inspect '{escaped(key)}': {OUT_OF_SCOPE}")
+                if isinstance(response, KeyInfo) or response == BUSY:
+                    return response
+                await asyncio.sleep(jitter(_RETRY_PAUSE_S))
+            raise BrokerClosed("the broker is closed")
+    return None
+
+
+async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) -> LeaseState:
+    """Restart the lease of a grant, for at least `lease_s`, and return its state. Raise `LeaseLost` if it has ended."""
+    holders = (await inspect(key, token, dispatcher)).holders
+    if holder := next((each for each in holders if each.token == token), None):
+        # Only an extension proves how long the lease lasts on this machine's clock.
+        domain, lease_s = dispatcher.domains.current, max(lease_s, holder.lease_s)
+        request = Extension(token, key, domain, dispatcher.clock() + RETRY_NS, lease_s)
+        if await dispatcher.retries.extend(request):
+            end_ns = request.end_ns(request.lease)
+            lease = LeaseState(
+                dispatcher.settings, dispatcher.domains, key, token, domain, lease_s, end_ns, 0
+            )
+            lease.keys = tuple(dict.fromkeys((key, *map(str.encode, holder.keys))))
+            lease.slot, lease.shared = holder.slot, holder.shared
+            return lease
+    raise LeaseLost(
+        f"cannot adopt '{escaped(key)}': token {token} does not hold it, because its lease expired or it was "
+        "released or revoked; acquire the key again, and hand it over with a longer lease"
+    )
+
+
+async def explain_timeout(dispatcher: Dispatcher, keys: tuple[bytes, ...], text: str) -> LockTimeout:
+    """Build a timeout that names the holder or the blocking key, if the leader says so at once."""
+    session = dispatcher.pool.leader_session
+    if session is None or not session.banner.inspection:
+        return LockTimeout(text)
+    futures = [session.inspect(key, AT_ONCE, 0) for key in keys]
+    await asyncio.wait(futures, timeout=EXPLAIN_S)
+    responses = [future.result() for future in futures if future.done()]
+    states = [key_state(response) for response in responses if isinstance(response, KeyInfo)]
+    found = [state for state in states if state.holders] or [state for state in states if state.blocked_by]
+    if not found:
+        return LockTimeout(text)
+    state = found[0]
+    error = LockTimeout(f"{text}; {_quoted(state.key) if len(keys) > 1 else 'it'} is {_describe(state)}")
+    error.state = state
+    return error
+
+
+def _describe(state: KeyState) -> str:
+    if not state.holders:
+        return f"reserved by a request that waits for {_quoted(state.blocked_by or '')}"
+    holder = state.holders[0]
+    note = f", note {_quoted(holder.note)}" if holder.note else ""
+    others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
+    return f"held by {escaped(holder.name.encode()) or 'another client'} (token {holder.token}{note}){others}"
+
+
+def _quoted(text: str) -> str:
+    return f"'{escaped(text.encode())}'"

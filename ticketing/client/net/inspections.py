@@ -1,0 +1,47 @@
+"""One session's unanswered `I` requests. They change nothing, so a caller simply asks again after any failure."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+from ticketing.protocol.fields import OWNER_BYTES, OWNER_TOP_BIT
+from ticketing.protocol.frames import BUSY, encode_inspect
+from ticketing.protocol.inspection import KeyInfo
+
+OPEN_MAX = 10_000
+"""The server allows fewer, but it may have stopped answering."""
+
+Response = KeyInfo | int | None
+"""The state, the opcode of a refusal, or None if this session will not answer."""
+
+
+class Inspections:
+    """Matches responses to futures. A request stays here until it is answered, even if its caller has left."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.open: dict[int, tuple[bytes, asyncio.Future[Response]]] = {}
+        self._loop = loop
+
+    def add(self, key: bytes, version: int, token: int) -> tuple[bytes, asyncio.Future[Response]]:
+        """Return the frame to write, which is empty at the limit, and the future for its response."""
+        future: asyncio.Future[Response] = self._loop.create_future()
+        if len(self.open) >= OPEN_MAX:
+            future.set_result(BUSY)
+            return b"", future
+        ident = int.from_bytes(os.urandom(OWNER_BYTES)) | OWNER_TOP_BIT
+        self.open[ident] = key, future
+        return encode_inspect(ident, key, version, token), future
+
+    def match(self, ident: int, key: bytes, response: Response) -> bool:
+        """Deliver a response. Return False if it matches no request."""
+        asked, future = self.open.pop(ident, (None, None))
+        if future is not None and not future.done():
+            future.set_result(response if asked == key else None)
+        return asked == key
+
+    def give_up(self) -> None:
+        """Send every caller elsewhere."""
+        for _, future in self.open.values():
+            if not future.done() and not self._loop.is_closed():
+                future.set_result(None)
