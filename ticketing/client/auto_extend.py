@@ -54,7 +54,7 @@ class AutoExtender:
     def discard(self, lease: LeaseState) -> None:
         """Stop extending a lease, and withdraw an unanswered extension."""
         self.leases.pop(lease, None)
-        if request := self._in_flight.get(lease):
+        if self._in_flight and (request := self._in_flight.get(lease)):
             post(self._dispatcher.loop, self._dispatcher.retries.finish, request, UNANSWERED)
 
     def _scan(self, now: int) -> None:

@@ -84,7 +84,9 @@ class LockCall:
         options: LockOptions,
     ) -> None:
         """`loop` is None for a blocking call."""
-        raw = tuple(map(arguments.key_bytes, arguments.key_set(keys) if callable(keys) else keys))
+        if callable(keys):
+            keys = arguments.key_set(keys)  # refuses it: only a decorator has arguments to compute keys from
+        raw = (arguments.key_bytes(keys[0]),) if len(keys) == 1 else tuple(map(arguments.key_bytes, keys))
         self.reentered: Ticket | None = None
         """The caller's own ticket, if a re-entrant lock reuses it. The call must then not run."""
         self._broker = get_runtime  # references the broker, which must outlive the ticket

@@ -112,6 +112,17 @@ def test_occasional_calls_open_no_connection(threaded, broker, monkeypatch):
     assert broker._runtime.dialer.connection is None
 
 
+def test_refused_dial_is_not_repeated_at_every_call(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "SECOND", 60 * 10**9)
+    assert broker.wait_ready_sync(5)
+    threaded.wait_until(lambda: len(threaded.server.open_sessions) == 2)
+    threaded.server.refuse_connections = True
+    threaded.wait_until(lambda: pair(broker) and broker._runtime.dialer.connection.session.closed.done())
+    for _ in range(5):
+        pair(broker)
+    assert threaded.server.connections == 3
+
+
 def test_long_wait_moves_to_the_loop_without_a_new_request(threaded, broker, pool, monkeypatch):
     ticket = broker.acquire_sync("key", 5, 30, 0)
     session = lent(threaded, broker)

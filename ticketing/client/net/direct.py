@@ -51,7 +51,7 @@ class DirectConnection:
         self._in_flight: list[Acquire | Retryable] = []
         self._decoder = ReplyDecoder()
         self._uses = self._uses_seen = self._quiet_ticks = 0
-        self._accepted = False
+        self.accepted = False
         tls, host = dispatcher.settings.access.current_tls(), split_address(leader.address)[0]
         self.transport = SocketTransport(dispatcher.loop, self.session, leader.peer(), tls, host)
         self.session.connection_made(self.transport)
@@ -128,7 +128,7 @@ class DirectConnection:
 
     def lend(self) -> None:
         """Make the connection available to callers, unless the loop is using it."""
-        if not self._lent and self._accepted and self._is_current() and self.session.is_idle:
+        if not self._lent and self.accepted and self._is_current() and self.session.is_idle:
             self._lent, self._quiet_ticks = True, 0
             self._dispatcher.other_sessions.remove(self.session)
             self.session.suspend()
@@ -188,7 +188,7 @@ class DirectConnection:
         if (session.node, session.domain) != (self._leader.node, self._leader.domain):
             session.close("closed", "it reached another node")
             return
-        self._accepted = True
+        self.accepted = True
         self._dispatcher.other_sessions.append(session)
         if (events := self._dispatcher.settings.events) is not None:
             events.emit(EventKind.SESSION_OPENED, b"", session.address)
@@ -201,7 +201,7 @@ class DirectConnection:
             dispatcher.other_sessions.remove(session)
         if request := self._pop_request():
             dispatcher.adopt(session, request)
-        if self._accepted and (events := dispatcher.settings.events) is not None:
+        if self.accepted and (events := dispatcher.settings.events) is not None:
             events.emit(EventKind.SESSION_ENDED, b"", session.address, dispatcher.clock() - session.opened_ns)
 
     # The pool's own session to this node gets the same news, in the right order for the pool.
@@ -223,7 +223,7 @@ class DirectDialer:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.connection: DirectConnection | None = None
         self._dispatcher = dispatcher
-        self._calls = self._count_until_ns = 0
+        self._calls = self._count_until_ns = self._next_dial_ns = self._failures = 0
 
     def offer(self) -> None:
         """On the loop, after it has served a blocking call: let the next call do without it."""
@@ -236,9 +236,11 @@ class DirectDialer:
             self._calls, self._count_until_ns = 0, now + SECOND
         self._calls += 1
         leader = dispatcher.pool.leader_session
-        # Equality allows one attempt per second. A greenlet must not block its thread.
-        if self._calls != DIAL_AFTER_CALLS or leader is None or dispatcher.closing or green_library():
+        if self._calls < DIAL_AFTER_CALLS or now < self._next_dial_ns or leader is None or dispatcher.closing:
             return
-        if hasattr(select, "poll"):
+        # Back off while dials fail: at a session limit, after a rotation, or behind a load balancer.
+        self._failures = 0 if connection is not None and connection.accepted else min(self._failures + 1, 6)
+        self._next_dial_ns, self.connection = now + (SECOND << self._failures), None
+        if hasattr(select, "poll") and not green_library():  # a greenlet must not block its thread
             with contextlib.suppress(OSError):  # the pool's connections still work
                 self.connection = DirectConnection(dispatcher, leader)
