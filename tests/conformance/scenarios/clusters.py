@@ -7,6 +7,7 @@ import random
 
 from tests.conformance.context import Acquire, Broker, Context, Ticket, now, scenario
 from tests.conformance.library import CallError
+from tests.conformance.scenarios.inspection import holder_tokens
 from tests.e2e.cluster import Cluster, run_ticketing
 
 
@@ -392,3 +393,21 @@ async def a_scoped_token_is_limited_and_removable_on_real_nodes(ctx: Context) ->
     assert await ticket.extended()
     await token("remove", "team", "--disconnect", "--yes")
     assert (await ticket.begin("release").failure()).kind == "auth"
+
+
+@scenario("overview")
+async def a_follower_finds_the_leader_by_its_note_and_adopts_its_lock(ctx: Context) -> None:
+    cluster = await ctx.cluster()
+    leader, follower = await connected(ctx, cluster), await connected(ctx, cluster)
+    next_state = await follower.watch("elected")
+    assert holder_tokens(await next_state().answer()) == []
+    change = next_state()
+    ticket = await leader.lock("elected", note="10.0.3.7:8080").ticket()
+    assert [holder["note"] for holder in (await change.answer())["holders"]] == ["10.0.3.7:8080"]
+    waiter = leader.lock("elected", "elected/spare")
+    await until_queued(cluster, "elected", 1)
+    assert (await follower.begin("inspect", key="elected/spare").answer())["blocked_by"] == "elected"
+    assert await (await follower.adopt("elected", ticket.token).ticket()).released()
+    successor = await waiter.ticket()
+    assert holder_tokens(await next_state().answer()) == [successor.token]
+    assert await follower.adopt("elected", ticket.token).kind() == "lease_lost"

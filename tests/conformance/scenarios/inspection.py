@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
-from tests.conformance.scenarios.clusters import connected, until_queued
 
 CURRENT = {"scheduling": True, "readers": True, "inspection": True}
 
@@ -14,7 +13,7 @@ async def leader_and_broker(ctx: Context):
     return server, await ctx.ready_broker(server)
 
 
-def tokens(state) -> list[int]:
+def holder_tokens(state) -> list[int]:
     return [int(holder["token"]) for holder in state["holders"]]
 
 
@@ -52,14 +51,14 @@ async def a_watch_yields_only_changes(ctx: Context) -> None:
     next_state = await broker.watch("key")
     call = next_state()
     (await server.next("I")).state(3, wire.holder(5))
-    assert tokens(await call.answer()) == [5]
+    assert holder_tokens(await call.answer()) == [5]
     call = next_state()
     (await server.next("I")).state(3, wire.holder(5), waiting=1)
     (await server.next("I")).answer("B")
     request = await server.next("I")
     assert request.frame.version == 3
     request.state(4)
-    assert tokens(await call.answer()) == []
+    assert holder_tokens(await call.answer()) == []
 
 
 @scenario("client-library")
@@ -77,7 +76,7 @@ async def a_watch_follows_the_leader(ctx: Context) -> None:
     assert request.frame.version == 3
     stale.answer("V")
     request.state(4, wire.holder(6))
-    assert tokens(await call.answer()) == [6]
+    assert holder_tokens(await call.answer()) == [6]
     assert len(old.sessions) == 1
 
 
@@ -152,21 +151,3 @@ async def an_older_server_is_not_inspected(ctx: Context) -> None:
     assert await broker.adopt("key", 5).kind() == "unsupported"
     assert await broker.lock("key", note="text").kind() == "unsupported"
     assert not server.log
-
-
-@scenario("overview")
-async def a_follower_finds_the_leader_by_its_note_and_adopts_its_lock(ctx: Context) -> None:
-    cluster = await ctx.cluster()
-    leader, follower = await connected(ctx, cluster), await connected(ctx, cluster)
-    next_state = await follower.watch("elected")
-    assert tokens(await next_state().answer()) == []
-    change = next_state()
-    ticket = await leader.lock("elected", note="10.0.3.7:8080").ticket()
-    assert [holder["note"] for holder in (await change.answer())["holders"]] == ["10.0.3.7:8080"]
-    waiter = leader.lock("elected", "elected/spare")
-    await until_queued(cluster, "elected", 1)
-    assert (await follower.begin("inspect", key="elected/spare").answer())["blocked_by"] == "elected"
-    assert await (await follower.adopt("elected", ticket.token).ticket()).released()
-    successor = await waiter.ticket()
-    assert tokens(await next_state().answer()) == [successor.token]
-    assert await follower.adopt("elected", ticket.token).kind() == "lease_lost"
