@@ -6,8 +6,8 @@ import pytest
 
 from tests.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients
 from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.manager.keystate import NEVER_NS
 from ticketing.protocol import frames
+from ticketing.units import NEVER_NS
 
 
 def test_a_free_key_is_granted_when_its_entry_is_applied_and_not_before() -> None:

@@ -147,7 +147,7 @@ def test_unchanged_watch_ends_only_after_another_barrier(harness, watcher):
     assert harness.take_replies(watcher) == []
     assert [state.version for state in states(harness, watcher)] == [version]
     assert not any(
-        vars(harness.lock_manager._inspections)[name] for name in ("open", "watched", "_by_session")
+        getattr(harness.lock_manager._inspections, name) for name in ("open", "watched", "_by_session")
     )
 
 

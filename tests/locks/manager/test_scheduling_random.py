@@ -8,6 +8,7 @@ from tests.locks.manager.harness import BUDGET, OWNER, Client, Harness
 from tests.locks.table.test_snapshot import load, read_all
 from ticketing.locks.codec import decode_commands, encode_commands, size_of
 from ticketing.locks.commands import ChangeOwner, Grant, Revoke
+from ticketing.locks.manager.views import version_of
 from ticketing.locks.manager.wait_queue import queue_from
 from ticketing.locks.table.record import GroupRecord
 from ticketing.protocol import frames
@@ -20,6 +21,7 @@ STEPS = {
     "acquire": 30,
     "end_grant": 22,
     "cancel": 5,
+    "watch": 5,
     "disconnect": 3,
     "propose": 15,
     "commit": 18,
@@ -45,6 +47,9 @@ class Run:
         self.clients = [self.connect() for _ in range(3)]
         self.requests = {}
         self.nested = set()
+        self.watcher = Client("watcher")
+        self.watches = []
+        """The holders that each watch has seen."""
         self.answered = set()
         self.cancelled = set()
         self.allowed = BUDGET, BUDGET
@@ -124,6 +129,15 @@ class Run:
                 self.rng.choice(self.clients), owner - OWNER, self.rng.choice(self.requests[owner][1])
             )
 
+    def holders(self, key):
+        return {held.token for held in self.harness.table.held.values() if key in names_of(held)}
+
+    def watch(self):
+        key, ident = self.rng.choice(NAMES), len(self.watches)
+        self.watches.append(self.holders(key))
+        version = version_of(self.harness.table.held, key)
+        self.manager.inspect(self.watcher, ident, key, version, 0, self.harness.now)
+
     def disconnect(self):
         self.harness.end(self.clients.pop(0))
         self.clients.append(self.connect())
@@ -196,6 +210,10 @@ class Run:
         if self.rng.random() < 0.7:
             self.harness.run()
             self.check_nothing_is_stuck()
+        for key, parked in self.manager._inspections.watched.items():
+            assert all(self.watches[watch.ident] == self.holders(key) for watch in parked), (
+                "a change was missed"
+            )
         records = list(self.harness.table.held.values())
         for held in records:
             _, keys, limit, _ = self.requests[held.owner]
@@ -240,6 +258,7 @@ def test_invariants_hold_and_nothing_is_left(seed):
     run.read()
     run.assert_all_answered()
     manager, held = run.manager, run.harness.table.held
+    assert sorted(reply[2] for reply in run.watcher.replies) == list(range(len(run.watches)))
     waiters = manager._waiters
     assert not any((waiters.by_held_token, waiters.nested_on, waiters.passed, manager._passing.rechecks))
     assert not any((held.level, held.readers, held.shared_keys, manager.groups.level_in_flight()))

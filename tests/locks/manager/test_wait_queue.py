@@ -6,9 +6,10 @@ from copy import copy
 from random import Random
 
 from tests.locks.manager.harness import OWNER, Client, S
-from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
+from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.protocol import frames
+from ticketing.units import NEVER_NS
 
 
 def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:

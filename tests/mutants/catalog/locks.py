@@ -22,7 +22,7 @@ MUTANTS = (
     Mutant(
         "snapshot-stamp-before-grant",
         "ticketing/locks/table/restore.py",
-        "own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000",
+        "own_stamp_ns = self._receipt_ns - age_ns * RATE_PER_MILLE // 1000",
         "own_stamp_ns = self._receipt_ns - age_ns * 1010 // 1000",
         "restoring a snapshot overestimates the age of leases",
         "no timestamp precedes its grant",

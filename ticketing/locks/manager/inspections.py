@@ -9,14 +9,14 @@ from ticketing.locks.counts import add_count
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.barriers import BarrierQueue
-from ticketing.locks.manager.keystate import INSPECT, NEVER_NS, Request
+from ticketing.locks.manager.keystate import INSPECT, Request
 from ticketing.locks.manager.replies import Replies
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.table.index import HeldKeys
 from ticketing.protocol import frames
 from ticketing.protocol.fields import WATCH_S
 from ticketing.protocol.inspection import format_state
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 OPEN_MAX = 12_000
 WATCHES_MAX = 10_000

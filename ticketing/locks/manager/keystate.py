@@ -9,10 +9,8 @@ from typing import Final
 from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.token_names import owner_id_of
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
-NEVER_NS: Final = 1 << 62
-"""Later than every deadline."""
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""
 

@@ -22,7 +22,6 @@ from ticketing.locks.manager.keystate import (
     CANCEL,
     EXTEND,
     INSPECT,
-    NEVER_NS,
     RELEASE,
     RESEND,
     REVOKE,
@@ -47,6 +46,7 @@ from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
+from ticketing.units import NEVER_NS
 
 __all__ = ["LOST", "LockManager", "ManagerLimits"]
 

@@ -6,11 +6,11 @@ from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
-from ticketing.locks.manager.keystate import NEVER_NS, KeyState, Waiter
+from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.manager.wait_queue import WaitQueues
 from ticketing.locks.table.table import LockTable
 from ticketing.protocol.fields import SET_KEYS_MAX
-from ticketing.units import MS
+from ticketing.units import MS, NEVER_NS
 
 ROUNDS_MAX: Final = SET_KEYS_MAX
 """How many rounds a waiter is passed for. Callers that take its keys in a fixed order need one for each."""

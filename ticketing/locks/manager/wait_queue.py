@@ -15,9 +15,10 @@ from itertools import islice
 from operator import attrgetter
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.keystate import NEVER_NS, SERIAL_BITS, Group, KeyState, Waiter
+from ticketing.locks.manager.keystate import SERIAL_BITS, Group, KeyState, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.protocol.fields import WAIT_MAX
+from ticketing.units import NEVER_NS
 
 OWNER_SEARCH_MAX = 64
 """Bounds the work of `find`. An owner identifies one request, so only a faulty client has more than two waiting."""

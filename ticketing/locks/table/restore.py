@@ -13,6 +13,7 @@ from ticketing.locks.table.snapshot import HeldRecord
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.locks.table.table import ADMIN_IDS_MAX, LockTable
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
+from ticketing.units import RATE_PER_MILLE
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
 
@@ -92,7 +93,7 @@ class SnapshotLoader:
         if not (0 < lease <= LEASE_MAX and owner > 0 and renewal >= 0):
             raise BadSnapshot(f"invalid record {key!r}: lease {lease}, owner {owner}, renewal {renewal}")
         age_ns = max(0, self._sender_clock_ns - stamp_ns)
-        own_stamp_ns = self._receipt_ns - age_ns * 998 // 1000
+        own_stamp_ns = self._receipt_ns - age_ns * RATE_PER_MILLE // 1000
         kind = GroupRecord if b"\n" in key else LockRecord
         held = kind(key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns)
         self._last_token = token

@@ -31,7 +31,7 @@ from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, perm
 from ticketing.locks.table.snapshot import SnapshotReader
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 NO_EFFECT: Final = -1
 """The outcome of a command whose condition failed."""
@@ -56,7 +56,6 @@ class Revocation(NamedTuple):
 
 
 _NO_KEYS: frozenset[bytes] = frozenset()
-_FOREVER_NS = 1 << 62
 
 
 class LockTable:
@@ -80,7 +79,7 @@ class LockTable:
         """Revocations that the node has not audited yet. The node clears the list."""
         self.ended: deque[tuple[LockRecord, int, int, bool]] = deque(maxlen=ENDED_MAX)
         """Ended grants that the node has not taken yet: the record, its end, `next_token` then, and if it expired."""
-        self.due_floor_ns = _FOREVER_NS
+        self.due_floor_ns = NEVER_NS
         """No lease expires before this time. It can lag, because a release does not raise it."""
         # Interned client names: a few names appear in many records.
         self._names: dict[str, str] = {}
@@ -284,7 +283,7 @@ class LockTable:
         found: list[LockRecord] = []
         if now_ns < self.due_floor_ns:
             return found
-        floor_ns = _FOREVER_NS
+        floor_ns = NEVER_NS
         for lease, end in enumerate(self.due):
             held = end.due_next
             if held is end:

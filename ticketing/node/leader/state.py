@@ -8,7 +8,6 @@ from typing import Any
 from ticketing.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands, size_of
 from ticketing.locks.commands import LockCommand
 from ticketing.locks.manager.admission import ManagerLimits
-from ticketing.locks.manager.keystate import NEVER_NS
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import LockStats
 from ticketing.node.bootstrap.records import DomainRecords
@@ -17,7 +16,7 @@ from ticketing.node.settings import NodeSettings
 from ticketing.node.state.local import MemberState
 from ticketing.raft.core import Raft
 from ticketing.raft.log import ENTRY_OVERHEAD
-from ticketing.units import MS
+from ticketing.units import MS, NEVER_NS
 
 ENTRY_BYTES_MAX = 64 * 1024
 """Larger batches are split, so that no entry takes long to apply or fills Raft's window alone."""
