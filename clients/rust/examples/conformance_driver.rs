@@ -119,13 +119,14 @@ impl Driver {
                 ([key], None) => broker.lock(key),
                 _ => broker.lock_all(keys),
             };
+            let lock = lock.shared(call["shared"] == true).allow_other_limits(call["allow_other_limits"] == true);
             lock.wait(wait).lease(lease).min_work_budget(budget).auto_extend(false).await?
         } else {
             broker.acquire(text(call, "key")?, wait, lease, budget).await?
         };
         let ok = json!({
             "token": ticket.token().to_string(), "key": ticket.key(), "domain": ticket.domain(),
-            "keys": Vec::from_iter(ticket.keys()), "slot": ticket.slot(),
+            "keys": Vec::from_iter(ticket.keys()), "slot": ticket.slot(), "shared": ticket.shared(),
         });
         locked(&self.tickets).insert(number(call, "id")?, Arc::new(ticket));
         Ok(ok)

@@ -13,7 +13,7 @@ use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
 use crate::core::types::{CloseKind, CloseReason, RequestId};
 use crate::error::TicketError;
-use crate::protocol::fields::escaped;
+use crate::protocol::fields::{SHARED, escaped};
 use crate::shared::Handle;
 use crate::ticket::{Ticket, ensure_open};
 
@@ -129,7 +129,13 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
     let left = end.saturating_sub(now);
     if left > 0 && left >= args.budget {
         let state = LeaseState::new(args.claim.key.clone(), grant.token, grant.domain, args.lease, end);
-        return Ok(Ticket::new(handle.clone(), state, args.claim.keys.clone(), grant.slot));
+        return Ok(Ticket::new(
+            handle.clone(),
+            state,
+            args.claim.keys.clone(),
+            grant.slot,
+            args.claim.limit == SHARED,
+        ));
     }
     handle.with(|core| core.compensate(grant.token, args.claim.key.clone(), grant.domain, args.lease, now));
     Err(TicketError::InsufficientLease {
@@ -174,15 +180,30 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
             detail: format!("the broker was closed, or its runtime ended; nothing was sent for '{key}'"),
         },
         // A first `acquire` gets `B` for a conflict, so its repeat reports the same error.
-        Outcome::Conflict if !args.claim.resumable => failure(args, &Outcome::Busy, problems),
-        Outcome::Conflict => TicketError::Conflict {
-            detail: format!(
-                "'{key}' is in use with another limit or lock type; use the same one, or another name"
-            ),
-        },
-        Outcome::Unsupported => TicketError::Unsupported {
-            detail: format!("cannot acquire '{key}': a node is too old for key sets and semaphores; upgrade it"),
-        },
+        Outcome::Conflict(_) if !args.claim.resumable => failure(args, &Outcome::Busy, problems),
+        Outcome::Conflict(limit) => {
+            let name =
+                if args.claim.keys == args.claim.key { format!("'{key}'") } else { format!("one of '{key}'") };
+            let problem = match limit {
+                None => "with another limit or lock type; use the same one".to_owned(),
+                Some(0) => "as a lock, not as a semaphore; use `lock`".to_owned(),
+                Some(limit) if args.claim.permits() == 0 => {
+                    format!("as a semaphore with limit {limit}; use `semaphore`")
+                }
+                Some(limit) => format!("with limit {limit}; use the same limit, `allow_other_limits(true)`"),
+            };
+            TicketError::Conflict { detail: format!("{name} is in use {problem}, or another name") }
+        }
+        Outcome::Unsupported => {
+            let feature = if args.claim.needs_readers() {
+                "shared locks and `allow_other_limits`"
+            } else {
+                "key sets and semaphores"
+            };
+            TicketError::Unsupported {
+                detail: format!("cannot acquire '{key}': a node is too old for {feature}; upgrade it"),
+            }
+        }
         Outcome::Lost | Outcome::Interrupted { .. } | Outcome::Granted(_) => TicketError::Indeterminate {
             detail: format!(
                 "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"

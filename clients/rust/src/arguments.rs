@@ -7,7 +7,7 @@ use crate::clock::{Nanos, SECOND};
 use crate::core::requests::Claim;
 use crate::error::TicketError;
 use crate::protocol::fields::{
-    LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, TOKEN_END, WAIT_MAX, escaped, key_problem,
+    LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, SHARED, TOKEN_END, WAIT_MAX, escaped, key_problem,
 };
 
 const SHOWN_BYTES_MAX: usize = 160;
@@ -73,6 +73,17 @@ pub(crate) fn semaphore(name: &str, limit: u32) -> Result<Claim, TicketError> {
         Ok(limit @ 1..=PERMITS_MAX) => Ok(Claim { limit, ..key(name)?.into() }),
         _ => Err(invalid("limit", limit.to_string(), format!("1 to {PERMITS_MAX}"))),
     }
+}
+
+/// Applies the options of a [`Lock`](crate::Lock), each of which suits only one kind of request.
+pub(crate) fn with_options(claim: Claim, shared: bool, other_limits: bool) -> Result<Claim, TicketError> {
+    if shared && claim.needs_scheduling() {
+        return Err(invalid("shared", "true", "false for a key set or a semaphore; only `lock` can be shared"));
+    }
+    if other_limits && claim.limit == 0 {
+        return Err(invalid("allow_other_limits", "true", "false for a lock; only a semaphore has a limit"));
+    }
+    Ok(Claim { limit: if shared { SHARED } else { claim.limit }, other_limits, ..claim })
 }
 
 /// A wait: 0 to 255 s.
@@ -169,6 +180,17 @@ mod tests {
             ("min_work_budget", "2.001 s".into(), "0 to the lease, 2 s".into())
         );
         assert!(budget(Duration::MAX, 250).is_err());
+    }
+
+    #[test]
+    fn each_option_suits_one_kind_of_request() {
+        let (set, permit) = (key_set(["a", "b"]).unwrap(), semaphore("s", 3).unwrap());
+        assert_eq!(with_options("k".into(), true, false).unwrap().limit, SHARED);
+        assert!(with_options(permit.clone(), false, true).unwrap().other_limits);
+        assert_eq!(rejection(with_options(set, true, false)).0, "shared");
+        assert_eq!(rejection(with_options(permit, true, false)).0, "shared");
+        assert_eq!(rejection(with_options("k".into(), true, true)).0, "allow_other_limits");
+        assert_eq!(rejection(semaphore("s", SHARED.into())).0, "limit");
     }
 
     #[test]

@@ -99,7 +99,8 @@ impl TicketBroker {
         let wait = arguments::wait(wait)?;
         let lease = arguments::lease(lease)?;
         let budget = arguments::budget(min_work_budget, lease)?;
-        let claim = Claim { since: self.handle.now(), ..arguments::key(key.as_ref())?.into() };
+        let holds = self.handle.holdings().tokens();
+        let claim = Claim { since: self.handle.now(), holds, ..arguments::key(key.as_ref())?.into() };
         acquire(&self.handle, AcquireArgs { claim, wait, lease, budget }).await
     }
 

@@ -26,7 +26,7 @@ pub enum TicketErrorKind {
     Closed,
     /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
     Conflict,
-    /// Not acquired: some node is too old for key sets and semaphores.
+    /// Not acquired: some node is too old for this kind of request.
     Unsupported,
     /// A key is outside the client token's prefixes. The request had no effect.
     Denied,
@@ -137,7 +137,7 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: some node is too old for key sets and semaphores.
+    /// Not acquired: some node is too old for this kind of request.
     #[error("{detail}")]
     Unsupported {
         /// A one-line description.

@@ -10,7 +10,7 @@ use crate::clock::Nanos;
 use crate::core::lease::LeaseState;
 use crate::core::requests::Claim;
 use crate::core::types::Key;
-use crate::protocol::fields::escaped;
+use crate::protocol::fields::{HOLDS_MAX, escaped};
 
 /// Where the program asked for a lock.
 pub(crate) type Site = &'static Location<'static>;
@@ -72,6 +72,12 @@ impl Holdings {
         if held.by_age.is_empty() {
             self.holders.remove(&holder);
         }
+    }
+
+    /// The fencing tokens of the current task's oldest tickets.
+    pub(crate) fn tokens(&self) -> Vec<u64> {
+        let held = self.holders.get(&Holder::current()).into_iter().flat_map(|held| held.by_age.values());
+        held.take(HOLDS_MAX).map(|one| one.lease.token).collect()
     }
 
     /// Describes a ticket of the current task that must end before `claim` can be granted.

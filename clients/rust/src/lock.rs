@@ -35,6 +35,9 @@ const NESTED_HINT: &str = "release that ticket first, or pass a reference to it"
 ///
 /// Locks are not reentrant. A task that waits for a key that it holds queues behind itself: the crate logs a warning,
 /// and the timeout says where the task took the key. Pass `&Ticket` to the inner function instead.
+///
+/// A request passes the waiters that wait for a ticket of its own task, so locks taken in a fixed order cannot
+/// deadlock with a key set. A ticket counts for the task that awaited its `Lock`, even after it has moved.
 #[derive(Clone)]
 #[must_use = "a lock request does nothing until it is awaited"]
 pub struct Lock {
@@ -44,6 +47,8 @@ pub struct Lock {
     lease: Duration,
     min_work_budget: Duration,
     auto_extend: bool,
+    shared: bool,
+    allow_other_limits: bool,
     site: Site,
 }
 
@@ -57,6 +62,8 @@ impl Lock {
             lease: DEFAULT_TIME,
             min_work_budget: Duration::ZERO,
             auto_extend: true,
+            shared: false,
+            allow_other_limits: false,
             site: Location::caller(),
         }
     }
@@ -83,11 +90,33 @@ impl Lock {
         Self { auto_extend, ..self }
     }
 
+    /// Makes a [`lock`](crate::TicketBroker::lock) a reader's. The default is false.
+    ///
+    /// Up to 65,535 readers hold a key together, each with its own lease and fencing token. A plain lock or a key set
+    /// is the writer. All wait in one queue, so a waiting writer stops later readers. A reader never upgrades.
+    ///
+    /// The request fails with `InvalidInput` for a key set or semaphore, and with `Unsupported` while a node is older
+    /// than 0.2.0.
+    pub fn shared(self, shared: bool) -> Self {
+        Self { shared, ..self }
+    }
+
+    /// Lets a [`semaphore`](crate::TicketBroker::semaphore) request queue while the name is in use with another limit,
+    /// instead of failing with `Conflict`. The default is false.
+    ///
+    /// The request is granted when its own limit and every holder's allow it. It fails with `InvalidInput` for a
+    /// lock, and with `Unsupported` while a node is older than 0.2.0.
+    pub fn allow_other_limits(self, allow_other_limits: bool) -> Self {
+        Self { allow_other_limits, ..self }
+    }
+
     async fn acquire(self) -> Result<Ticket, TicketError> {
         let handle = &self.handle;
         let lease = arguments::lease(self.lease)?;
+        let claim = arguments::with_options(self.claim?, self.shared, self.allow_other_limits)?;
+        let holds = handle.holdings().tokens();
         let args = AcquireArgs {
-            claim: Claim { since: handle.now(), resumable: true, ..self.claim? },
+            claim: Claim { since: handle.now(), resumable: true, holds, ..claim },
             wait: u64::try_from(self.wait.as_nanos()).unwrap_or(NEVER).min(NEVER),
             lease,
             budget: arguments::budget(self.min_work_budget, lease)?,

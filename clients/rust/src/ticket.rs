@@ -54,17 +54,18 @@ pub struct Ticket {
     /// All keys, separated by spaces.
     keys: Key,
     slot: Option<u32>,
+    shared: bool,
     extender: Option<AbortHandle>,
     holding: Option<HoldingId>,
 }
 
 impl Ticket {
-    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>) -> Self {
-        Self { state: Arc::new(state), handle, keys, slot, extender: None, holding: None }
+    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>, shared: bool) -> Self {
+        Self { state: Arc::new(state), handle, keys, slot, shared, extender: None, holding: None }
     }
 
     pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
-        Self::new(handle, LeaseState::from_token(key.clone(), token), key, None)
+        Self::new(handle, LeaseState::from_token(key.clone(), token), key, None, false)
     }
 
     /// Every key that this ticket holds.
@@ -76,6 +77,12 @@ impl Ticket {
     #[must_use]
     pub fn slot(&self) -> Option<u32> {
         self.slot
+    }
+
+    /// Whether this is a reader's ticket. A reader checks the key's high-water mark and must never advance it.
+    #[must_use]
+    pub fn shared(&self) -> bool {
+        self.shared
     }
 
     /// The key, a set's first key, or a semaphore's name.

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use support::{Cluster, Proxy, TIMEOUT};
-use ticketing::{TicketBroker, TicketError, TicketErrorKind, TlsMode};
+use ticketing::{Lock, Ticket, TicketBroker, TicketError, TicketErrorKind, TlsMode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -135,6 +135,69 @@ async fn a_running_broker_follows_its_ca_file() {
     }
 }
 
+/// Returns the error of one attempt, or `None` after releasing its ticket.
+async fn attempt(lock: Lock) -> Option<TicketError> {
+    match lock.wait(Duration::ZERO).await {
+        Ok(ticket) => ticket.release().await.err(),
+        Err(error) => Some(error),
+    }
+}
+
+/// Waits until a request from another task is refused, which shows that a waiter has queued.
+async fn until_refused(lock: Lock) {
+    let refused = async { while tokio::spawn(attempt(lock.clone())).await.expect("no panic").is_none() {} };
+    tokio::time::timeout(TIMEOUT, refused).await.expect("a waiter");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readers_mixed_limits_and_nested_locks_follow_the_grant_rule() {
+    let Some(mut cluster) = Cluster::start(3, &[]) else { return };
+    let broker = broker(&cluster);
+    let reader = || broker.lock("doc").shared(true);
+    // A new leader serves readers once it has heard from every member.
+    let deadline = Instant::now() + TIMEOUT;
+    while let Some(error) = attempt(reader()).await {
+        assert!(Instant::now() < deadline, "{error}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    // The holder of `order` passes the set that waits for it.
+    let order = broker.lock("order").await.expect("it is free");
+    let set = tokio::spawn(broker.lock_all(["order", "stock"]).into_future());
+    until_refused(broker.lock("stock")).await;
+    assert_eq!(attempt(broker.lock("stock")).await, None);
+    drop(order);
+    drop(set.await.expect("no panic").expect("the set is next"));
+
+    // A larger limit applies once the holders with the smaller one have left.
+    let small = broker.semaphore("jobs", 1).await.expect("it is free");
+    let conflict = attempt(broker.semaphore("jobs", 2)).await.expect("another limit");
+    assert!(matches!(&conflict, TicketError::Conflict { detail } if detail.contains("limit 1")), "{conflict}");
+    let larger = broker.semaphore("jobs", 2).allow_other_limits(true);
+    assert_eq!(attempt(larger.clone()).await.map(|error| error.kind()), Some(TicketErrorKind::Timeout));
+    drop(small);
+    let permits = [larger.clone().await.expect("a permit"), larger.clone().await.expect("a permit")];
+    assert_eq!(permits.each_ref().map(Ticket::slot), [Some(0), Some(1)]);
+    assert!(attempt(larger).await.expect("both are taken").to_string().contains("already holds 'jobs'"));
+
+    // A waiting writer stops the readers of other tasks, and readers keep their leases through a crash.
+    let first = reader().await.expect("it is free");
+    let writer = tokio::spawn(broker.lock("doc").wait(TIMEOUT).into_future());
+    until_refused(reader()).await;
+    let second = reader().await.expect("a nested read passes the writer");
+    assert!(second.shared() && second.slot().is_none() && second.token() > first.token());
+    assert!(attempt(broker.lock("doc")).await.expect("no upgrade").to_string().contains("already holds 'doc'"));
+    cluster.leader().kill();
+    cluster.leader();
+    for ticket in [&first, &second] {
+        assert_eq!(ticket.extend(None).await, Ok(true));
+        assert!(!writer.is_finished());
+        assert_eq!(ticket.release().await, Ok(true));
+    }
+    let writer = writer.await.expect("no panic").expect("the readers have left");
+    assert!(!writer.shared() && writer.token() > second.token());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_with_a_ca_and_tokens() {
     let Some(cluster) = Cluster::start(1, &["--tls"]) else { return };
@@ -203,7 +266,7 @@ fn a_program_that_returns_from_main_leaves_no_key_held() {
 }
 
 /// Acquires during a failover, when a request sent to the dead leader is `Indeterminate`.
-async fn acquired(broker: &TicketBroker, key: &str) -> ticketing::Ticket {
+async fn acquired(broker: &TicketBroker, key: &str) -> Ticket {
     loop {
         match broker.acquire(key, 20 * SECOND, 60 * SECOND, SECOND).await {
             Ok(ticket) => return ticket,

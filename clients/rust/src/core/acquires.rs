@@ -147,7 +147,7 @@ impl Acquires {
         };
         debug_assert!(u64::from(wait) <= WAIT_MAX, "a wait of {wait} s");
         let Some(session) = env.pool.sessions.get_mut(&session_id) else { return };
-        if request.claim.needs_scheduling() && !session.scheduling() {
+        if !session.supports(&request.claim) {
             return self.complete(env.effects, id, Outcome::Unsupported);
         }
         match new_owner(&mut self.owners) {

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
+use crate::protocol::fields::SHARED;
 
 /// How long an election can keep a key locked after its lease expires.
 const ELECTION: Nanos = 5 * SECOND;
@@ -24,8 +25,12 @@ pub(crate) struct Claim {
     pub(crate) key: Key,
     /// All keys, separated by spaces.
     pub(crate) keys: Key,
-    /// The semaphore's limit, or 0 for a lock.
+    /// The semaphore's limit, `SHARED` for a reader, or 0 for a lock.
     pub(crate) limit: u16,
+    /// Queue although the semaphore is in use with another limit.
+    pub(crate) other_limits: bool,
+    /// The fencing tokens that the calling task holds. The request may pass the waiters that wait for them.
+    pub(crate) holds: Vec<u64>,
     /// When the call began, which determines its queue position.
     pub(crate) since: Nanos,
     /// The caller repeats a lost request after confirming its cancel.
@@ -38,7 +43,17 @@ impl Claim {
         self.limit.max(1)
     }
 
-    /// Whether this is a key set or a permit, which only `W` can request.
+    /// The semaphore's limit, or 0 for any kind of lock.
+    pub(crate) fn permits(&self) -> u16 {
+        if self.limit == SHARED { 0 } else { self.limit }
+    }
+
+    /// Whether only a `+r` server can serve this request.
+    pub(crate) fn needs_readers(&self) -> bool {
+        self.limit == SHARED || self.other_limits
+    }
+
+    /// Whether this is a key set, a permit or a shared lock, which only `W` can request.
     pub(crate) fn needs_scheduling(&self) -> bool {
         self.limit > 0 || self.keys.len() > self.key.len()
     }
@@ -47,7 +62,15 @@ impl Claim {
 impl From<&str> for Claim {
     fn from(key: &str) -> Self {
         let key = Key::from(key);
-        Self { keys: key.clone(), key, limit: 0, since: 0, resumable: false }
+        Self {
+            keys: key.clone(),
+            key,
+            limit: 0,
+            other_limits: false,
+            holds: Vec::new(),
+            since: 0,
+            resumable: false,
+        }
     }
 }
 
@@ -84,9 +107,9 @@ pub(crate) enum Outcome {
     },
     /// `D`
     Denied,
-    /// `K`
-    Conflict,
-    /// `U`, or a server without `+w`.
+    /// `K`, or `J` with the limit in use (0 for a lock).
+    Conflict(Option<u16>),
+    /// `U`, or a server whose banner lacks the feature.
     Unsupported,
     /// The wait expired before anything was sent.
     WaitExpired,

@@ -8,7 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::pending::{Matched, Pending};
-use super::requests::{Acquire, Grant, Operation, Outcome, Retry, expires_by};
+use super::requests::{Acquire, Claim, Grant, Operation, Outcome, Retry, expires_by};
 use super::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, Response, RetryId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::decoder::{Reply, ReplyDecoder};
@@ -197,8 +197,17 @@ impl Session {
     }
 
     /// Whether the node supports `W`.
-    pub(crate) fn scheduling(&self) -> bool {
+    fn scheduling(&self) -> bool {
         self.banner.as_ref().is_some_and(|banner| banner.scheduling)
+    }
+
+    /// Whether the node supports readers and the options of `W`.
+    fn readers(&self) -> bool {
+        self.scheduling() && self.banner.as_ref().is_some_and(|banner| banner.readers)
+    }
+
+    pub(crate) fn supports(&self, claim: &Claim) -> bool {
+        (self.scheduling() || !claim.needs_scheduling()) && (self.readers() || !claim.needs_readers())
     }
 
     /// When `on_timer` must be called.
@@ -302,10 +311,13 @@ impl Session {
             Reply::Granted { token, owner, slot, waited_ms, key } => {
                 self.granted(token, owner, slot, waited_ms, key, now)
             }
-            Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, key),
+            Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, None, key),
+            Reply::Conflict { owner, limit, key } => {
+                self.not_granted(frames::CONFLICT_LIMIT, owner, Some(limit), key)
+            }
             // `D` also answers cancels, but the acquire was sent first.
             Reply::Echoed { opcode: DENIED, number, key } if self.acquires.contains_key(&number) => {
-                self.not_granted(DENIED, number, key)
+                self.not_granted(DENIED, number, None, key)
             }
             Reply::Echoed { opcode, number, key } => self.echoed(opcode, number, key),
             Reply::Leader(address) => {
@@ -379,7 +391,7 @@ impl Session {
         }
     }
 
-    fn not_granted(&mut self, opcode: u8, owner: u64, key: &[u8]) {
+    fn not_granted(&mut self, opcode: u8, owner: u64, limit: Option<u16>, key: &[u8]) {
         if self.acquires.get(&owner).is_none_or(|sent| sent.key.as_bytes() != key) {
             if self.take_abandoned(owner, key).is_none() {
                 self.unknown(opcode, key);
@@ -395,7 +407,7 @@ impl Session {
                 TIMEOUT => Outcome::Timeout,
                 BUSY => Outcome::Busy,
                 DENIED => Outcome::Denied,
-                frames::CONFLICT => Outcome::Conflict,
+                frames::CONFLICT | frames::CONFLICT_LIMIT => Outcome::Conflict(limit),
                 frames::UNSUPPORTED => Outcome::Unsupported,
                 _ => Outcome::NotLeading,
             };
@@ -461,7 +473,9 @@ impl Session {
         now: Nanos,
     ) {
         let &Acquire { ref claim, lease, .. } = request;
-        if self.scheduling() && (claim.resumable || request.leader_only) {
+        let passes = self.readers() && !claim.holds.is_empty();
+        if self.scheduling() && (claim.resumable || request.leader_only || passes) {
+            let text = self.readers().then(|| frames::with_options(&claim.keys, claim.other_limits, &claim.holds));
             // Equal times mean "new request", which the leader appends without estimating this clock's offset.
             let first = if request.leader_only || request.delayed { claim.since } else { now };
             frames::encode_w(
@@ -471,7 +485,7 @@ impl Session {
                 owner,
                 claim.limit,
                 [first / 1000, now / 1000],
-                claim.keys.as_bytes(),
+                text.as_deref().unwrap_or(&claim.keys).as_bytes(),
             );
         } else {
             let opcode = if self.extended { frames::Q } else { frames::ACQUIRE };
@@ -479,7 +493,7 @@ impl Session {
         }
         let reply_by = now + u64::from(wait) * SECOND + REPLY_GRACE;
         // A try-acquire has no time to repeat.
-        let (limit, resumable) = (claim.limit, claim.resumable && wait > 0);
+        let (limit, resumable) = (claim.permits(), claim.resumable && wait > 0);
         let sent =
             Sent { request: Some(id), key: claim.key.clone(), limit, resumable, lease, sent: now, reply_by };
         self.acquires.insert(owner, sent);

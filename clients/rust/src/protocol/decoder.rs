@@ -7,8 +7,8 @@ use super::fields::{
     ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
 };
 use super::frames::{
-    BUSY, CONFLICT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE, NOT_HELD,
-    NOT_LEADING, PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
+    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE,
+    NOT_HELD, NOT_LEADING, PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
@@ -18,6 +18,8 @@ pub(crate) enum Reply<'a> {
     Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: Option<u32>, key: &'a [u8] },
     /// `T`, `B`, `V`, `K` or `U`: not acquired.
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
+    /// `J`: not acquired. The key is in use with this limit, or (0) as a lock.
+    Conflict { owner: u64, limit: u16, key: &'a [u8] },
     /// `R`, `N`, `X` or `D`. `number` is the fencing token, or the owner of a cancel or a denied acquire.
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
     /// `L`: a leader hint.
@@ -104,6 +106,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
     match opcode {
         GRANTED => Some((17, KEY_LINE_MAX)),
         GRANTED_WAITED => Some((21, KEY_LINE_MAX)),
+        CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
         CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED | DENIED => {
             Some((9, KEY_LINE_MAX))
@@ -163,6 +166,11 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
         RELEASED | NOT_HELD | EXTENDED | DENIED => {
             Ok(Reply::Echoed { opcode, number: u64_at(frame, 1), key: text })
         }
+        CONFLICT_LIMIT => Ok(Reply::Conflict {
+            owner: u64_at(frame, 1),
+            limit: u16::from_be_bytes([frame[9], frame[10]]),
+            key: text,
+        }),
         _ => Ok(Reply::Refused { opcode, owner: u64_at(frame, 1), key: text }),
     }
 }

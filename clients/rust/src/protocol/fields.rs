@@ -11,6 +11,10 @@ pub(crate) const LEASE_MAX: u64 = 250;
 pub(crate) const KEY_BYTES_MAX: usize = 128;
 pub(crate) const SET_KEYS_MAX: usize = 16;
 pub(crate) const PERMITS_MAX: u16 = 10_000;
+/// The limit that marks a request as a reader's. It is also the most readers of one key.
+pub(crate) const SHARED: u16 = u16::MAX;
+/// The most grants that a request can name as held by its caller.
+pub(crate) const HOLDS_MAX: usize = 32;
 /// An oversized key up to this length is a bad key. A longer one is a bad frame.
 pub(crate) const KEY_LINE_MAX: usize = 192;
 /// Limit on the client description in `H`.

@@ -9,7 +9,7 @@ use super::fields::OWNER_TOP_BIT;
 pub(crate) const ACQUIRE: u8 = b'A';
 /// Acquire. The reply is `GRANTED_WAITED`, or `NOT_LEADING` from a follower.
 pub(crate) const Q: u8 = b'Q';
-/// Acquire a key, key set or permit, with a queue position. Only for servers that announce `+w`.
+/// Acquire a key, key set, permit or shared lock, with a queue position. Only for servers that announce `+w`.
 pub(crate) const W: u8 = b'W';
 pub(crate) const RELEASE: u8 = b'R';
 pub(crate) const CANCEL: u8 = b'C';
@@ -22,6 +22,8 @@ pub(crate) const GRANTED: u8 = b'A';
 pub(crate) const GRANTED_WAITED: u8 = b'G';
 pub(crate) const PERMIT: u8 = b'P';
 pub(crate) const CONFLICT: u8 = b'K';
+/// Replaces `CONFLICT` for a `W` with options, and names the limit in use.
+pub(crate) const CONFLICT_LIMIT: u8 = b'J';
 pub(crate) const UNSUPPORTED: u8 = b'U';
 pub(crate) const DENIED: u8 = b'D';
 pub(crate) const TIMEOUT: u8 = b'T';
@@ -67,7 +69,8 @@ pub(crate) fn encode_acquire(out: &mut Vec<u8>, opcode: u8, wait: u16, lease: u1
     text(out, key);
 }
 
-/// `W`. `times_us` holds the client's clock at the start of the call and now. Spaces separate the `keys`.
+/// `W`. `times_us` holds the client's clock at the start of the call and now. Spaces separate the `keys`,
+/// which may come from [`with_options`].
 pub(crate) fn encode_w(
     out: &mut Vec<u8>,
     wait: u16,
@@ -84,6 +87,13 @@ pub(crate) fn encode_w(
     out.extend_from_slice(&limit.to_be_bytes());
     out.extend_from_slice(times_us.map(u64::to_be_bytes).as_flattened());
     text(out, keys);
+}
+
+/// The text of a `W` with options, only for a `+r` server. `holds` are the fencing tokens that the caller keeps.
+pub(crate) fn with_options(keys: &str, other_limits: bool, holds: &[u64]) -> String {
+    let words =
+        other_limits.then(|| "o".to_owned()).into_iter().chain(holds.iter().map(|token| format!("h{token}")));
+    format!("{keys}\r{}", words.collect::<Vec<_>>().join(" "))
 }
 
 /// `R`: release, only while `token` still holds the key.

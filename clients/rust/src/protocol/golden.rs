@@ -61,6 +61,8 @@ fn fields_of(reply: Reply<'_>) -> Value {
             "key": shown(key)}),
         Reply::Refused { opcode, owner, key } => serde_json::json!({
             "opcode": char::from(opcode).to_string(), "owner": owner.to_string(), "key": shown(key)}),
+        Reply::Conflict { owner, limit, key } => serde_json::json!({
+            "opcode": "J", "owner": owner.to_string(), "limit": limit, "key": shown(key)}),
         Reply::Echoed { opcode, number, key } => serde_json::json!({
             "opcode": char::from(opcode).to_string(), "token": number.to_string(), "key": shown(key)}),
         Reply::Leader(text) => serde_json::json!({"opcode": "L", "text": text}),
@@ -193,19 +195,23 @@ fn handshakes_match_the_vectors_for_any_chunk_size() {
 #[test]
 fn scheduling_frames_match_the_vectors() {
     let golden = load("golden_scheduling.json");
-    for case in cases(&golden, "requests") {
-        let keys: Vec<&str> = cases(case, "keys").iter().filter_map(Value::as_str).collect();
+    for case in cases(&golden, "requests").iter().chain(cases(&golden, "requests_with_options")) {
+        let mut keys = cases(case, "keys").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ");
+        if let Some(holds) = case["holds"].as_array() {
+            let holds: Vec<u64> = holds.iter().map(|token| token.as_str().unwrap().parse().unwrap()).collect();
+            keys = frames::with_options(&keys, case["other_limits"] == true, &holds);
+        }
         let [wait, lease, limit] = ["wait", "lease", "limit"].map(|field| seconds(case, field));
         let times = ["first_us", "now_us"].map(|field| number(case, field));
         let mut out = Vec::new();
-        frames::encode_w(&mut out, wait, lease, number(case, "owner"), limit, times, keys.join(" ").as_bytes());
+        frames::encode_w(&mut out, wait, lease, number(case, "owner"), limit, times, keys.as_bytes());
         assert_eq!(out, hex(case, "hex"), "{case}");
     }
-    for case in cases(&golden, "replies") {
+    for case in cases(&golden, "replies").iter().chain(cases(&golden, "replies_to_options")) {
         let mut decoder = ReplyDecoder::default();
         decoder.feed(&hex(case, "hex"));
         let decoded = fields_of(decoder.next().unwrap().unwrap());
-        for field in ["token", "owner", "slot", "waited_ms", "key"] {
+        for field in ["token", "owner", "slot", "waited_ms", "limit", "key"] {
             assert_eq!(decoded[field], case[field], "{case}");
         }
     }

@@ -23,6 +23,8 @@ pub(crate) struct Banner {
     pub(crate) extended: bool,
     /// `+w`: the server supports `W` and replies with `P K U`.
     pub(crate) scheduling: bool,
+    /// `+r`: the server supports readers and the options of `W`, and replies with `J`.
+    pub(crate) readers: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -74,6 +76,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         nonce: nonce_text.to_owned(),
         extended: false,
         scheduling: false,
+        readers: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -88,6 +91,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         match name {
             "x" => banner.extended = true,
             "w" => banner.scheduling = true,
+            "r" => banner.readers = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

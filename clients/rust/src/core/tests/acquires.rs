@@ -5,7 +5,32 @@ use super::super::requests::Outcome;
 use super::super::types::{CloseKind, CloseReason};
 use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
 use crate::clock::{MILLISECOND, SECOND};
+use crate::core::requests::Claim;
 use crate::protocol::fields::OWNER_TOP_BIT;
+use crate::protocol::fields::SHARED;
+
+#[test]
+fn options_go_only_to_a_server_that_announces_them() {
+    let lock = || Claim { resumable: true, ..Claim::from("k") };
+    let cases = [
+        (Claim { limit: SHARED, ..lock() }, "k\r\n", None),
+        (Claim { limit: 3, other_limits: true, ..lock() }, "k\ro\n", None),
+        (Claim { holds: vec![7, 41], ..lock() }, "k\rh7 h41\n", Some("k\n")),
+        (Claim { holds: vec![7], ..Claim::from("k") }, "k\rh7\n", Some("k\n")),
+    ];
+    for (claim, new, old) in cases {
+        for (flags, expected) in [("+x+w+r", Some(new)), ("+x+w", old)] {
+            let mut harness = Harness::new(&["a:1"]);
+            let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", flags), "La:1\n");
+            let (now, mut out) = (harness.now, Vec::new());
+            let request = harness.core.acquire(claim.clone(), now + SECOND, 30, false, now).unwrap();
+            harness.core.poll_session(session, true, &mut out, now);
+            // Without an acquire, the last frame is the clock sample.
+            assert!(out.ends_with(expected.unwrap_or("-\n").as_bytes()), "{flags} {claim:?}");
+            assert_eq!(harness.outcome(request), expected.is_none().then_some(Outcome::Unsupported));
+        }
+    }
+}
 
 #[test]
 fn the_wire_carries_the_remaining_wait_rounded_up() {
