@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::io::{BufRead as _, Write as _};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -11,8 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use ticketing::{Ticket, TicketBroker, TicketError, TlsMode};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::sync::{Notify, mpsc};
 
 type Work = Pin<Box<dyn Future<Output = Result<Value, Failure>> + Send>>;
 
@@ -28,17 +28,41 @@ impl From<TicketError> for Failure {
     }
 }
 
-/// A pending call.
+/// A pending call. Its work is `None` once it has finished or was dropped.
 struct Call {
-    work: Arc<Mutex<Option<Work>>>,
-    task: AbortHandle,
+    id: Value,
+    work: Mutex<Option<Work>>,
+    dropped: Notify,
 }
+
+impl Call {
+    async fn run(&self) {
+        let work = std::future::poll_fn(|context| {
+            let mut work = locked(&self.work);
+            let Some(pending) = work.as_mut() else { return Poll::Ready(()) };
+            let result = std::task::ready!(pending.as_mut().poll(context));
+            *work = None;
+            answer(&self.id, result);
+            Poll::Ready(())
+        });
+        tokio::select! {
+            () = work => {}
+            () = self.dropped.notified() => {}
+        }
+    }
+}
+
+/// A task that runs calls one after another, until its last sender is dropped.
+type Caller = mpsc::UnboundedSender<Arc<Call>>;
 
 #[derive(Default)]
 struct Driver {
     brokers: Mutex<HashMap<u64, TicketBroker>>,
     tickets: Mutex<HashMap<u64, Arc<Ticket>>>,
-    calls: Mutex<HashMap<u64, Call>>,
+    calls: Mutex<HashMap<u64, Arc<Call>>>,
+    /// The task of each `lock` call, for later calls `inside` its ticket.
+    callers: Mutex<HashMap<u64, Caller>>,
+    running_callers: AtomicUsize,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,14 +164,14 @@ impl Driver {
             if work.take().is_some() {
                 send(&json!({"id": id, "error": "dropped", "message": "its future was dropped"}));
             }
-            dropped.task.abort();
+            dropped.dropped.notify_one();
         }
         Ok(json!({}))
     }
 
     /// Counts tasks and threads, except those that run calls.
     fn tasks(&self) -> Value {
-        let calls = locked(&self.calls).values().filter(|call| !call.task.is_finished()).count();
+        let calls = self.running_callers.load(Ordering::SeqCst);
         let tasks = Handle::current().metrics().num_alive_tasks().saturating_sub(calls);
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let threads = status.lines().find_map(|line| line.strip_prefix("Threads:")?.trim().parse::<usize>().ok());
@@ -171,6 +195,7 @@ impl Driver {
             "abandon" => {
                 let ticket = self.ticket(&call)?;
                 locked(&self.tickets).remove(&number(&call, "ticket")?);
+                locked(&self.callers).remove(&number(&call, "ticket")?);
                 drop(ticket);
                 Ok(json!({}))
             }
@@ -195,33 +220,39 @@ impl Driver {
         }
     }
 
-    /// Polls a call once before the next one is read, so that calls start in order.
+    /// Polls a call once before the next one is read, so that calls start in order. A call `inside` a ticket starts
+    /// in the task that holds the ticket.
     fn begin(self: &Arc<Self>, call: Value) {
-        let id = call["id"].clone();
+        let (id, is_lock) = (call["id"].clone(), call["do"] == "lock");
+        let inside = call["inside"].as_u64().and_then(|ticket| locked(&self.callers).get(&ticket).cloned());
         let mut work: Work = Box::pin(self.clone().do_call(call));
-        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return answer(&id, result);
+        if inside.is_none() {
+            if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                return answer(&id, result);
+            }
         }
-        let work = Arc::new(Mutex::new(Some(work)));
-        let (driver, shared, number) = (self.clone(), work.clone(), id.as_u64().unwrap_or(0));
-        let mut calls = locked(&self.calls);
-        let task = tokio::spawn(async move {
-            std::future::poll_fn(|context| {
-                let mut work = locked(&shared);
-                let Some(pending) = work.as_mut() else { return Poll::Ready(()) };
-                match pending.as_mut().poll(context) {
-                    Poll::Pending => Poll::Pending,
-                    Poll::Ready(result) => {
-                        *work = None;
-                        answer(&id, result);
-                        Poll::Ready(())
-                    }
-                }
-            })
-            .await;
-            locked(&driver.calls).remove(&number);
+        let caller = inside.unwrap_or_else(|| self.new_caller());
+        let number = id.as_u64().unwrap_or(0);
+        let call = Arc::new(Call { id, work: Mutex::new(Some(work)), dropped: Notify::new() });
+        locked(&self.calls).insert(number, call.clone());
+        caller.send(call).ok();
+        if is_lock {
+            locked(&self.callers).insert(number, caller);
+        }
+    }
+
+    fn new_caller(self: &Arc<Self>) -> Caller {
+        let (caller, mut calls) = mpsc::unbounded_channel::<Arc<Call>>();
+        let driver = self.clone();
+        self.running_callers.fetch_add(1, Ordering::SeqCst);
+        tokio::spawn(async move {
+            while let Some(call) = calls.recv().await {
+                call.run().await;
+                locked(&driver.calls).remove(&call.id.as_u64().unwrap_or(0));
+            }
+            driver.running_callers.fetch_sub(1, Ordering::SeqCst);
         });
-        calls.insert(number, Call { work, task: task.abort_handle() });
+        caller
     }
 }
 
