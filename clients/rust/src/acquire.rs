@@ -166,7 +166,7 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
         Outcome::Busy => TicketError::Busy {
             detail: format!(
                 "the server refused to queue '{key}': the client token is at its quota, the server is at a limit, \
-                 or the nodes' clocks disagree; retry later"
+                 or the nodes' clocks disagree or their disks have failed; retry later"
             ),
         },
         Outcome::NoSession | Outcome::NotLeading => TicketError::NotConnected {
