@@ -13,7 +13,7 @@ import pytest
 from sqlalchemy import text
 
 from tests.fencing.shops import new_engine, open_django
-from ticketing.fencing import StaleTokenError, advance_mark, create_marks
+from ticketing.fencing import StaleTokenError, advance_mark, advance_marks, create_marks
 from ticketing.testing import TemporaryNode
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/fencing.md").read_text(encoding="utf-8")
@@ -97,3 +97,25 @@ def test_the_plain_sql_shares_its_marks_with_the_library(database, request):
             assert connection.execute(text(CONDITIONAL), values).rowcount == (token == mark)
         with pytest.raises(StaleTokenError):
             advance_mark(connection, "좌석", 7)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mysql"])
+def test_readers_pass_together_until_a_later_writer_has_written(database, broker, request):
+    engine = new_engine(request.getfixturevalue(f"{database}_url"))
+
+    def fence(ticket):
+        with engine.begin() as connection:
+            create_marks(connection)
+        with engine.begin() as connection:
+            advance_marks(connection, ticket)
+
+    with broker.lock("prices", shared=True) as first, broker.lock("prices", shared=True) as second:
+        fence(second)
+        fence(first)
+    with broker.lock("prices") as writer:
+        fence(writer)
+    with pytest.raises(StaleTokenError):
+        fence(second)
+    with broker.lock("prices", shared=True) as later:
+        fence(later)

@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise
         sys.stderr.write(
             f"ticketing: this command needs {missing}, which is not installed. "
-            "The client install has only acquire, release and run. "
+            "The client install has only acquire, extend, release and run. "
             "For all commands, run `pip install .` in the checkout.\n"
         )
         return NOT_INSTALLED

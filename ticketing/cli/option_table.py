@@ -83,12 +83,24 @@ LOCK_COMMANDS = {
             "Keep the lock this long from CMD's start, so that other hosts skip it.",
         ),
         Option("--limit", "N", f"Use KEY as a semaphore: up to N jobs run at once, 1 to {PERMITS_MAX}."),
+        Option("--allow-other-limits", None, "Wait instead of failing if other jobs use another --limit."),
+        Option(
+            "--shared", None, "Run as a reader: beside other --shared jobs, but never beside a plain one."
+        ),
         Option("--name", "NAME", "The holder's name in lock lists. Default: CMD's file name."),
         Option("--quiet -q", None, "Print no progress, and nothing if the lock is held elsewhere."),
         Option("--pass-token", None, "Leave TICKETING_TOKEN in CMD's environment."),
         *_LEASE,
         Option("--no-extend", None, "Do not extend the lease while CMD runs."),
         *_COMMAND,
+        KEY,
+        *_CONNECTION,
+        OUTPUT,
+    ),
+    "extend": (
+        Option(
+            "--lease", "DURATION", f"The lock expires this long from now, {LEASE_MIN} to {LEASE_MAX} s.", "30"
+        ),
         KEY,
         *_CONNECTION,
         OUTPUT,

@@ -148,7 +148,7 @@ def test_semaphore_admits_its_limit_and_refuses_another_limit(ticketing):
         for limit in ([], ["--limit", "3"]):
             code, _, err = ticketing.run("run", "pool", *limit, "--", "true")
             assert (code, "--limit" in err) == (4, True)
-        assert "`ticketing run --limit N`" in ticketing.run("acquire", "pool")[2]
+        assert "`ticketing run --limit 2`" in ticketing.run("acquire", "pool")[2]
         second.communicate(timeout=TIMEOUT_S)
         assert ticketing.ok(*words) == slots[1]
 
@@ -178,3 +178,36 @@ def test_ctrl_c_stops_a_shell_loop(ticketing, tmp_path, line):
 
 def test_own_exit_code_130_is_not_an_interruption(ticketing):
     assert ticketing.run("run", "own", "--", "sh", "-c", "exit 130")[0] == 130
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "refused"),
+    [
+        ("rw --shared", "rw --shared", "rw"),
+        ("grow --limit 2", "grow --limit 3 --allow-other-limits", "grow --limit 3 --allow-other-limits"),
+    ],
+    ids=["readers", "mixed limits"],
+)
+def test_two_jobs_share_a_key_and_a_third_waits(ticketing, first, second, refused):
+    job = ("--wait", "0", "--", "sh", "-c", "echo started; cat")
+    with ticketing.start("run", *first.split(), *job, stdin=subprocess.PIPE) as one:
+        assert one.stdout.readline() == "started\n"
+        with ticketing.start("run", *second.split(), *job, stdin=subprocess.PIPE) as two:
+            assert two.stdout.readline() == "started\n"
+            assert ticketing.run("run", *refused.split(), *job)[:2] == (3, "")
+    assert ticketing.ok("run", *refused.split(), *job) == "started"
+
+
+@pytest.mark.parametrize("words", ["a b --shared", "a --shared --limit 2", "a --allow-other-limits"])
+def test_flags_that_do_not_fit_together_are_refused(run_cli, words):
+    assert run_cli("run", *words.split(), "--", "true")[0] == 2
+
+
+def test_extend_restarts_the_lease_of_the_holder_only(ticketing):
+    token = ticketing.ok("acquire", "longer")
+    assert (
+        json.loads(ticketing.ok("extend", "longer", token, "--lease", "4m", "--json"))["lease_seconds"] > 200
+    )
+    ticketing.ok("release", "longer", token)
+    code, out, _ = ticketing.run("extend", "longer", token, "--json")
+    assert (code, json.loads(out)["extended"]) == (10, False)

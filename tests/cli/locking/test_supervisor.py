@@ -262,7 +262,7 @@ os._exit(0)
 
 
 def test_lock_is_kept_while_a_process_cannot_be_killed(run):
-    options = {"lease_s": 3, "grace_s": 0.1, "max_time_s": 0.1, "extend": True, "extends": True}
+    options = {"lease_s": 2, "grace_s": 0.4, "max_time_s": 0.5, "extend": True, "extends": True}
     running = run("sh", "-c", "echo $$ > $MARK; read line", unkillable=True, **options)
     until(lambda: running.lock_events().count("extended") >= 3)
     assert "released" not in running.lock_events()

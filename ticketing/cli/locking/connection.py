@@ -14,7 +14,7 @@ from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, with_diagnosis
 from ticketing.cli.output import printable
-from ticketing.client import LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing.client import LockConflict, LockTimeout, Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
 CONNECT_S = 5.0
@@ -28,10 +28,6 @@ _FAILURES = {
     "busy": (
         ExitCode.BUSY,
         "the lock was not acquired; `ticketing token list` shows quotas, and `ticketing status` other causes",
-    ),
-    "conflict": (
-        ExitCode.BUSY,
-        "`ticketing locks show KEY` shows how the key is used; `ticketing run --limit N` takes a semaphore's permit",
     ),
     "unsupported": (ExitCode.BUSY, "upgrade every node; `ticketing status` lists their versions"),
     "indeterminate": (ExitCode.INDETERMINATE, _STATUS_HINT),
@@ -56,6 +52,8 @@ class LockRequest(NamedTuple):
     quiet: bool = False
     limit: int = 0
     """The number of permits of a semaphore, or 0 for a lock."""
+    allow_other_limits: bool = False
+    shared: bool = False
     reports_outage: bool = True
     """Exit 7 instead of 3 if the leader is gone when the wait times out."""
 
@@ -123,9 +121,11 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     """Acquire a lock through `broker.lock`, which repeats a request that an election lost."""
     deadline_s = time.monotonic() + request.wait_s
     await wait_for_leader(broker, access, request.wait_s, quiet=request.quiet)
-    create = functools.partial(broker.lock, request.keys[0])
+    create = functools.partial(broker.lock, request.keys[0], shared=request.shared)
     if request.limit:
-        create = functools.partial(broker.semaphore, request.keys[0], request.limit)
+        create = functools.partial(
+            broker.semaphore, request.keys[0], request.limit, allow_other_limits=request.allow_other_limits
+        )
     elif len(request.keys) > 1:
         create = functools.partial(broker.lock_all, request.keys)
     lock = create(
@@ -137,10 +137,24 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
     )
     try:
         return await lock.acquire()
+    except LockConflict as error:
+        raise _conflict(request, error.limit) from error
     except LockTimeout:
         if request.reports_outage and not await broker.wait_ready(0):
             raise _unreachable(broker, access) from None
         raise _not_acquired(access, request) from None
+
+
+def _conflict(request: LockRequest, limit: int | None) -> CommandFailed:
+    """Explain a conflict with the commands' flags. The library's message names Python arguments."""
+    usage = f"a semaphore with limit {limit}" if limit else "a semaphore"
+    hint = f"take a permit with `ticketing run --limit {limit or 'N'}`, or use another key"
+    if request.limit and limit:
+        hint = f"use --limit {limit}, or give every job --allow-other-limits while the limit changes"
+    elif request.limit:
+        usage, hint = "a lock, or with another limit", "see `ticketing locks show KEY`, or use another key"
+    key = " or ".join(map(printable, request.keys))
+    return CommandFailed(f"{key} is in use as {usage}", ExitCode.BUSY, hint=hint)
 
 
 def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:

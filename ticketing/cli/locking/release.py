@@ -14,21 +14,31 @@ from ticketing.cli.output import printable, write_json, write_line
 def execute(options: Namespace, invocation: Invocation) -> int:
     """Run `ticketing release`."""
     as_json = wants_json(options.output)
-    given = options.arguments if options.key is None else [options.key, *options.arguments]
-    if len(given) != 2:
-        raise usage_error("expected a key and a fencing token", hint="ticketing release KEY TOKEN")
-    key, token = parse_key(given[0], None), fencing_token(given[1])
+    key, token = parse_grant(options, "release")
     released = asyncio.run(_release(options, key, token, debug=invocation.debug))
     if as_json:
         write_json({"key": key, "token": str(token), "released": released})
     elif released:
         write_line("released")
     if not released:
-        raise CommandFailed(
-            f"fencing token {token} does not hold {printable(key)}: the lock may have expired or been released",
-            ExitCode.NOTHING_HELD,
-        )
+        raise not_held(key, token)
     return ExitCode.DONE
+
+
+def parse_grant(options: Namespace, command: str) -> tuple[str, int]:
+    """Return the key and the fencing token of a command line."""
+    given = options.arguments if options.key is None else [options.key, *options.arguments]
+    if len(given) != 2:
+        raise usage_error("expected a key and a fencing token", hint=f"ticketing {command} KEY TOKEN")
+    return parse_key(given[0], None), fencing_token(given[1])
+
+
+def not_held(key: str, token: int) -> CommandFailed:
+    """Return the failure for a fencing token that no longer holds its key."""
+    return CommandFailed(
+        f"fencing token {token} does not hold {printable(key)}: the lock may have expired or been released",
+        ExitCode.NOTHING_HELD,
+    )
 
 
 async def _release(options: Namespace, key: str, token: int, *, debug: bool) -> bool:

@@ -33,9 +33,17 @@ def execute(options: Namespace, invocation: Invocation) -> int:
         raise usage_error(f"at most {SET_KEYS_MAX} keys can be locked together, not {len(keys)}")
     if limit and len(keys) > 1:
         raise usage_error("--limit needs exactly one key, the semaphore's name")
+    if options.shared and (limit or len(keys) > 1):
+        raise usage_error("--shared needs exactly one key, and cannot be combined with --limit")
+    if options.allow_other_limits and not limit:
+        raise usage_error("--allow-other-limits needs --limit")
     # The command's arguments may contain secrets, and operators see the name.
     request = request._replace(
-        name=options.name or Path(job.command[0]).name, quiet=options.quiet, limit=limit
+        name=options.name or Path(job.command[0]).name,
+        quiet=options.quiet,
+        limit=limit,
+        shared=options.shared,
+        allow_other_limits=options.allow_other_limits,
     )
     return acquire(options, request, job, debug=invocation.debug)
 

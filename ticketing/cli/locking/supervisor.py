@@ -169,7 +169,10 @@ class Supervisor:
                 time.monotonic(), ticket.conservative_remaining(), lost=bool(ticket.lost)
             )
             self._perform(action, ticket)
-            kills += action is Action.KILL
+            if action is Action.KILL:
+                if kills % 10 == 0 and not watch.expired:
+                    self._extend_if_due(ticket)  # Some process may survive, and then it needs the lock.
+                kills += 1
             if kills >= _KILLS_MAX and not await self._outwait_survivors(ticket):
                 watch.expired = True
                 return ExitCode.LEASE_RAN_OUT
@@ -177,6 +180,10 @@ class Supervisor:
                 await asyncio.sleep(min(sleep_s, KILL_RETRY_S))
             else:
                 await asyncio.wait([child.exited], timeout=sleep_s)
+
+    def _extend_if_due(self, ticket: Ticket) -> None:
+        if self._job.extend and ticket.conservative_remaining() < self._job.lease_s * 2 / 3:
+            self._perform(Action.EXTEND, ticket)
 
     def _terminate(self) -> None:
         self._child.send_to_all(signal.SIGTERM)
@@ -193,8 +200,7 @@ class Supervisor:
             if ticket.lost or ticket.conservative_remaining() <= 0:
                 warn(f"the lock is lost, and processes of {self._name} are still running")
                 return False
-            if self._job.extend and ticket.conservative_remaining() < self._job.lease_s * 2 / 3:
-                self._perform(Action.EXTEND, ticket)
+            self._extend_if_due(ticket)
             self._child.send_to_all(signal.SIGKILL)
             await asyncio.sleep(CHECK_S)
         return True

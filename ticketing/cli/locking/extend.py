@@ -1,0 +1,38 @@
+"""Extend a lease by its key and fencing token."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from argparse import Namespace
+
+from ticketing.cli.arguments import Invocation, seconds, wants_json
+from ticketing.cli.errors import ExitCode
+from ticketing.cli.locking.connection import find_cluster, open_broker, wait_for_leader
+from ticketing.cli.locking.release import not_held, parse_grant
+from ticketing.cli.output import write_json, write_line
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN
+
+
+def execute(options: Namespace, invocation: Invocation) -> int:
+    """Run `ticketing extend`."""
+    as_json = wants_json(options.output)
+    key, token = parse_grant(options, "extend")
+    lease_s = math.ceil(seconds(options.lease, "--lease", LEASE_MIN, LEASE_MAX, above_zero=True))
+    remaining_s = asyncio.run(_extend(options, key, token, lease_s, debug=invocation.debug))
+    extended = remaining_s is not None
+    if as_json:
+        left_s = math.floor((remaining_s or 0) * 1000) / 1000
+        write_json({"key": key, "token": str(token), "extended": extended, "lease_seconds": left_s})
+    elif extended:
+        write_line("extended")
+    if not extended:
+        raise not_held(key, token)
+    return ExitCode.DONE
+
+
+async def _extend(options: Namespace, key: str, token: int, lease_s: int, *, debug: bool) -> float | None:
+    access = find_cluster(options)
+    async with open_broker(access, debug=debug, allow_future_domain=options.allow_future_domain) as broker:
+        await wait_for_leader(broker, access)
+        return await broker.extend(key, token, lease_s)
