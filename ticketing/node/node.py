@@ -208,7 +208,9 @@ class Node:
             self.journal.tick(local.member, now_ns)
             if local.member.state.applied_index:
                 self._records.reserve_tokens(local.member.state.table.next_token)
-            self._activity.collect(local.member.state.table, now_ns)
+            self._activity.collect(
+                local.member.state.table, now_ns, leading=self.leadership.leader is not None
+            )
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
@@ -298,7 +300,7 @@ class Node:
 
     def _discard_state(self, member: MemberState) -> None:
         self.checksums.drop()
-        self._activity.collect(member.state.table, self.shell.elapsed_ns())
+        self._activity.collect(member.state.table, self.shell.elapsed_ns(), leading=False)
         self._discarded.append(member.state.table)
 
     def _configuration_applied(self, member: MemberState, now_ns: int) -> None:

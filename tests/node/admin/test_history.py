@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import itertools
+from collections import deque
 
 import pytest
 
-from tests.node.fake_shell import OWNER, formed
+from tests.node.fake_shell import OWNER, Cluster, formed
 from ticketing.admin.models import HISTORY_KINDS
+from ticketing.locks.commands import ChangeOwner
+from ticketing.locks.table.table import LockTable
 from ticketing.node.admin import activity
-from ticketing.node.admin.activity import KeyTotals, RecentEnds
+from ticketing.node.admin.activity import Activity, KeyTotals, RecentEnds
+from ticketing.node.events import EventLog
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -120,6 +124,25 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
     ]
     cluster.world.run(61 * SECOND)
     assert hottest("grants") == []
+
+
+@pytest.mark.parametrize("flood_keys", [3, 300])
+def test_beyond_the_rate_releases_are_sampled_but_quiet_keys_and_totals_stay_exact(monkeypatch, flood_keys):
+    monkeypatch.setattr(activity, "RELEASES_BURST", 10)
+    machine, table = Cluster().machines[0], LockTable(1)
+    recent = Activity(machine, EventLog(machine.wall_ns), deque())
+
+    def release(*keys):
+        for key in keys:
+            (token,) = table.apply([ChangeOwner(key, 0, OWNER, 9)], 0)
+            table.apply([ChangeOwner(key, token)], 0)
+        recent.collect(table, machine.elapsed_ns(), leading=True)
+
+    release(b"quiet", b"quiet")
+    release(b"quiet", *(b"%d" % (number % flood_keys) for number in range(300)))
+    assert [end[0].token for end in recent.released.of(b"quiet")] == [1, 2, 3]
+    assert [end[0].token for end in recent.released.of(b"2")] == ([303] if flood_keys == 3 else [])
+    assert recent.grants.totals().total() == 303
 
 
 def test_stores_stay_bounded_and_keep_the_busiest_key():

@@ -7,8 +7,8 @@ only appends to a queue. Housekeeping files the queued items in bulk.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator
-from operator import itemgetter
+from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from ticketing.locks.table.record import GroupRecord, LockRecord
@@ -20,6 +20,13 @@ from ticketing.units import MS, SECOND
 PER_KEY = 16
 """A key keeps at least this many ends, and at most `TRIM` more. A busy key therefore pushes out only its own."""
 TRIM = 8
+RELEASES_PER_S = 1_000
+RELEASES_BURST = 5_000
+"""Filing a release costs several percent of a lock, so beyond this rate and burst only a sample is filed."""
+SAMPLED_KEYS_MAX = 128
+"""With more keys than this in one sample, new keys would evict all quiet ones within seconds."""
+RESAMPLE_NS = 5 * SECOND
+"""Such a sample therefore takes only known keys, and each only once in this time."""
 RELEASES_MAX = 16_384
 RARE_MAX = 2_048
 """The size of one half of the stores for expiries and for revocations."""
@@ -68,6 +75,10 @@ class RecentEnds:
             del ends[:TRIM]
             self._size -= TRIM
 
+    def known(self, keys: AbstractSet[bytes]) -> set[bytes]:
+        """Return those of these keys that have an end here."""
+        return (self._young.keys() & keys) | (self._old.keys() & keys)
+
     def of(self, key: bytes) -> list[End]:
         """Return a key's ends, oldest first."""
         return self._young.get(key) or self._old.get(key, [])
@@ -81,7 +92,7 @@ class RecentEnds:
 class KeyTotals:
     """One sum for each key, over the current and the previous window.
 
-    When there are too many keys, the smaller half is dropped. A total can therefore be too low, but never too high.
+    When there are too many keys, all but the highest are dropped. A total can therefore be too low, but never too high.
     """
 
     def __init__(self) -> None:
@@ -91,13 +102,13 @@ class KeyTotals:
     def prune(self) -> None:
         """Restore the bound on the number of keys."""
         if len(self.current) > HOT_KEYS_MAX:
-            self.current = Counter(
-                dict(sorted(self.current.items(), key=itemgetter(1))[-HOT_KEYS_MAX // 2 :])
-            )
+            floor = sorted(self.current.values())[-HOT_KEYS_MAX // 2]
+            self.current = Counter({key: total for key, total in self.current.items() if total > floor})
 
     def next_window(self) -> None:
         """Forget the previous window."""
-        self.current, self._previous = Counter(), self.current
+        if self.current or self._previous:
+            self.current, self._previous = Counter(), self.current
 
     def totals(self) -> Counter[bytes]:
         """Return the sums of both windows."""
@@ -115,11 +126,14 @@ class Activity:
         self.expired = RecentEnds(RARE_MAX)
         self.revoked = RecentEnds(RARE_MAX)
         self.grants, self.wait_ns, self.timeouts = KeyTotals(), KeyTotals(), KeyTotals()
-        """Grants count when they end, on every member. Only a leader sees waits."""
+        """Grants count when they end."""
         self.since_ns = self.window_since_ns = self._current_since_ns = shell.elapsed_ns()
         """`since_ns` is the start of the history, and `window_since_ns` that of the totals."""
         self._revocations: dict[int, Revoked] = {}
-        self._second_ends_ns = 0
+        self._paid_until_ns = 0
+        """The releases filed so far use up the rate until this time."""
+        self._sampled: set[bytes] = set()
+        self._resample_ns = self._second_ends_ns = 0
         self._expiries = 0
 
     def note_revocations(self, revocations: list[Revocation]) -> None:
@@ -128,10 +142,11 @@ class Activity:
             command = revocation.command
             self._revocations[command.change.expect] = Revoked(command.who, command.why)
 
-    def collect(self, table: LockTable, now_ns: int) -> None:
-        """File everything that has happened since the previous call."""
-        if now_ns - self._current_since_ns >= WINDOW_NS:
-            self.window_since_ns, self._current_since_ns = self._current_since_ns, now_ns
+    def collect(self, table: LockTable, now_ns: int, *, leading: bool) -> None:
+        """File everything that has happened since the previous call. Only a leader keeps totals."""
+        if not leading or now_ns - self._current_since_ns >= WINDOW_NS:
+            self.window_since_ns = self._current_since_ns if leading else now_ns
+            self._current_since_ns = now_ns
             for totals in (self.grants, self.wait_ns, self.timeouts):
                 totals.next_window()
         if self._expiries and now_ns >= self._second_ends_ns:
@@ -140,35 +155,66 @@ class Activity:
                 self._shell.log("info", "leases expired", message=message, count=skipped)
             self._expiries = 0
         if table.ended:
-            self._file_ends(table.ended, now_ns)
+            keys = self._file_ends(table.ended, now_ns)
+            if leading:
+                self.grants.current.update(keys)
+                self.grants.prune()
         if self._waits:
             self._file_waits()
 
-    def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool]], now_ns: int) -> None:
-        keys: list[bytes] = []
-        release, revocations = self.released.add, self._revocations
-        for end in ended:
-            held = end[0]
-            if type(held) is LockRecord and not end[3] and not revocations:
-                release(held.key, end)
-                keys.append(held.key)
-            else:
-                keys += self._file_other(end, now_ns)
+    def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool]], now_ns: int) -> list[bytes]:
+        """Empty the table's queue, and return the key of each end."""
+        # Plain releases take one pass. Anything else makes `keys` shorter, and takes the loop.
+        keys = [held.key for held, _, _, expired in ended if not expired and type(held) is LockRecord]
+        releases: Sequence[End] = ended
+        rare: list[bytes] = []
+        if self._revocations or len(keys) < len(ended):
+            keys = []
+            releases = others = []
+            for end in ended:
+                names = keys_of(end[0])
+                if self._file_if_rare(end, names, now_ns):
+                    rare += names
+                else:
+                    keys += names
+                    others += [end] * len(names)
+        self._file_releases(keys, releases, now_ns)
         ended.clear()
-        revocations.clear()
-        self.grants.current.update(keys)
-        self.grants.prune()
+        self._revocations.clear()
+        keys += rare
+        return keys
 
-    def _file_other(self, end: End, now_ns: int) -> tuple[bytes, ...]:
+    def _file_releases(self, keys: list[bytes], ends: Sequence[End], now_ns: int) -> None:
+        each_ns = SECOND // RELEASES_PER_S
+        paid_until_ns = max(self._paid_until_ns, now_ns) + len(keys) * each_ns
+        pairs: Iterable[tuple[bytes, End]] = zip(keys, ends, strict=True)
+        if paid_until_ns - now_ns <= RELEASES_BURST * each_ns:
+            self._paid_until_ns = paid_until_ns
+        else:
+            pairs = self._sample(dict(pairs), now_ns)
+        for key, end in pairs:
+            self.released.add(key, end)
+
+    def _sample(self, last: dict[bytes, End], now_ns: int) -> Iterable[tuple[bytes, End]]:
+        """Choose among the last release of each key."""
+        if len(last) <= SAMPLED_KEYS_MAX:
+            return last.items()
+        if now_ns >= self._resample_ns:
+            self._sampled, self._resample_ns = set(), now_ns + RESAMPLE_NS
+        keys = self.released.known(last.keys() - self._sampled)
+        self._sampled |= keys
+        return [(key, last[key]) for key in sorted(keys)]
+
+    def _file_if_rare(self, end: End, keys: tuple[bytes, ...], now_ns: int) -> bool:
         held, stamp_ns, next_token, expired = end
         cause = self._revocations.pop(held.token, expired)
-        store = self.revoked if isinstance(cause, Revoked) else self.expired if expired else self.released
-        keys = keys_of(held)
+        if not cause:
+            return False
         for key in keys:
-            store.add(key, (held, stamp_ns, next_token, cause))
+            (self.expired if expired else self.revoked).add(key, (held, stamp_ns, next_token, cause))
         if expired:
             self._report_expiry(held, keys[0], now_ns)
-        return keys
+        return True
 
     def _report_expiry(self, held: LockRecord, key: bytes, now_ns: int) -> None:
         if not self._expiries:

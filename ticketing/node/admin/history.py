@@ -46,7 +46,7 @@ class HistoryQueries:
     def events(self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int) -> dict[str, Any]:
         """Return the newest events of one key, or else of all keys with a prefix."""
         table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
-        self._activity.collect(table, now_ns)
+        self._activity.collect(table, now_ns, leading=self._leadership.leader is not None)
         items = list(self._ended(key, prefix, kinds, limit))
         if "granted" in kinds:
             items += (_grant(name, held) for name, held in _running(table, key, prefix, limit))
@@ -79,7 +79,7 @@ class HistoryQueries:
         """Return the keys with the highest totals in one of `HOT_ORDERS`. This needs the leader."""
         manager, now_ns = require_leader(self._local, self._leadership).lock_manager, self._shell.elapsed_ns()
         activity = self._activity
-        activity.collect(require_member(self._local).state.table, now_ns)
+        activity.collect(require_member(self._local).state.table, now_ns, leading=True)
         grants, wait_ns, timeouts = (
             each.totals() for each in (activity.grants, activity.wait_ns, activity.timeouts)
         )
