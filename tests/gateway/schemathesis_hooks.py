@@ -5,6 +5,15 @@ import schemathesis
 
 
 @schemathesis.hook
+def before_call(context, case, kwargs):
+    """Shorten a valid wait of a watch, because nothing changes its key."""
+    if case.path == "/v1/watch" and isinstance(case.body, dict):
+        wait = case.body.get("wait", 30)
+        if type(wait) in (int, float) and 0 < wait <= 255:
+            case.body["wait"] = 0.01
+
+
+@schemathesis.hook
 def after_call(context, case, response):
     if case.path == "/v1/acquire" and response.status_code == 200:
         request = response.request

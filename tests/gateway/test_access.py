@@ -12,10 +12,13 @@ REJECTED = ("missing", "empty", "wrong", "removed", "admin", "read-only")
 KINDS = ("full", "in scope", "out of scope", "at quota", *REJECTED)
 PUBLIC = dict.fromkeys(KINDS, "ok")
 LOCKING = PUBLIC | dict.fromkeys(REJECTED, "auth") | {"out of scope": "denied"}
+READS = {"/v1/inspect": {}, "/v1/watch": {"version": "1"}}
 MATRIX = {
     "/v1/acquire": LOCKING | {"at quota": "busy"},
     "/v1/extend": LOCKING,
     "/v1/release": LOCKING,
+    "/v1/inspect": LOCKING,
+    "/v1/watch": LOCKING,
     "/livez": PUBLIC,
     "/readyz": PUBLIC,
     "/openapi.json": PUBLIC,
@@ -68,6 +71,8 @@ async def test_matrix(api, tokens, kind, key):
         ):
             held = path != "/v1/acquire"
             body = await api.ok("acquire", **shape) if held else shape
+            if path in READS:
+                body = {"key": body["key"]} | READS[path]
             assert (await caller.request("POST", path, json=body)).code == expected, (path, shape)
             if expected == "ok":
                 held = path != "/v1/release"

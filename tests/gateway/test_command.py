@@ -38,10 +38,12 @@ async def test_stop_ends_waits_and_keeps_grants(api, cluster, key):
         process.send_signal(signal.SIGHUP)
         grant = await stopping.ok("acquire", key=key, lease=250)
         waiter = asyncio.create_task(stopping.code("acquire", key=key))
+        watcher = asyncio.create_task(stopping.code("watch", **await stopping.ok("inspect", key=key)))
+        await stopping.ok("watch", key=key, version="1")  # By now the gateway has read the watcher's request.
         async with stopping.raw(), stopping.raw(stopping.head("Content-Length: 9")):
             await queued(cluster, key, 1)
             process.terminate()
-            assert await waiter == "unavailable"
+            assert await waiter == await watcher == "unavailable"
             assert process.wait(TIMEOUT_S) == 0
     await api.ok("release", **grant)
     await api.ok("acquire", key=key, wait=0)

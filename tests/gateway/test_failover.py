@@ -93,12 +93,15 @@ async def test_errors_stay_distinct_as_nodes_fail(three):
     grant = await api.ok("acquire", key="seat", lease=250)
     waiter = asyncio.create_task(api.ok("acquire", key="seat", wait=50))
     await queued(cluster, "seat", 1)
+    state = await api.ok("inspect", key="seat")
+    watcher = asyncio.create_task(api.ok("watch", **state, wait=50))
     kill_leader(cluster)
     await queued(cluster, "seat", 1)
     assert await api.using("wrong").code("acquire", key="free") == "auth"
     assert await readiness(api) == "ok"
     await api.ok("release", **grant)
     grant = await waiter
+    assert [holder["token"] for holder in (await watcher)["holders"]] == [grant["token"]]
     kill_leader(cluster)
     assert await api.code("release", **grant) == "indeterminate"
     # The release's last attempt may still close the session, which makes an acquire on it indeterminate.

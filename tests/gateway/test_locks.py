@@ -77,6 +77,38 @@ async def test_requests_on_one_connection_are_not_nested(api, cluster, key):
             assert b" 423 " in await reader.readline()
 
 
+async def test_inspect_explains_a_wait(api, cluster, key):
+    note, free = '10.0.3.7:8080 "é" <b>', f"{key}/free"
+    grant = await api.ok("acquire", key=key, note=note, lease=200)
+    async with api.raw(api.encode(keys=[key, free])):
+        await queued(cluster, key, 1)
+        held, reserved = await api.ok("inspect", key=key), await api.ok("inspect", key=free)
+    (holder,) = held["holders"]
+    assert (holder["token"], holder["note"], holder["keys"], held["waiting"]) == (
+        grant["token"],
+        note,
+        [key],
+        1,
+    )
+    assert 0 < holder["lease_left_ms"] <= 200_000
+    assert (reserved["holders"], reserved["blocked_by"]) == ([], key)
+    for bad in ("a\nb", "é" * 129):
+        assert await api.code("acquire", key=free, note=bad) == "invalid_input"
+
+
+async def test_watch_returns_each_change_on_any_gateway(api, cluster, start, key):
+    other, state = await start(cluster, waiting=1), await api.ok("inspect", key=key)
+    assert await other.ok("watch", **state, wait=0.05) == state
+    watches = [asyncio.create_task(other.post("watch", **state)) for _ in range(2)]
+    (refused,), (watching,) = await asyncio.wait(watches, return_when=asyncio.FIRST_COMPLETED)
+    assert refused.result().code == "busy"
+    grant = await api.ok("acquire", key=key, limit=2, note="first")
+    state = (await watching).body
+    assert [(each["note"], each["limit"], each["slot"]) for each in state["holders"]] == [("first", 2, 0)]
+    await api.ok("release", **grant)
+    assert (await api.ok("watch", **state))["holders"] == []
+
+
 async def test_library_refusals(api, key):
     assert await api.code("acquire", key="a b") == "invalid_input"
     assert await api.code("release", key=key, token=str(2**62)) == "invalid_input"

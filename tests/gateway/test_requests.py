@@ -54,6 +54,8 @@ def test_default_limits_fit_the_documented_open_file_limit():
         ("acquire", b'{"key": "a", "ttl": 5}', "ttl"),
         ("acquire", b'{"key": "a", "wait": 256}', "255"),
         ("acquire", b'{"key": "\xff"}', "openapi"),
+        ("watch", b'{"key": "a"}', "version"),
+        ("watch", b'{"key": "a", "version": "18446744073709551615"}', "earlier response"),
         ("extend", b'{"key": "a", "token": "1"}', "lease"),
         ("release", b'{"key": "a", "token": 1}', "str"),
         pytest.param("release", b'{"x":' + b"[" * 16_000, "openapi", id="nested"),

@@ -64,7 +64,7 @@ def test_gateway_matches_its_document(api, tmp_path):
         "--suppress-health-check=all",
     ]
     command = [sys.executable, "-m", "schemathesis.cli", "run", f"{api.url}/openapi.json", *options]
-    assert "Tested: 5" in run(api, *command, "-H", f"Authorization: Bearer {api.token}", cwd=tmp_path)
+    assert "Tested: 7" in run(api, *command, "-H", f"Authorization: Bearer {api.token}", cwd=tmp_path)
 
 
 @contextlib.asynccontextmanager

@@ -9,7 +9,7 @@ from ticketing.clock import best_effort_elapsed_ns
 from ticketing.gateway.brokers import Brokers, Entry, stopping
 from ticketing.gateway.connections import Caller
 from ticketing.gateway.health import Readiness
-from ticketing.gateway.models import Acquire, Health
+from ticketing.gateway.models import Acquire, Health, Watch
 from ticketing.gateway.openapi import document
 from ticketing.gateway.operations import PROBLEMS, Call
 from ticketing.gateway.parsing import client_token, read_body
@@ -62,7 +62,7 @@ class Handler:
         if (entry := self._brokers.trusted(token)) is None:
             caller.extend_deadline()
             entry = await self._brokers.get(token, caller.network)
-        waits = isinstance(body, Acquire) and body.wait > 0
+        waits = isinstance(body, Acquire | Watch) and body.wait > 0
         if waits and self._waiting >= self._limits.waiting:
             detail = f"{self._waiting} callers are waiting at this gateway; retry, or raise its --max-waiting"
             raise ProblemError(Problem.BUSY, detail)

@@ -4,7 +4,17 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ticketing.protocol.fields import KEY_BYTES_MAX, LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, WAIT_MAX
+from ticketing.protocol.fields import (
+    HOLDERS_LISTED_MAX,
+    KEY_BYTES_MAX,
+    LEASE_MAX,
+    LEASE_MIN,
+    NOTE_BYTES_MAX,
+    PERMITS_MAX,
+    SET_KEYS_MAX,
+    WAIT_MAX,
+)
+from ticketing.protocol.frames import AT_ONCE
 
 Key = Annotated[
     str,
@@ -30,6 +40,19 @@ OtherLimits = Annotated[
         description="Wait for a semaphore that is in use with another limit, instead of getting `conflict`. "
         "The permit is granted when this limit and every holder's allow it."
     ),
+]
+Note = Annotated[
+    str,
+    Meta(
+        description=f"Text that `inspect` shows with the grant: up to {NOTE_BYTES_MAX} bytes of UTF-8 without "
+        "control characters.",
+        extra_json_schema={"maxLength": NOTE_BYTES_MAX, "pattern": r"^[^\x00-\x1f\x7f-\x9f]*$"},
+    ),
+]
+Slot = Annotated[int, Meta(ge=0, description="The permit's number. Fencing tokens rise per slot.")]
+Version = Annotated[
+    str,
+    Meta(pattern="^[0-9]{1,20}$", description="Identifies the set of holders. Compare it only for equality."),
 ]
 Wait = Annotated[float, Meta(ge=0, le=WAIT_MAX, description="Seconds to wait, rounded up. 0 tries once.")]
 Lease = Annotated[
@@ -69,6 +92,7 @@ class Acquire(Struct, forbid_unknown_fields=True):
     limit: Limit | UnsetType = UNSET
     shared: Shared = False
     allow_other_limits: OtherLimits = False
+    note: Note = ""
     wait: Wait = 30
     lease: Lease = 30
     min_work_budget: Budget = 0
@@ -93,9 +117,7 @@ class Grant(Struct, omit_defaults=True):
     lease: Lease
     valid_ms: ValidMs
     domain: Domain | None = None
-    slot: (
-        Annotated[int, Meta(ge=0, description="The permit's number. Fencing tokens rise per slot.")] | None
-    ) = None
+    slot: Slot | None = None
     shared: Annotated[bool, Meta(description="Other readers may hold the key too.")] = False
 
 
@@ -123,6 +145,61 @@ class Released(Struct):
     """The grant has ended."""
 
     released: bool
+
+
+class Inspect(Struct, forbid_unknown_fields=True):
+    """Names a key, or any one key of a set."""
+
+    key: Key
+
+
+class Watch(Struct):
+    """Names a key and the state that the caller knows. Other fields are ignored, so post the last response."""
+
+    key: Key
+    version: Version
+    wait: Annotated[float, Meta(ge=0, le=WAIT_MAX, description="Seconds to wait for a change.")] = 30
+
+    def __post_init__(self) -> None:
+        if int(self.version) >= AT_ONCE:
+            raise ValueError("Expected the `version` of an earlier response")
+
+
+class Holder(Struct, omit_defaults=True):
+    """One grant. Its name and note come from another client, so escape them for display."""
+
+    token: FencingToken
+    name: Annotated[
+        str, Meta(description="The holder's program, host and process. For HTTP callers, the gateway's.")
+    ]
+    note: str
+    held_ms: int
+    lease_left_ms: Annotated[
+        int, Meta(description="For display. Only `valid_ms` says how long work is safe.")
+    ]
+    lease: int
+    keys: Annotated[
+        list[Key], Meta(description="A set's keys if the client token may use all, else this key.")
+    ]
+    shared: bool = False
+    limit: int | None = None
+    slot: Slot | None = None
+
+
+class KeyState(Struct):
+    """Who holds and awaits a key. It may have changed by the time it arrives."""
+
+    key: Key
+    version: Version
+    holders: Annotated[list[Holder], Meta(description=f"The oldest {HOLDERS_LISTED_MAX} holders.")]
+    holder_count: int
+    waiting: int
+    blocked_by: Annotated[
+        str | None,
+        Meta(
+            description="For a free key that is reserved, the held key that its waiters need, if it is in scope."
+        ),
+    ]
 
 
 class Health(Struct):

@@ -21,7 +21,7 @@ _DESCRIPTION = """Locks with a first-come, first-served queue, leases and fencin
 | First request's headers | {0.headers_s:g} s | The connection closes. |
 | Idle connection | {0.idle_s:g} s | The connection closes. |
 | Connections | {0.connections} | An idle or unauthenticated one closes. |
-| Waiting acquires | {0.waiting} | `busy` |
+| Waiting acquires and watches | {0.waiting} | `busy` |
 | Client tokens with requests in progress | {0.tokens} | `busy` |
 | Checks of new client tokens | {0.checks} at once, {0.checks_per_source} per address | `busy` |
 

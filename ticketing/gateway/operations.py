@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import math
 from collections.abc import Callable
 from functools import partial
@@ -9,9 +11,21 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
+from ticketing import client
 from ticketing.client import LockTimeout, TicketBroker, TicketError, TicketErrorKind
 from ticketing.clock import best_effort_elapsed_ns
-from ticketing.gateway.models import Acquire, Extend, Extended, Grant, Release, Released
+from ticketing.gateway.models import (
+    Acquire,
+    Extend,
+    Extended,
+    Grant,
+    Holder,
+    Inspect,
+    KeyState,
+    Release,
+    Released,
+    Watch,
+)
 from ticketing.gateway.problems import Problem, ProblemError
 from ticketing.units import MS, RATE_PER_MILLE
 
@@ -57,7 +71,13 @@ async def acquire(call: Call, body: Acquire) -> Grant:
         create = partial(broker.lock, body.key, shared=body.shared)
     else:
         create = partial(broker.semaphore, body.key, body.limit, allow_other_limits=body.allow_other_limits)
-    lock = create(wait=body.wait, lease=body.lease, min_work_budget=body.min_work_budget, auto_extend=False)
+    lock = create(
+        wait=body.wait,
+        lease=body.lease,
+        min_work_budget=body.min_work_budget,
+        auto_extend=False,
+        note=body.note,
+    )
     try:
         ticket = await lock.acquire()
     except TicketError as error:
@@ -106,6 +126,42 @@ async def release(call: Call, body: Release) -> Released:
     if not await call.broker.release(body.key, int(body.token)):
         raise ProblemError(Problem.NOT_HELD, "the grant has expired or was already released")
     return Released(released=True)
+
+
+async def inspect(call: Call, body: Inspect) -> KeyState:
+    """Describe a key's holders and queue."""
+    return _describe(await call.broker.inspect(body.key))
+
+
+async def watch(call: Call, body: Watch) -> KeyState:
+    """Describe a key as soon as its holders differ from the caller's version, or when the wait ends."""
+    if body.wait:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(body.wait):
+                return _describe(await anext(call.broker.watch(body.key, since=int(body.version))))
+    # A watch waits through an outage, so only a new response shows that nothing has changed.
+    return _describe(await call.broker.inspect(body.key))
+
+
+def _describe(state: client.KeyState) -> KeyState:
+    holders = [
+        Holder(
+            str(each.token),
+            each.name,
+            each.note,
+            round(each.held_s * 1000),
+            round(each.lease_left_s * 1000),
+            each.lease_s,
+            list(each.keys),
+            each.shared,
+            each.limit,
+            each.slot,
+        )
+        for each in state.holders
+    ]
+    return KeyState(
+        state.key, str(state.version), holders, state.holder_count, state.waiting, state.blocked_by
+    )
 
 
 async def _check_domain(broker: TicketBroker, grant: Release) -> None:

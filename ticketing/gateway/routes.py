@@ -59,6 +59,24 @@ ROUTES = {
         models.Release,
         operations.release,
     ),
+    "/v1/inspect": Route(
+        "See who holds a key",
+        "The leader answers without taking a lock. Do not use the answer to decide whether work is safe.",
+        models.KeyState,
+        (*_COMMON, Problem.UNSUPPORTED),
+        models.Inspect,
+        operations.inspect,
+    ),
+    "/v1/watch": Route(
+        "Wait until a key's holders change",
+        "This responds when the holders differ from `version`, or with the same version when the wait ends. It works "
+        "on any gateway and through leader changes. A slow caller skips to the newest state. Extensions and new "
+        "waiters are not changes.",
+        models.KeyState,
+        (*_COMMON, Problem.UNSUPPORTED),
+        models.Watch,
+        operations.watch,
+    ),
     "/livez": Route("Check that the gateway runs", "For process supervisors.", models.Health),
     "/readyz": Route(
         "Check that the gateway can reach the cluster",

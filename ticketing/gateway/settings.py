@@ -15,7 +15,7 @@ class Limits(NamedTuple):
     """Bounds on what callers can use."""
 
     waiting: int = 10_000
-    """Acquires in progress that may wait."""
+    """Acquires and watches in progress that may wait."""
     spare_connections: int = 1_000
     """Connections that waiters cannot take, so that holders can always extend and release."""
     tokens: int = 100
