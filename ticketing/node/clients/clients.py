@@ -273,13 +273,3 @@ class Clients:
         self._shell.log("warning", "authentication failed", remote=session.remote, detail=detail)
         session.ended = True
         self._shell.refuse(session, frames.encode_error(reason))
-
-    # The simulator still reads these two.
-
-    @property
-    def _ready(self) -> object:
-        return self.sessions.ready
-
-    @property
-    def _held(self) -> object:
-        return self.requests.deferred
