@@ -6,14 +6,15 @@ from hashlib import blake2b
 
 import msgspec
 
-from ticketing.protocol.rights import Rights
+RightsFields = tuple[str, tuple[bytes, ...], int | None, int | None]
+"""The fields of `Rights`. msgspec cannot decode that class once mypyc has compiled it."""
 
 
 class TokenList(msgspec.Struct, frozen=True, array_like=True):
     """The client and admin tokens in one node's files. Secrets appear as their `secret_id`."""
 
     revision: int
-    client: dict[bytes, Rights]
+    client: dict[bytes, RightsFields]
     """Without authentication, this has the empty secret."""
     admin: tuple[bytes, ...]
     """Sorted, so that equal sets compare equal."""

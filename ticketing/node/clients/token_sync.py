@@ -64,7 +64,12 @@ class TokenSync:
         self._own = TokenList(
             settings.token_revision,
             {
-                secret_id(secret): rights._replace(prefixes=tuple(sorted(rights.prefixes)))
+                secret_id(secret): (
+                    rights.name,
+                    tuple(sorted(rights.prefixes)),
+                    rights.max_held,
+                    rights.max_waiting,
+                )
                 for secret, rights in self._secrets.items()
             },
             tuple(sorted({secret_id(parse_token(secret)) for secret in settings.admin_secrets})),
@@ -118,6 +123,7 @@ class TokenSync:
 
     def _apply(self) -> None:
         self._newest = newest = self._find_newest()
+        listed = {key: Rights(*fields) for key, fields in newest.client.items()}
         accepted = self._secrets
         if newest.same_tokens(self._own):
             if self.overdue:
@@ -126,13 +132,11 @@ class TokenSync:
                 )
             self._overdue_ns, self.overdue = None, False
         else:
-            accepted = {
-                each: newest.client[secret_id(each)] for each in accepted if secret_id(each) in newest.client
-            }
+            accepted = {each: listed[secret_id(each)] for each in accepted if secret_id(each) in listed}
             if self._overdue_ns is None:
                 self._overdue_ns = self._shell.elapsed_ns() + ROLLOUT_NS
-        self.lacks_client_tokens = len(accepted) < len(newest.client)
-        named = {rights.name: rights for rights in newest.client.values() if rights.name}
+        self.lacks_client_tokens = len(accepted) < len(listed)
+        named = {rights.name: rights for rights in listed.values() if rights.name}
         # Every released client reconnects after this reason.
         self._sliced.close_later(self._access.load(self._spellings, accepted, named), frames.SHUTTING_DOWN)
 
