@@ -23,6 +23,7 @@ from ticketing.admin.client import (
     statuses_of,
 )
 from ticketing.admin.errors import AdminError
+from ticketing.admin.health import cluster_health
 from ticketing.admin.leader import LeaderClient
 from ticketing.admin.models import Change, Member, Members, NodeStatus, objects, parse
 from ticketing.cli.arguments import wants_json
@@ -207,7 +208,8 @@ class Replacement:
         access = self._access._replace(
             nodes=tuple((dict(self._access.nodes) | {new.name: new.spec.admin}).items())
         )
-        statuses = statuses_of(fetch_statuses(access))
+        replies = fetch_statuses(access)
+        statuses = statuses_of(replies)
         if not successor.recorded:
             if (result := reload_node(new, "node replaced")).outcome in ("elsewhere", "refused"):
                 hint = (
@@ -228,6 +230,9 @@ class Replacement:
             )
         successor.adopt()
         successor.forget()
+        for finding in cluster_health(replies).findings:
+            if finding.code == "retired_host":
+                say(f"note: {finding.message}")
         view = max(statuses, key=lambda status: (status.seniority, status.serving), default=NodeStatus())
         return view.raft.member(self._name).node_id
 
