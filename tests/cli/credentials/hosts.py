@@ -60,6 +60,7 @@ class Hosts:
             self.directories[name] = self.remote / host / name
             shutil.copytree(self.root / name, self.directories[name])
         self.running, self.old_version = {}, set()
+        self._certificate_errors = {}
         self.retired = []
         """The directories of replaced and removed installations."""
         self.reload_fails, self.no_fingerprints, self.ssh_down = set(), set(), set()
@@ -136,7 +137,13 @@ class Hosts:
         process.secrets = {kind: secrets_of(node, kind) for kind in KINDS}
         process.named = dict(node.settings.node.named_tokens)
         if node.settings.tls:
-            if check_certificate(node).error:
+            files = (
+                node.spec,
+                *(path.read_bytes() for path in (node.tls.ca, node.tls.certificate, node.tls.key)),
+            )
+            if files not in self._certificate_errors:  # The check takes two TLS handshakes.
+                self._certificate_errors[files] = check_certificate(node).error
+            if self._certificate_errors[files]:
                 return
             process.certificate, process.cas = (
                 load_certificates(node.tls.certificate)[0],

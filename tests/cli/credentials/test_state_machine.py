@@ -3,7 +3,8 @@
 After every file write and every reload:
 - any two running nodes can authenticate each other;
 - every running node accepts the files that operators have, and those of an application that never restarts;
-- no node accepts a credential again after all nodes have dropped it.
+- no node accepts a credential again after all nodes have dropped it;
+- every running node accepts a team's token from its addition until its removal begins, and none after the removal.
 After every command, each replaced or removed host boots again:
 - the node list refuses it, whatever its directory now holds;
 - no list in any node's files refuses a current node.
@@ -47,6 +48,8 @@ class Machine:
         self.kinds = [list(ROTATE)[seed % 4], self.random.choice(list(ROTATE))]
         self.last_loaded, self.seen, self.revoked, self.violations = {}, set(), set(), []
         self.application = {}
+        self.teams, self.removed_teams = {}, set()
+        """The secret that each current team was given, and the secrets of removed teams."""
         for kind in ("client", "admin", "ca"):
             self.deliver(kind)
         hosts.on_effect = self.check
@@ -72,6 +75,8 @@ class Machine:
                     self.violations.append(f"{name} rejects the {kind} token in use")
             if not trusts(self.application["ca"], process.certificate):
                 self.violations.append(f"applications reject {name}")
+            if set(self.teams.values()) - set(process.named) or self.removed_teams & set(process.named):
+                self.violations.append(f"{name} rejects a current team or accepts a removed one")
             self.last_loaded[name] = set().union(*process.fingerprints.values())
         loaded = set().union(*self.last_loaded.values())
         if loaded & self.revoked:
@@ -151,8 +156,21 @@ class Machine:
         kill_after = int(self.random.expovariate(1 / 9)) if chance() < 0.5 else None
         if chance() < 0.03 and not unfinished_changes(ClusterDirectory(hosts.root)):
             self.lose_power_and_a_host(number, kill_after)
+        elif chance() < 0.15:
+            self.add_or_remove_a_team(f"team{number}", kill_after)
         else:
             self.run(self.choose_command(number), kill_after=kill_after)
+
+    def add_or_remove_a_team(self, name, kill_after):
+        """A command that fails or is killed promises nothing, so the test then stops following that team."""
+        if self.teams and self.random.random() < 0.5:
+            name, secret = self.teams.popitem()
+            self.run(f"token remove {name} --yes", kill_after=kill_after)
+            self.removed_teams |= set() if self.hosts.code else {secret}
+        else:
+            self.run(f"token add --name {name} --prefix {name}/", kill_after=kill_after)
+            if not self.hosts.code:
+                self.teams[name] = read_client_file(self.hosts.root / "tokens" / name / "client.toml").token
 
     def lose_power_and_a_host(self, number, kill_after):
         hosts = self.hosts
