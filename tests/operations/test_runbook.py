@@ -84,11 +84,6 @@ def load(operator, tmp_path):
 def test_rotations_fail_no_acquire(operator, load):
     machines = operator.machines
     operator.follow("set-up", "Change the configuration")
-    operator.follow("set-up", "Back up the cluster directory")
-    machines.execute(
-        Line("ops", "rm -r ticketing-cluster; tar -xf ticketing-cluster.tgz ticketing-cluster/ca/ca.key")
-    )
-    operator.follow("set-up", "If the cluster directory is lost")
     operator.follow("share-a-cluster")
     node = machines.hosts["a.example"].path("/var/lib/ticketing/node-1")
     record = (node / "state/record.json").read_bytes()
@@ -149,7 +144,7 @@ def test_replacement_and_restarts_lose_no_lock(operator, load):
     load.check()
 
 
-def test_monitoring_clocks_quorum_loss_and_resize(operator, load):
+def test_monitoring_clocks_and_quorum_loss(operator, load):
     hosts, first = operator.machines.hosts, operator.healthy()
     load.await_event("cycle", count=101)
     operator.follow("monitoring")
@@ -167,14 +162,22 @@ def test_monitoring_clocks_quorum_loss_and_resize(operator, load):
     load.finish()
     load.check()
 
-    tokens = [operator.fencing_token()]
+    before = operator.fencing_token()
     for name in ("node-1", "node-2"):
         hosts[HOSTS[name]].power_off(name)
     operator.wait_for(lambda status: not status["served"])
     operator.run("status --check", UNREACHABLE)
     operator.follow("quorum-loss")
     assert operator.healthy()["domain"] != first["domain"]
-    tokens.append(operator.fencing_token())
+    assert operator.fencing_token() > before
+
+
+def test_lost_directory_resize_and_destroyed_host(operator):
+    hosts, tokens = operator.machines.hosts, [operator.fencing_token()]
+    operator.follow("set-up", "Back up the cluster directory")
+    lose = "rm -r ticketing-cluster; tar -xf ticketing-cluster.tgz ticketing-cluster/ca/ca.key"
+    operator.machines.execute(Line("ops", lose))
+    operator.follow("set-up", "If the cluster directory is lost")
 
     operator.follow("resize", "Grow to five nodes")
     operator.wait_for(lambda status: status["redundancy"] == 2)
