@@ -18,7 +18,7 @@ from ticketing.cli.polling import attempts
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import node_files
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.config.replacement import unfinished_replacements
+from ticketing.config.replacement import unfinished_changes
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
@@ -90,13 +90,19 @@ class LocalNodes:
 
         A node process holds the lock on its state directory until it exits, even while it is paused. So if every
         configured node's lock is held here by the process that responded, no older process is left. An unfinished
-        replacement breaks the proof, because its directory may have been copied to another host.
+        replacement or resize breaks the proof, because a new directory may have been copied to another host.
         """
         pids = {status.place: status.process.pid for status in statuses if status.process.pid}
         if self.configured == set(self.nodes) and pids == {name: self.pid(name) for name in self.nodes}:
             with contextlib.suppress(ConfigError, OSError):
-                return not unfinished_replacements(ClusterDirectory(self.directory))
+                return not unfinished_changes(ClusterDirectory(self.directory))
         return False
+
+    def unfinished_changes(self) -> dict[str, str]:
+        """Map each unfinished replacement or resize to the command that resumes it."""
+        with contextlib.suppress(ConfigError, OSError):
+            return unfinished_changes(ClusterDirectory(self.directory))
+        return {}
 
     def _process(self, name: str, *, detach: bool) -> NodeProcess:
         node = self.nodes[name]

@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 
 from ticketing.admin.client import Reply, call, diagnose_replies, fetch_statuses, require_any, statuses_of
-from ticketing.admin.diagnosis import ClusterState, serving_leader
+from ticketing.admin.diagnosis import FORM, FORM_PRECONDITION, ClusterState, serving_leader
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
 from ticketing.admin.models import NodeStatus
@@ -94,7 +94,13 @@ class Startup:
                 f"the cluster is serving, but {problem}", ExitCode.UNHEALTHY, hint="run `ticketing status`"
             )
         message = f"the cluster is not serving ({self._diagnosis.summary})"
-        raise CommandFailed(message, ExitCode.UNREACHABLE, hint=self._diagnosis.advice)
+        hint = self._diagnosis.advice
+        for subject, command in self._local.unfinished_changes().items():
+            hint = (
+                f"the {subject} is unfinished, so run `{command}` and then this command again. If it finds no"
+                f" leader, {FORM_PRECONDITION}, and run `{FORM}` first"
+            )
+        raise CommandFailed(message, ExitCode.UNREACHABLE, hint=hint)
 
     def _not_voting(self) -> list[str]:
         voting = {
