@@ -69,7 +69,10 @@ async def test_revoking_one_permit_leaves_the_others(cluster, broker, locks, mon
     monkeypatch.setattr("ticketing.cli.commands.locks.PAGE_MAX", 2)
     async with run_dashboard(cluster, admin=True) as top:
         await top.until_shown("1 waiting")
-        await top.until(lambda: sum("3/3 used" in line for line in top.lines()) == 3)
+        await top.until_shown("3 of 3 permits")
+        assert sum(line.startswith("│pool") for line in top.lines()) == 1
+        await top.press("X")
+        assert "press enter" in top.notifications()[0]
         rows = locks("list pool --json")["locks"]
         assert sorted((row["slot"], row["token"]) for row in rows) == expected
         assert "3 of 3" in locks("show pool")
@@ -96,7 +99,7 @@ async def test_readers_are_listed_and_revoked_one_by_one(cluster, broker, locks)
         await top.until_shown("1 waiting")
         late = asyncio.create_task(read())
         await top.until_shown("2 waiting")
-        await top.until(lambda: sum("shared by 2" in line for line in top.lines()) == 2)
+        await top.until_shown("2 readers")
         rows = locks("list report --json")["locks"]
         assert [(row["shared"], row.get("limit")) for row in rows] == [(True, None)] * 2
         shown = locks("show report")
@@ -123,3 +126,58 @@ async def test_semaphore_shows_the_smallest_limit_and_each_larger_one(broker, lo
     assert shown.count("own limit 5") == 1
     for permit in permits:
         await permit.release()
+
+
+async def test_a_reserved_key_names_the_key_that_blocks_it(cluster, broker, locks):
+    held = await broker.lock("row/1").acquire()
+    waiting = asyncio.create_task(broker.lock_all(["row/1", "row/2"], wait=None).acquire())
+    async with run_dashboard(cluster) as top:
+        await top.until_shown("blocked by row/1")
+    assert "blocked by row/1" in locks("list row/2 --sort queue")
+    shown = locks("show row/2")
+    assert "row/2 is free, but reserved for a request that is blocked by row/1" in shown
+    assert " none " in shown
+    assert "AGE" in locks("list --sort age").splitlines()[0]
+    await held.release()
+    await (await waiting).release()
+
+
+async def test_past_grants_show_in_the_history_and_the_hottest_keys(cluster, broker, locks):
+    for _ in range(30):
+        async with broker.lock("brief"):
+            pass
+    held = await broker.lock("stuck").acquire()
+    locks(f"revoke stuck {held.token} --reason hung --yes")
+    events = [line.split()[2] for line in locks("history stuck").splitlines()[1:]]
+    assert events == ["granted", "revoked"]
+    assert "reason: hung" in locks("history --kind expired,revoked")
+    assert len(locks("history --prefix bri --limit 5 --json")["events"]) == 5
+    assert locks("list --sort hot").splitlines()[1].split()[:2] == ["brief", "30"]
+    for wrong in ("history --kind lost", "history a --prefix b", "list --by wait", "list --sort hot --by x"):
+        locks(wrong, code=2)
+
+    async with run_dashboard(cluster) as top:
+        await top.until_shown("stuck revoked")
+        abandoned = await broker.acquire("forgotten", 0, 1, 0)
+        await top.until_shown("forgotten expired")
+        await top.press("h")
+        await top.until_shown("Hottest keys of the last")
+        await top.press("enter")
+        await top.until(lambda: top.shows("key     brief") and top.shows("released: "))
+        await top.press("escape", "s")
+        await top.until_shown("WAITED▼")
+        await top.press("escape")
+        await top.until_shown("Locks by waiters")
+    assert [await held.release(), await abandoned.release()] == [False, False]
+
+
+async def test_the_filter_matches_holders(cluster, broker):
+    async with (
+        TicketBroker.from_config(cluster.config, name="billing") as billing,
+        billing.lock("invoice"),
+        broker.lock("other"),
+        run_dashboard(cluster) as top,
+    ):
+        await top.until_shown("│other")
+        await top.press("slash", *"billing", "enter")
+        await top.until(lambda: top.shows("│invoice") and not top.shows("│other"))

@@ -1,12 +1,13 @@
-"""The dashboard's event logs, built from the differences between refreshes and from the leader's event stream."""
+"""The dashboard's event logs, built from the differences between refreshes, the event stream and the history."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from ticketing.admin.models import Lock, NodeStatus, StreamEvent
+from ticketing.admin.models import HistoryEvent, Lock, NodeStatus, StreamEvent
+from ticketing.tui.history import event_details, event_holder
 from ticketing.tui.model import ClusterView, KeyView, NodeView, holder_name
 from ticketing.tui.text import Tone
 
@@ -34,6 +35,18 @@ class EventLog:
         self._before: ClusterView | None = None
         self._node_ids: dict[str, str | None] = {}
         """The last known id of each node. A restarted node has none until it rejoins."""
+        self._ended: deque[str | None] = deque(maxlen=EVENTS_MAX)
+        """The fencing tokens whose end is in the log."""
+
+    def add_ended(self, ended: Sequence[HistoryEvent]) -> None:
+        """Log new expiries and revocations at their real times. A key set gets one line."""
+        events = list(self.events)
+        for event in reversed(ended):
+            if event.token not in self._ended:
+                self._ended.append(event.token)
+                events.append(history_line(event, f"{event.key} "))
+        if len(events) > len(self.events):
+            self.events = deque(sorted(events, key=lambda event: event.wall_ms), maxlen=EVENTS_MAX)
 
     def add(self, cluster: ClusterView, wall_ms: int) -> None:
         """Log the differences from the previous refresh."""
@@ -79,6 +92,18 @@ class EventLog:
         self.events.append(Event(event.time_ms, text[:EVENT_CHARS_MAX], tone))
 
 
+def history_line(event: HistoryEvent, subject: str = "") -> Event:
+    """Describe the start or the end of a grant."""
+    text = ", ".join(
+        (f"{subject}{event.what}: {event_holder(event)}", *event_details(event), f"token {event.token}")
+    )
+    return Event(
+        event.time_ms,
+        text[:EVENT_CHARS_MAX],
+        Tone.WARN if event.what in ("expired", "revoked") else Tone.PLAIN,
+    )
+
+
 def _leader_changes(before: NodeStatus | None, after: NodeStatus) -> Iterator[tuple[str, Tone]]:
     leads = f"{after.place} is the leader in term {after.raft.term}"
     if before is None:
@@ -114,7 +139,7 @@ def _node_changes(before: NodeView | None, after: NodeView, old_id: str | None) 
 
 
 class KeyHistory:
-    """The holders of one key since its screen was opened. It misses those that come and go between refreshes."""
+    """The recent holders of one key. With nodes that keep no history, it has only the changes between refreshes."""
 
     def __init__(self) -> None:
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
@@ -123,6 +148,9 @@ class KeyHistory:
     def add(self, view: KeyView, wall_ms: int) -> None:
         """Log the difference from the previous refresh."""
         if view.error:
+            return
+        if view.history is not None:
+            self.events = deque(map(history_line, reversed(view.history)), maxlen=EVENTS_MAX)
             return
         grants = {lock.slot: lock for lock in view.detail.grants}
         if not grants and self._last != {}:

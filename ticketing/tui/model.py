@@ -9,7 +9,7 @@ from ticketing.admin.client import Reply
 from ticketing.admin.diagnosis import serving_leader
 from ticketing.admin.health import clock_faults, cluster_health
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import Change, Lock, LockDetail, NodeStatus, PeerClock
+from ticketing.admin.models import Change, HistoryEvent, HotKeys, Lock, LockDetail, NodeStatus, PeerClock
 from ticketing.tui.query import Query
 from ticketing.units import MS
 
@@ -73,6 +73,23 @@ class LockList:
     """How many locks the filter examined, if it did not examine all."""
     error: str = ""
 
+    def rows(self) -> list[Lock]:
+        """Return one lock for each semaphore, shared lock and key set. A set shows the key with the most waiters."""
+        found: dict[object, Lock] = {}
+        for lock in self.locks:
+            group = (lock.token,) if lock.keys else lock.key
+            if group not in found or (lock.waiting or 0) > (found[group].waiting or 0):
+                found[group] = lock
+        return list(found.values())
+
+
+@dataclass(frozen=True, slots=True)
+class HotList:
+    """The hottest keys, or the reason why there are none."""
+
+    hot: HotKeys = field(default_factory=HotKeys)
+    error: str = ""
+
 
 @dataclass(frozen=True, slots=True)
 class KeyView:
@@ -83,6 +100,8 @@ class KeyView:
     taken_ns: int = 0
     wall_ms: float | None = None
     error: str = ""
+    history: tuple[HistoryEvent, ...] | None = None
+    """Newest first. None if no node keeps a history."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +114,9 @@ class Snapshot:
     locks: LockList
     key: KeyView | None = None
     changes: tuple[Change, ...] = ()
+    hot: HotList | None = None
+    ended: tuple[HistoryEvent, ...] = ()
+    """Recent expiries and revocations, newest first. Earlier snapshots may have had the same."""
 
 
 def age_ms(then_ns: int, now_ns: int) -> float | None:
@@ -108,5 +130,7 @@ def held_ms(lock: Lock, wall_ms: float | None) -> float | None:
 
 
 def holder_name(lock: Lock) -> str:
-    """Return the holder's own name for itself, or its owner id."""
-    return with_token_name(lock.name or f"owner {lock.owner}", lock.token_name) if lock.token else "nobody"
+    """Return the holder's own name for itself or its owner id, or else the key that a free key's waiter needs."""
+    if not lock.token:
+        return f"blocked by {lock.blocked_by}" if lock.blocked_by else "nobody"
+    return with_token_name(lock.name or f"owner {lock.owner}", lock.token_name)

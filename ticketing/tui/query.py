@@ -11,7 +11,7 @@ PAGE_MIN = 50
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A page of locks or, if `key` is set, one key with its queue."""
+    """A page of locks; or the hottest keys, if `hot` is set; or one key with its queue, if `key` is set."""
 
     order: str = "queue"
     prefix: str = ""
@@ -21,6 +21,8 @@ class Query:
     limit: int = 100
     key: str | None = None
     waiters: int = 100
+    hot: str | None = None
+    """One of `HOT_ORDERS`."""
 
     @property
     def filtered(self) -> bool:

@@ -16,9 +16,22 @@ from typing import Any
 from ticketing.admin.client import AdminAccess, AdminClient, Reply, with_query
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import key_path
-from ticketing.admin.models import PAGE_MAX, Change, LockDetail, LockPage, M, Members, NodeStatus, parse
+from ticketing.admin.models import (
+    PAGE_MAX,
+    Change,
+    History,
+    HistoryEvent,
+    HotKeys,
+    LockDetail,
+    LockPage,
+    M,
+    Members,
+    NodeStatus,
+    parse,
+)
 from ticketing.server.settings import REFUSAL_DELAY_S
-from ticketing.tui.model import ClusterView, KeyView, LockList, NodeView, Snapshot
+from ticketing.tui.history import longest_history
+from ticketing.tui.model import ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND
 
@@ -34,6 +47,7 @@ ORDERED_SCAN_MAX = 2_000
 """In the other orders a node applies a filter to this many locks (docs/reference/admin-api.md#locks)."""
 
 MEMBERS_MAX = 16
+HISTORY_EVENTS = 20
 
 
 class _NodePoll:
@@ -91,6 +105,8 @@ class Reader:
         self._locks = LockList(Query())
         self._key: KeyView | None = None
         self._changes: tuple[Change, ...] = ()
+        self._expiries: tuple[str | None, object] | None = None
+        """The leader's term and its count of expiries when the history was last read."""
 
     async def aclose(self) -> None:
         """Cancel pending requests and close all connections."""
@@ -102,12 +118,16 @@ class Reader:
         """Refresh once. Failures are part of the snapshot. `force` ignores the spacing of expensive lists."""
         cluster = await self._read_statuses()
         await self._follow_members(cluster.leader)
-        self._locks, self._key, self._changes = await asyncio.gather(
+        self._locks, self._key, self._changes, hot, ended = await asyncio.gather(
             self._read_locks(cluster, query, force),
             self._read_key(cluster, query),
             self._read_changes(cluster),
+            self._read_hot(cluster, query),
+            self._read_ended(cluster),
         )
-        return Snapshot(self._clock_ns(), self._wall_ms(), cluster, self._locks, self._key, self._changes)
+        return Snapshot(
+            self._clock_ns(), self._wall_ms(), cluster, self._locks, self._key, self._changes, hot, ended
+        )
 
     async def _read_statuses(self) -> ClusterView:
         polls = self._polls.values()
@@ -141,7 +161,7 @@ class Reader:
         held = cluster.leader.locks.held or 0
         spacing_ns = held * SECOND // SCANNED_KEYS_PER_S if query.order == "key" or query.filtered else 0
         reusable = last.taken_ns and not last.error and not force and last.query.limit >= query.limit
-        if query.key is not None or (reusable and self._clock_ns() - last.taken_ns < spacing_ns):
+        if query.key is not None or query.hot or (reusable and self._clock_ns() - last.taken_ns < spacing_ns):
             return last
         try:
             page, searched = await self._read_page(cluster, query, query.order)
@@ -161,16 +181,24 @@ class Reader:
     async def _read_page(self, cluster: ClusterView, query: Query, order: str) -> tuple[LockPage, int | None]:
         """Return a page and, if there is one, the limit on the number of locks that its filter examined."""
         common = {"order": order, "prefix": query.prefix, "after": query.after}
-        try:
-            page = await self._get(
-                cluster, LockPage, "/v1/locks", **common, limit=query.limit, contains=query.contains
-            )
-        except AdminError as error:
-            if error.code != "bad_request" or not query.contains:
-                raise
-        else:
-            return page, ORDERED_SCAN_MAX if query.filtered and order != "key" else None
-        # An older node rejects `contains`, so filter its largest page here.
+        # Older nodes reject `holders`.
+        for more in ({"holders": "true"}, {}) if query.contains else ({},):
+            try:
+                page = await self._get(
+                    cluster,
+                    LockPage,
+                    "/v1/locks",
+                    **common,
+                    **more,
+                    limit=query.limit,
+                    contains=query.contains,
+                )
+            except AdminError as error:
+                if error.code != "bad_request" or not query.contains:
+                    raise
+            else:
+                return page, ORDERED_SCAN_MAX if query.filtered and order != "key" else None
+        # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
         text = unicodedata.normalize("NFC", query.contains)
         found = tuple(lock for lock in page.locks if text in unicodedata.normalize("NFC", lock.key))
@@ -185,7 +213,45 @@ class Reader:
         except AdminError as error:
             last = self._key if self._key and self._key.key == query.key else KeyView(query.key)
             return replace(last, error=str(error))
-        return KeyView(query.key, detail, self._clock_ns(), cluster.leader.wall_ms)
+        taken_ns, history = self._clock_ns(), await self._read_history(cluster, key=query.key)
+        return KeyView(query.key, detail, taken_ns, cluster.leader.wall_ms, history=history)
+
+    async def _read_hot(self, cluster: ClusterView, query: Query) -> HotList | None:
+        if not query.hot or query.key is not None:
+            return None
+        filters = {"prefix": query.prefix, "contains": query.contains}
+        try:
+            return HotList(
+                await self._get(cluster, HotKeys, "/v1/hot", order=query.hot, limit=query.limit, **filters)
+            )
+        except AdminError as error:
+            return HotList(
+                error="the leader's version lacks this view" if error.code == "not_found" else str(error)
+            )
+
+    async def _read_ended(self, cluster: ClusterView) -> tuple[HistoryEvent, ...]:
+        """Read expiries and revocations once, and later each new expiry. The event stream reports revocations."""
+        last, expiries = (
+            self._expiries,
+            (cluster.leader.raft.term, cluster.leader.counters.get("lock_expired")),
+        )
+        if last == expiries or not cluster.responding:
+            return ()
+        self._expiries = expiries
+        return await self._read_history(cluster, kinds="expired" if last else "expired,revoked") or ()
+
+    async def _read_history(self, cluster: ClusterView, **query: str) -> tuple[HistoryEvent, ...] | None:
+        target = with_query("/v1/history", {**query, "limit": HISTORY_EVENTS})
+
+        async def read(node: NodeView) -> Reply:
+            try:
+                body = await self.client.call(node.reply.address, "GET", target, timeout_s=LIST_TIMEOUT_S)
+            except AdminError as error:
+                return Reply(node.name, node.reply.address, None, error)
+            return Reply(node.name, node.reply.address, body)
+
+        reply = longest_history(await asyncio.gather(*map(read, cluster.responding)))
+        return None if reply is None else parse(History, reply.body).events
 
     async def _read_changes(self, cluster: ClusterView) -> tuple[Change, ...]:
         raft = cluster.leader.raft

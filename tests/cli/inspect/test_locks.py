@@ -134,7 +134,7 @@ def test_free_key_exits_with_10(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     code, out, _ = run_cli("locks", "show", "k", "-o", "json")
     assert (code, json.loads(out)) == (
         10,
-        {"key": "k", "lock": None, "permits": [], "waiters": [], "waiting": 0},
+        {"key": "k", "lock": None, "permits": [], "waiters": [], "waiting": 0, "blocked_by": None},
     )
 
 

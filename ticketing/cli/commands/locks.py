@@ -1,16 +1,32 @@
-"""`ticketing locks`: list locks, show one with its queue, or revoke a grant."""
+"""`ticketing locks`: list locks, show one with its queue or its history, or revoke a grant."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from functools import partial
+from itertools import compress
 from typing import Annotated, Any
 
 import typer
 
+from ticketing.admin.client import call_all, with_query
+from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
-from ticketing.admin.models import LOCK_ORDERS, PAGE_MAX, Lock, LockDetail, LockPage, objects, parse
+from ticketing.admin.models import (
+    HISTORY_KINDS,
+    HOT_ORDERS,
+    LOCK_ORDERS,
+    PAGE_MAX,
+    History,
+    HotKeys,
+    Lock,
+    LockDetail,
+    LockPage,
+    objects,
+    parse,
+)
 from ticketing.cli.arguments import fencing_token, parse_key, wants_json, whole_number
 from ticketing.cli.cells import cell, seconds, text
 from ticketing.cli.completers import choices, complete_key, complete_key_and_token
@@ -27,10 +43,12 @@ from ticketing.cli.options import (
     example,
     new_app,
 )
-from ticketing.cli.output import write_json, write_line, write_table
+from ticketing.cli.output import printable, write_json, write_line, write_table
 from ticketing.cli.watch import interval, report
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.tui.history import event_details, event_holder, longest_history
 
+HOT = "hot"
 LIMIT_MAX = 100_000_000
 REASON_CHARS_MAX = 256
 _TRUNCATED = "the list is truncated; raise --limit to see more"
@@ -49,16 +67,20 @@ Sort = Annotated[
 ]
 
 
-def parse_order(sort: str) -> str:
-    """Return the admin API's name for a `--sort` value."""
-    if sort not in LOCK_ORDERS:
-        raise usage_error(f"--sort must be one of {', '.join(LOCK_ORDERS)}, not {sort!r}")
-    return LOCK_ORDERS[sort]
+def parse_order(sort: str, *others: str) -> str:
+    """Return the admin API's name for a `--sort` value, which may also be one of `others`."""
+    _check_choice("--sort", sort, (*LOCK_ORDERS, *others))
+    return LOCK_ORDERS.get(sort, sort)
+
+
+def _check_choice(option: str, value: str, allowed: Sequence[str]) -> None:
+    if value not in allowed:
+        raise usage_error(f"{option} must be one of {', '.join(allowed)}, not {value!r}")
 
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Inspect locks and queues, or revoke a lock."""
+    """Inspect locks, queues and their history, or revoke a lock."""
 
 
 @app.command("list", epilog=example("ticketing locks list stock/ --sort queue --limit 20 --watch"))
@@ -69,7 +91,20 @@ def list_locks(
             metavar="[PREFIX]", help="List only keys with this prefix.", autocompletion=complete_key
         ),
     ] = "",
-    sort: Sort = "key",
+    sort: Annotated[
+        str,
+        typer.Option(
+            metavar="ORDER", help="queue, age, lease, key or hot.", autocompletion=choices(*LOCK_ORDERS, HOT)
+        ),
+    ] = "key",
+    by: Annotated[
+        str,
+        typer.Option(
+            metavar="TOTAL",
+            help="For --sort hot: grants, wait or timeouts.",
+            autocompletion=choices(*HOT_ORDERS),
+        ),
+    ] = HOT_ORDERS[0],
     limit: Annotated[
         str,
         typer.Option(
@@ -82,8 +117,14 @@ def list_locks(
     admin_config: AdminConfig = None,
     output: Output = "text",
 ) -> int:
-    """List locks with their holders, leases and queues."""
-    as_json, order, interval_s = wants_json(output), parse_order(sort), interval(every)
+    """List locks with their holders, leases and queues.
+
+    --sort hot lists the busiest keys of about the last minute instead, whether or not they are held now.
+    """
+    as_json, order, interval_s = wants_json(output), parse_order(sort, HOT), interval(every)
+    _check_choice("--by", by, HOT_ORDERS)
+    if by != HOT_ORDERS[0] and order != HOT:
+        raise usage_error("--by needs --sort hot")
     count = whole_number(limit, "--limit", 0, LIMIT_MAX)
     if order != "key" and not 0 < count <= PAGE_MAX:
         raise usage_error(f"--limit must be from 1 to {PAGE_MAX} with --sort {sort}")
@@ -97,7 +138,14 @@ def list_locks(
             "more": pages[-1].get("next") is not None if order == "key" else len(rows) == count,
         }
 
-    report(fetch, _show_list, as_json=as_json, watch=watch, interval_s=interval_s)
+    def fetch_hot() -> dict[str, Any]:
+        try:
+            return leader.get("/v1/hot", {"order": by, "prefix": prefix, "limit": count})
+        except AdminError as error:
+            raise _explained(error, "hottest keys") from None
+
+    view = (fetch_hot, _show_hot) if order == HOT else (fetch, partial(_show_list, with_age=order == "age"))
+    report(*view, as_json=as_json, watch=watch, interval_s=interval_s)
     return ExitCode.DONE
 
 
@@ -130,10 +178,64 @@ def show(
             "permits": objects(pages[0].get("permits")),
             "waiters": waiters,
             "waiting": pages[-1].get("waiting") or 0,
+            "blocked_by": pages[-1].get("blocked_by"),
         }
 
     found = report(fetch, _show_detail, as_json=as_json, watch=watch, interval_s=interval_s)
     return ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
+
+
+@app.command(epilog=example("ticketing locks history stock/42"))
+def history(
+    key: Annotated[
+        str | None, typer.Argument(metavar="[KEY]", help="Default: all keys.", autocompletion=complete_key)
+    ] = None,
+    key_option: KeyOption = None,
+    prefix: Annotated[str, typer.Option(metavar="TEXT", help="List only keys with this prefix.")] = "",
+    kinds: Annotated[
+        str,
+        typer.Option(
+            "--kind",
+            metavar="KINDS",
+            help="Any of granted, released, expired and revoked, with commas.",
+            autocompletion=choices(*HISTORY_KINDS),
+        ),
+    ] = "",
+    limit: Annotated[
+        str, typer.Option(metavar="N", help=f"List the newest N events, at most {PAGE_MAX}.")
+    ] = "50",
+    watch: Watch = False,
+    every: Interval = "2",
+    config: Config = None,
+    admin_config: AdminConfig = None,
+    output: Output = "text",
+) -> int:
+    """List recent grants, releases, expiries and revocations.
+
+    Nodes keep this history in bounded memory, so it survives a leader change but not a restart of all nodes.
+    """
+    as_json, interval_s, count = (
+        wants_json(output),
+        interval(every),
+        whole_number(limit, "--limit", 1, PAGE_MAX),
+    )
+    name = "" if key is None and key_option is None else parse_key(key, key_option)
+    if name and prefix:
+        raise usage_error("give either KEY or --prefix")
+    for kind in kinds.split(",") if kinds else ():
+        _check_choice("--kind", kind, HISTORY_KINDS)
+    access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
+    target = with_query("/v1/history", {"key": name, "prefix": prefix, "kinds": kinds, "limit": count})
+
+    def fetch() -> dict[str, Any]:
+        replies = call_all(access, target)
+        if (reply := longest_history(replies)) is None:
+            errors = (reply.error for reply in replies if reply.error)
+            raise _explained(min(errors, key=lambda error: error.code == "unreachable"), "history")
+        return reply.body or {}
+
+    report(fetch, partial(_show_history, limit=count), as_json=as_json, watch=watch, interval_s=interval_s)
+    return ExitCode.DONE
 
 
 @app.command(epilog=example("ticketing locks revoke stock/42 1883295816089600 --reason 'host died'"))
@@ -211,39 +313,97 @@ def _fetch_pages(
     return rows, pages
 
 
-def _show_list(listing: dict[str, Any]) -> None:
+def _explained(error: AdminError, what: str) -> Exception:
+    """Replace the 404 of an older node."""
+    if error.code != "not_found":
+        return error
+    hint = "upgrade the nodes; `ticketing status` lists their versions"
+    return CommandFailed(
+        f"cannot list the {what}: this cluster's version does not record that", ExitCode.FAILURE, hint=hint
+    )
+
+
+def _write_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Write a table without the columns that are empty in every row."""
+    used = [any(row[n] for row in rows) for n in range(len(header))]
+    write_table(list(compress(header, used)), [list(compress(row, used)) for row in rows])
+
+
+def _show_list(listing: dict[str, Any], *, with_age: bool) -> None:
     if listing["locks"]:
-        _write_locks(parse(LockPage, listing).locks)
+        _write_locks(parse(LockPage, listing).locks, with_age=with_age)
     else:
         say("no locks found")
     if listing["more"]:
         say(_TRUNCATED)
 
 
-def _write_locks(rows: Sequence[Lock]) -> None:
-    write_table(
-        (
-            "KEY",
-            "TOKEN",
-            "HOLDER",
-            "LEFT",
-            "LEASE",
-            "WAITERS",
-            "TYPE" if any(lock.label for lock in rows) else "",
-        ),
+def _write_locks(rows: Sequence[Lock], *, with_age: bool) -> None:
+    _write_columns(
+        ("KEY", "TOKEN", "HOLDER", "AGE", "LEFT", "LEASE", "WAITERS", "TYPE", "NOTE"),
         [
             (
                 display_key(lock.key),
                 text(lock.token),
-                with_token_name(text(lock.name), lock.token_name),
+                f"blocked by {display_key(lock.blocked_by)}"
+                if lock.blocked_by
+                else with_token_name(text(lock.name), lock.token_name),
+                seconds(_held_ms(lock)) if with_age else "",
                 seconds(lock.lease_left_ms),
                 cell(lock.lease_s, "{} s"),
                 cell(lock.waiting),
                 lock.label,
+                printable(lock.note or ""),
             )
             for lock in rows
         ],
     )
+
+
+def _held_ms(lock: Lock) -> float | None:
+    # This compares the wall clocks of two machines, which is good enough for display.
+    return max(0, time.time() * 1000 - lock.granted_at_ms) if lock.granted_at_ms else None
+
+
+def _show_hot(found: dict[str, Any]) -> None:
+    hot = parse(HotKeys, found)
+    rows = [
+        (display_key(one.key), str(one.grants), seconds(one.wait_ms), str(one.timeouts), str(one.waiting))
+        for one in hot.keys
+    ]
+    if rows:
+        write_table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
+    say(f"{'totals of' if rows else 'no key was used in'} the last {hot.window_s:.0f} s")
+
+
+def _show_history(found: dict[str, Any], *, limit: int) -> None:
+    recorded = parse(History, found)
+    if recorded.events:
+        _write_columns(
+            ("TIME (UTC)", "EVENT", "KEY", "TOKEN", "HOLDER", "HELD", "DETAILS"),
+            [
+                (
+                    _utc(event.time_ms),
+                    text(event.what),
+                    display_key(event.key),
+                    text(event.token),
+                    text(event_holder(event)),
+                    seconds(event.held_ms),
+                    printable(", ".join(event_details(event))),
+                )
+                for event in reversed(recorded.events)
+            ],
+        )
+    if len(recorded.events) >= limit:
+        say("older events may exist; raise --limit, or choose a KEY or --kind")
+    elif not recorded.events:
+        say(
+            f"no events found; the history begins at {_utc(recorded.since_ms or 0)} UTC and drops its oldest keys"
+        )
+
+
+def _utc(wall_ms: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(wall_ms / 1000))
 
 
 def _more_permits(detail: LockDetail) -> bool:
@@ -254,16 +414,23 @@ def _show_detail(found: dict[str, Any]) -> None:
     detail, key = parse(LockDetail, found), display_key(found["key"])
     lock = detail.lock
     if lock is None:
-        write_line(f"{key} is free")
+        blocked = (
+            f", but reserved for a request that is blocked by {display_key(detail.blocked_by)}"
+            if detail.blocked_by
+            else ""
+        )
+        write_line(f"{key} is free{blocked}")
     elif lock.limit or lock.shared:
         semaphore = f"a semaphore with {lock.in_use} of {lock.limit} permits in use"
         readers = f"shared by {lock.in_use} {'reader' if lock.in_use == 1 else 'readers'}"
         write_line(f"{key} is {readers if lock.shared else semaphore}")
-        _write_locks(detail.permits)
+        _write_locks(detail.permits, with_age=True)
         if _more_permits(detail):
             say(f"only the first {len(detail.permits)} holders are listed")
     else:
         write_line(_describe(found["key"], lock))
+        if lock.note:
+            write_line(f"note: {text(lock.note)}")
         if lock.remotes:
             write_line(f"connected from: {', '.join(map(text, lock.remotes))}")
         if lock.renewal:
@@ -287,7 +454,7 @@ def _show_detail(found: dict[str, Any]) -> None:
                     with_token_name(text(waiter.name), waiter.token_name),
                     text(waiter.remote),
                     seconds(waiter.waited_ms),
-                    seconds(waiter.wait_left_ms),
+                    "none" if waiter.renews else seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
                     ", ".join(map(display_key, waiter.keys)),
                     "reader" if waiter.shared else f"limit {waiter.limit}" if waiter.limit else "",
@@ -300,8 +467,7 @@ def _show_detail(found: dict[str, Any]) -> None:
 
 
 def _describe(key: str, lock: Lock) -> str:
-    # This compares the wall clocks of two machines, which is good enough for display.
-    since = f" for {seconds(max(0, time.time() * 1000 - lock.granted_at_ms))}" if lock.granted_at_ms else ""
+    since = f" for {seconds(_held_ms(lock))}" if lock.granted_at_ms else ""
     subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
     if lock.limit:
         subject = f"slot {lock.slot} of {subject}"

@@ -1,4 +1,4 @@
-"""Sample load for `dev --top`: buyers who compete for seats, and a few slow jobs."""
+"""Sample load for `dev --top`: buyers of seats, key sets, a semaphore, readers and slow jobs."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import logging
 import threading
+from collections.abc import Callable
+from functools import partial
 from random import Random
 
-from ticketing.client import TicketBroker, TicketError
+from ticketing.client import Lock, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access
 
 SHOPS = 3
@@ -52,6 +54,11 @@ class Load:
                 for broker in brokers:
                     for _ in range(BUYERS):
                         group.create_task(self._buy(broker))
+                    group.create_task(self._repeat(partial(self._adjacent_seats, broker), 1.5))
+                    for _ in range(2):
+                        group.create_task(self._repeat(partial(broker.semaphore, "payment-gateway", 4), 3))
+                        group.create_task(self._repeat(partial(broker.lock, "price-list", shared=True), 2))
+                group.create_task(self._repeat(partial(jobs.lock, "price-list"), 1, pause_s=10))
                 for n in range(1, JOBS + 1):
                     group.create_task(self._run_job(jobs, f"job/report-{n}"))
         finally:
@@ -74,6 +81,17 @@ class Load:
                 broker, f"event/7/seat/A-{seat + 1}", wait_s, 10, random.uniform(0.05, 0.6)
             )
             await asyncio.sleep(random.uniform(0.0, 0.5))
+
+    def _adjacent_seats(self, broker: TicketBroker) -> Lock:
+        first = self._random.randrange(1, 5)
+        return broker.lock_all([f"event/7/seat/B-{first + n}" for n in range(3)])
+
+    async def _repeat(self, lock: Callable[[], Lock], work_s: float, pause_s: float = 0.3) -> None:
+        while True:
+            await asyncio.sleep(self._random.uniform(0.5, 1) * pause_s)
+            with contextlib.suppress(TicketError):  # The wait timed out or the lease was lost.
+                async with lock():
+                    await asyncio.sleep(self._random.uniform(0.5, 1) * work_s)
 
     async def _run_job(self, broker: TicketBroker, key: str) -> None:
         """Hold a lock for most of its lease, repeatedly."""

@@ -1,4 +1,4 @@
-"""The screens for one key and for one node."""
+"""The screens for one key, for the hottest keys and for one node."""
 
 from __future__ import annotations
 
@@ -8,18 +8,27 @@ from typing import ClassVar
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import VerticalScroll
+from textual.content import Content
 
-from ticketing.admin.models import Lock
+from ticketing.admin.models import HOT_ORDERS, Lock
 from ticketing.tui.events import KeyHistory
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.keybar import KeyBar
 from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
 from ticketing.tui.live.styles import panel
-from ticketing.tui.model import KeyView
+from ticketing.tui.model import HotList, KeyView
 from ticketing.tui.query import rows_for
 from ticketing.tui.render.columns import header_line
-from ticketing.tui.render.locks import PERMIT_COLUMNS, WAITER_COLUMNS, key_lines, permit_row, waiter_row
+from ticketing.tui.render.locks import (
+    PERMIT_COLUMNS,
+    WAITER_COLUMNS,
+    hot_header,
+    hot_row,
+    key_lines,
+    permit_row,
+    waiter_row,
+)
 from ticketing.tui.render.nodes import node_lines
 from ticketing.tui.render.summary import event_lines, health_line
 from ticketing.tui.state import DashboardState
@@ -44,7 +53,7 @@ class _DetailScreen(DashboardScreen):
         self.show()
 
     def action_back(self) -> None:
-        """Return to the main screen."""
+        """Return to the previous screen."""
         if self.is_active:
             self.change_query(key=None)
             self.app.pop_screen()
@@ -68,7 +77,7 @@ class KeyScreen(_DetailScreen):
             Rows(glyphs, permit_header, lambda lock: lock.slot, id="permits"),
         )
         yield panel("Queue", Rows(glyphs, header, lambda entry: entry[1].owner, id="waiters"))
-        yield panel("Changes seen (UTC)", Lines(glyphs, id="history"))
+        yield panel("History (UTC)", Lines(glyphs, id="history"))
         yield KeyBar(glyphs)
 
     def on_mount(self) -> None:
@@ -104,6 +113,58 @@ class KeyScreen(_DetailScreen):
     def _view(self) -> KeyView:
         view = self.state.snapshot.key if self.state.snapshot else None
         return view if view and view.key == self.subject else KeyView(self.subject)
+
+
+class HotScreen(_DetailScreen):
+    """The keys with the most grants, waiting time or timeouts, whether or not they are held now."""
+
+    AUTO_FOCUS = "#hot"
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("s", "next_order", "Sort", tooltip="Sort by grants, waiting time or timeouts")
+    ]
+
+    def compose(self) -> ComposeResult:
+        """Create the widgets."""
+        yield Lines(self.glyphs, id="health")
+        yield panel(
+            "Hottest keys", Rows(self.glyphs, partial(hot_header, self.state), lambda hot: hot.key, id="hot")
+        )
+        yield KeyBar(self.glyphs)
+
+    def on_mount(self) -> None:
+        """Start polling the hottest keys."""
+        self.change_query(hot=HOT_ORDERS[0])
+
+    def show(self) -> None:
+        """Draw the current state."""
+        state, rows = self.state, self.query_one("#hot", Rows)
+        found = (state.snapshot and state.snapshot.hot) or HotList()
+        self.query_one("#health", Lines).show([health_line(state)])
+        title = (
+            "Hottest keys" + (f" of the last {found.hot.window_s:.0f} s" if found.hot.window_s else ""),
+            state.query.prefix and f"prefix {state.query.prefix}",
+            state.query.contains and f"containing {state.query.contains}",
+            found.error,
+        )
+        rows.border_title = Content(self.glyphs.safe(", ".join(filter(None, title))))
+        rows.show(found.hot.keys, partial(hot_row, self.glyphs, found.hot.window_s))
+
+    def on_rows_chosen(self, message: Rows.Chosen) -> None:
+        """Open a key."""
+        if self.is_active:
+            self.app.push_screen(KeyScreen(self.state, message.row.key))
+
+    def action_next_order(self) -> None:
+        """Cycle through the sort orders."""
+        position = HOT_ORDERS.index(self.state.query.hot or HOT_ORDERS[0])
+        self.change_query(hot=HOT_ORDERS[(position + 1) % len(HOT_ORDERS)])
+        self.query_one("#hot", Rows).reset_cursor()
+
+    def action_back(self) -> None:
+        """Return to the main screen."""
+        if self.is_active:
+            self.change_query(hot=None)
+        super().action_back()
 
 
 class NodeScreen(_DetailScreen):

@@ -13,7 +13,7 @@ from textual.widgets import Input, Static
 
 from ticketing.admin.models import Lock
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
-from ticketing.tui.live.detail_screens import KeyScreen, NodeScreen
+from ticketing.tui.live.detail_screens import HotScreen, KeyScreen, NodeScreen
 from ticketing.tui.live.keybar import KeyBar
 from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
@@ -33,8 +33,11 @@ class MainScreen(DashboardScreen):
     AUTO_FOCUS = "#locks"
     BINDINGS: ClassVar[list[BindingType]] = [
         # Priority moves the focus before the next key is dispatched, so fast typing goes into the filter.
-        Binding("slash", "filter", "Filter", priority=True, tooltip="Show keys that contain a text"),
+        Binding(
+            "slash", "filter", "Filter", priority=True, tooltip="Show the keys or holders that contain a text"
+        ),
         Binding("s", "next_order", "Sort", tooltip="Change the sort order"),
+        Binding("h", "hot", "Hot", tooltip="Show the hottest keys"),
         Binding("W", "order('queue')", "Sort by waiters", show=False),
         Binding("A", "order('age')", "Sort by time held", show=False),
         Binding("L", "order('lease_left')", "Sort by lease left", show=False),
@@ -58,12 +61,12 @@ class MainScreen(DashboardScreen):
         )
         yield panel("Activity", Lines(glyphs, id="rates"))
         yield Input(
-            placeholder="part of a key (enter applies, esc cancels)",
+            placeholder="part of a key or holder (enter applies, esc cancels)",
             max_length=FILTER_CHARS_MAX,
             select_on_focus=False,
         )
         yield panel(
-            "Locks", Rows(glyphs, partial(lock_header, self.state), lambda lock: lock.identity, id="locks")
+            "Locks", Rows(glyphs, partial(lock_header, self.state), lambda lock: lock.key, id="locks")
         )
         yield panel("Events (UTC)", Lines(glyphs, id="events"))
         yield KeyBar(glyphs)
@@ -73,8 +76,20 @@ class MainScreen(DashboardScreen):
         return self.query_one("#locks", Rows)
 
     def selected_lock(self) -> Lock | None:
-        """Return the lock under the cursor."""
-        return self._locks.row
+        """Return the lock under the cursor. The row of a semaphore or of readers stands for no single grant."""
+        lock: Lock | None = self._locks.row
+        return Lock(lock.key) if lock and (lock.limit or lock.shared) else lock
+
+    def action_revoke(self) -> None:
+        """Revoke the selected lock, or say how to choose one of several holders."""
+        if self.selected_lock() is not self._locks.row:
+            self.notify("this key has permits or readers: press enter and select one")
+        super().action_revoke()
+
+    def action_hot(self) -> None:
+        """Open the hottest keys."""
+        if self.is_active:
+            self.app.push_screen(HotScreen(self.state, ""))
 
     def selected_node(self) -> str | None:
         """Return the node under the cursor, if the node table has the focus."""
@@ -105,7 +120,7 @@ class MainScreen(DashboardScreen):
         )
         # A plain string would be parsed as markup, and the title contains keys.
         self._locks.border_title = Content(locks_title(state, snapshot))
-        self._locks.show(snapshot.locks.locks, partial(lock_row, state, snapshot.locks.wall_ms))
+        self._locks.show(snapshot.locks.rows(), partial(lock_row, state, snapshot.locks.wall_ms))
 
     def _lay_out(self, nodes: int, problem_lines: list[int]) -> dict[str, int]:
         heights = panel_heights(self.app.size.height, nodes, problem_lines)

@@ -27,7 +27,7 @@ def frame(state: DashboardState, snapshot: Snapshot, width: int) -> list[str]:
         [],
         [Cell(locks_title(state, snapshot))],
         lock_header(state, width),
-        *(lock_row(state, snapshot.locks.wall_ms, lock, width) for lock in snapshot.locks.locks),
+        *(lock_row(state, snapshot.locks.wall_ms, lock, width) for lock in snapshot.locks.rows()),
         [],
         *event_lines(state.log.events, 5, glyphs),
     ]

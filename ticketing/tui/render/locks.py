@@ -1,9 +1,9 @@
-"""Render the lock table, and one key with its queue."""
+"""Render the lock table, the hottest keys, and one key with its queue."""
 
 from __future__ import annotations
 
 from ticketing.admin.keys import with_token_name
-from ticketing.admin.models import Lock, Waiter
+from ticketing.admin.models import HotKey, Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
 from ticketing.tui.render.columns import Column, header_line, row_line
 from ticketing.tui.render.numbers import bar, count, duration
@@ -15,8 +15,8 @@ LEASE_WARNING = 0.2
 """A lock is highlighted when less than this fraction of its lease remains."""
 
 LOCK_COLUMNS = (
-    Column("KEY", 18, grow=3, cut_middle=True),
-    Column("HOLDER", 12, rank=1, grow=2, max_width=60),
+    Column("KEY", 23, grow=3, cut_middle=True),
+    Column("HOLDER", 17, rank=1, grow=2, max_width=60),
     Column("FROM", 15, rank=5, grow=1, max_width=45, cut_middle=True),
     Column("TOKEN", 16, rank=4, right=True),
     Column("HELD", 6, right=True),
@@ -38,6 +38,16 @@ WAITER_COLUMNS = (
     Column("LEASE", 6, rank=2, right=True),
     Column("OWNER", 20, rank=3, right=True),
 )
+HOT_COLUMNS = (
+    Column("KEY", 18, grow=1, cut_middle=True),
+    Column("GRANTS", 8, right=True),
+    Column("PER S", 7, rank=2, right=True),
+    Column("WAITED", 8, right=True),
+    Column("TIMEOUTS", 9, right=True),
+    Column("WAITERS", 8, rank=1, right=True),
+)
+HOT_TITLES = {"grants": "GRANTS", "wait": "WAITED", "timeouts": "TIMEOUTS"}
+"""The column of each order of the hottest keys."""
 ORDERS = {
     "queue": ("waiters", "WAITERS", False),
     "age": ("time held", "HELD", False),
@@ -57,7 +67,7 @@ def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
     ]
     if listed.query.page == query.page:
         total = f" of {count(held)}" if not query.filtered and len(listed.locks) < held else ""
-        parts.append(f"{count(len(listed.locks))}{total} shown")
+        parts.append(f"{count(len(listed.rows()))}{total} shown")
         if listed.searched:
             parts.append(f"only {count(listed.searched)} searched")
         if (age := state.age_ms(listed.taken_ns) or 0) > 1_500:
@@ -74,15 +84,19 @@ def lock_header(state: DashboardState, width: int) -> Line:
 
 
 def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: int) -> Line:
-    """Return one row of the lock table."""
-    glyphs, left = state.glyphs, _lease_fraction(lock)
+    """Return one row of the lock table. For a semaphore or readers, the times are those of one holder."""
+    glyphs, left, members = state.glyphs, _lease_fraction(lock), ""
+    if lock.shared:
+        members = f"{count(lock.in_use)} {'reader' if lock.in_use == 1 else 'readers'}"
+    elif lock.limit:
+        members = f"{count(lock.in_use)} of {count(lock.limit)} permits"
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
     expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
     cells = [
-        Cell(glyphs.safe_key(lock.key) + (f" ({lock.label})" if lock.label else ""), Tone.NAME),
-        Cell(glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
-        Cell(glyphs.safe(lock.remote), Tone.DIM),
-        Cell(glyphs.safe(lock.token), changed or Tone.DIM),
+        Cell(glyphs.safe_key(lock.key) + (f" ({lock.label})" if lock.keys else ""), Tone.NAME),
+        Cell(members or glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
+        Cell("" if members else glyphs.safe(lock.remote), Tone.DIM),
+        Cell("" if members else glyphs.safe(lock.token), changed or Tone.DIM),
         Cell(duration(held_ms(lock, wall_ms))),
         Cell("expired", Tone.BAD)
         if left == 0
@@ -94,11 +108,33 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
     return row_line(LOCK_COLUMNS, cells, width, glyphs)
 
 
+def hot_header(state: DashboardState, width: int) -> Line:
+    """Return the titles of the table of hottest keys."""
+    return header_line(HOT_COLUMNS, width, state.glyphs, HOT_TITLES.get(state.query.hot or "", ""))
+
+
+def hot_row(glyphs: Glyphs, window_s: float, hot: HotKey, width: int) -> Line:
+    """Return one key's totals over the last `window_s` seconds."""
+    cells = [
+        Cell(glyphs.safe_key(hot.key), Tone.NAME),
+        Cell(count(hot.grants)),
+        Cell(f"{hot.grants / max(1, window_s):,.1f}"),
+        Cell(duration(hot.wait_ms)),
+        Cell(count(hot.timeouts), Tone.WARN if hot.timeouts else Tone.DIM),
+        Cell(count(hot.waiting), Tone.NAME if hot.waiting else Tone.DIM),
+    ]
+    return row_line(HOT_COLUMNS, cells, width, glyphs)
+
+
 def permit_row(glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int) -> Line:
     """Return the row for one permit of a semaphore, or one reader."""
     cells = [
         Cell(count(permit.slot), Tone.NAME),
-        Cell(glyphs.safe(holder_name(permit)) + (f" (limit {permit.own_limit})" if permit.own_limit else "")),
+        Cell(
+            glyphs.safe(holder_name(permit))
+            + (f" (limit {permit.own_limit})" if permit.own_limit else "")
+            + (f": {glyphs.safe(permit.note)}" if permit.note else "")
+        ),
         Cell(glyphs.safe(permit.token), Tone.DIM),
         Cell(duration(held_ms(permit, wall_ms))),
         Cell(duration(permit.lease_left_ms)),
@@ -116,7 +152,11 @@ def waiter_row(glyphs: Glyphs, entry: tuple[int, Waiter], width: int) -> Line:
         Cell(client + _kind(waiter)),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
-        Cell(duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN),
+        Cell("none", Tone.DIM)
+        if waiter.renews
+        else Cell(
+            duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN
+        ),
         Cell(duration(waiter.lease_s and waiter.lease_s * 1_000)),
         Cell(glyphs.safe(waiter.owner), Tone.DIM),
     ]
@@ -134,7 +174,7 @@ def _kind(waiter: Waiter) -> str:
 def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
     """Return a key's holder, lease, queue length and key set, or its number of permits or readers."""
     glyphs, detail = state.glyphs, view.detail
-    lock = detail.lock or Lock()
+    lock = detail.lock or Lock(blocked_by=detail.blocked_by)
     rows = {"key": [Cell(glyphs.safe_key(view.key), Tone.NAME)]}
     if view.taken_ns:
         if lock.limit:
@@ -156,6 +196,8 @@ def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
             Cell(f", held for {duration(held_ms(lock, view.wall_ms))}"),
             Cell(f", extended {lock.renewal}x" if lock.renewal else "", Tone.DIM),
         ]
+        if lock.note:
+            rows["note"] = [Cell(glyphs.safe(lock.note))]
     if view.error:
         age = f"data {duration(state.age_ms(view.taken_ns))} old: " if view.taken_ns else ""
         rows["error"] = [Cell(glyphs.safe(age + view.error), Tone.BAD)]
