@@ -365,7 +365,7 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
             await top.until_shown("seat/A-12")
             await top.press("question_mark")
             assert top.on(HelpScreen)
-            assert top.shows("Show keys that contain")
+            assert top.shows("Show keys or holders")
             assert top.shows("Switch between")
             assert not top.shows("Revoke")
             assert not top.shows("Focus"), "textual's built-in bindings are hidden"

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 
 import pytest
 
@@ -181,3 +182,20 @@ async def test_the_filter_matches_holders(cluster, broker):
         await top.until_shown("│other")
         await top.press("slash", *"billing", "enter")
         await top.until(lambda: top.shows("│invoice") and not top.shows("│other"))
+
+
+async def test_show_needs_only_a_client_file(cluster, broker, tmp_path, capfd):
+    config = shutil.copy(cluster.config, tmp_path)
+
+    async def show(key, code=0):
+        assert await asyncio.to_thread(main, ["locks", "show", key, "--config", config]) == code
+        return "".join(capfd.readouterr())
+
+    async with broker.lock("leader", note="10.0.3.7:8080") as ticket, broker.semaphore("slots", 2):
+        shown = await show("leader")
+        assert f"(token {ticket.token})" in shown
+        assert "note: 10.0.3.7:8080" in shown
+        assert "1 of 2 permits in use" in await show("slots")
+    assert "leader is free" in await show("leader", 10)
+    (tmp_path / "admin.toml").write_text("nodes = 5")
+    assert "admin.toml" in await show("leader", 2)

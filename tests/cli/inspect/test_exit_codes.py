@@ -11,6 +11,7 @@ scenario = Scenarios(
         "form": {"domain", "first_token", "serves_in_s"},
         "locks list": {"locks", "more"},
         "locks show": {"key", "lock", "waiters", "waiting"},
+        "locks history": {"events", "since_ms"},
         "locks revoke": {"key", "revoked", "token"},
         "status": {"domain", "faults", "leader", "nodes", "redundancy", "served", "warnings"},
         "top": {"format"},
@@ -20,6 +21,7 @@ scenario = Scenarios(
 )
 scenario.needs_admin_api("form", "--yes")
 scenario.needs_admin_api("locks list")
+scenario.needs_admin_api("locks history")
 scenario.needs_admin_api("locks show", "k")
 scenario.needs_admin_api("locks revoke", "k", "1883295816089600", "--reason", "r", "--yes")
 scenario.needs_admin_api("status")
@@ -63,6 +65,17 @@ def _(s):
 @scenario("locks list", 2)
 def _(s):
     return ["--sort", "colour"]
+
+
+@scenario("locks history", 0)
+def _(s):
+    s.admin.on("GET", "/v1/history", {"events": [{"what": "expired", "key": "k"}], "since_ms": 1})
+    return []
+
+
+@scenario("locks history", 1)
+def _(s):
+    return []  # Older nodes lack the route.
 
 
 def _held(s, reply: Reply):

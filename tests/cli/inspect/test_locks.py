@@ -273,3 +273,22 @@ def test_a_permit_is_revoked_if_it_is_listed_or_may_be_on_a_later_page(
     fake_admin.on("POST", "/v1/locks/k/revoke", {"revoked": True})
     assert run_cli("locks", "revoke", "k", str(token), "--reason", "r", "--yes")[0] == (0 if sent else 10)
     assert [command.body["token"] for command in fake_admin.commands()] == [str(token)] * sent
+
+
+def test_history_comes_from_the_node_that_has_run_longest(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    event = {
+        "time_ms": 60_000,
+        "what": "expired",
+        "key": "k",
+        "token": "7",
+        "name": "job",
+        "note": "a\x1b[2J",
+    }
+    fake_admin.on("GET", "/v1/history", {"events": [], "since_ms": 90_000})
+    fake_admin.on("GET", "/v1/history", {"events": [event], "since_ms": 1_000}, "node-2")
+    fake_admin.stop("node-3")
+    code, out, _ = run_cli("locks", "history", "k")
+    assert (code, out.splitlines()[1].split()) == (
+        0,
+        ["1970-01-01", "00:01:00", "expired", "k", "7", "job", "-", "note:", "a\\x1b[2J"],
+    )

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import os
 import time
 from collections.abc import Sequence
 from functools import partial
 from itertools import compress
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -27,7 +31,7 @@ from ticketing.admin.models import (
     objects,
     parse,
 )
-from ticketing.cli.arguments import fencing_token, parse_key, wants_json, whole_number
+from ticketing.cli.arguments import client_access, fencing_token, parse_key, wants_json, whole_number
 from ticketing.cli.cells import cell, seconds, text
 from ticketing.cli.completers import choices, complete_key, complete_key_and_token
 from ticketing.cli.confirm import confirm
@@ -45,7 +49,8 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.output import printable, write_json, write_line, write_table
 from ticketing.cli.watch import interval, report
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.inputs.client_file import Access, ConnectionFlags, find_admin
+from ticketing.inputs.problems import ConfigError
 from ticketing.tui.history import event_details, event_holder, longest_history
 
 HOT = "hot"
@@ -164,14 +169,19 @@ def show(
 ) -> int:
     """Show one lock or semaphore and its queue.
 
+    Without an admin.toml it uses client.toml, and shows up to 64 holders and only the number of waiters.
     Exits with 10 if the key has no holder and no waiters.
     """
     as_json, name, interval_s = wants_json(output), parse_key(key, key_option), interval(every)
     count = whole_number(limit, "--limit", 0, LIMIT_MAX)
-    leader = LeaderClient(admin_access(ConnectionFlags(config=config, admin_config=admin_config)))
+    flags = ConnectionFlags(config=config, admin_config=admin_config)
+    access = _client_only_access(flags)
+    source = LeaderClient(admin_access(flags)) if access is None else access
 
     def fetch() -> dict[str, Any]:
-        waiters, pages = _fetch_pages(leader, key_path(name), "waiters", count)
+        if not isinstance(source, LeaderClient):
+            return asyncio.run(_inspect(source, name, count))
+        waiters, pages = _fetch_pages(source, key_path(name), "waiters", count)
         return {
             "key": name,
             "lock": pages[-1].get("lock"),
@@ -181,7 +191,13 @@ def show(
             "blocked_by": pages[-1].get("blocked_by"),
         }
 
-    found = report(fetch, _show_detail, as_json=as_json, watch=watch, interval_s=interval_s)
+    found = report(
+        fetch,
+        partial(_show_detail, lists_waiters=access is None),
+        as_json=as_json,
+        watch=watch,
+        interval_s=interval_s,
+    )
     return ExitCode.DONE if found["lock"] or found["waiting"] else ExitCode.NOTHING_HELD
 
 
@@ -298,6 +314,54 @@ def revoke(
     return ExitCode.DONE
 
 
+def _client_only_access(flags: ConnectionFlags) -> Access | None:
+    """Return the client's settings if there is no admin.toml. One that exists but is wrong must still be reported."""
+    try:
+        find_admin(flags, os.environ, Path.cwd())
+    except ConfigError as error:
+        file = error.problems[0].file
+        if flags.admin_config is None and not (file and file.exists()):
+            with contextlib.suppress(ConfigError):
+                return client_access(flags)
+    return None
+
+
+async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
+    """Ask through the client port, and return what it tells in the admin API's shape."""
+    from ticketing.cli.locking.connection import open_broker, wait_for_leader
+
+    async with open_broker(access) as broker:
+        await wait_for_leader(broker, access)
+        state = await broker.inspect(key)
+    holders: list[dict[str, Any]] = [
+        {
+            "key": key,
+            "token": str(holder.token),
+            "name": holder.name,
+            "note": holder.note or None,
+            "lease_s": holder.lease_s,
+            "lease_left_ms": round(holder.lease_left_s * 1000),
+            "granted_at_ms": round((time.time() - holder.held_s) * 1000),
+            "waiting": state.waiting,
+            "keys": list(holder.keys) if len(holder.keys) > 1 else [],
+            "slot": holder.slot,
+            "limit": holder.limit,
+            "shared": holder.shared,
+            "in_use": state.holder_count if holder.limit or holder.shared else None,
+        }
+        for holder in state.holders
+    ]
+    return {
+        "key": key,
+        # Holders may differ in their limits, and the smallest one applies.
+        "lock": min(holders, key=lambda holder: holder["limit"] or 0, default=None),
+        "permits": [holder for holder in holders if holder["in_use"]][: limit or None],
+        "waiters": [],
+        "waiting": state.waiting,
+        "blocked_by": state.blocked_by,
+    }
+
+
 def _fetch_pages(
     leader: LeaderClient, path: str, field: str, limit: int, **query: object
 ) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
@@ -410,7 +474,7 @@ def _more_permits(detail: LockDetail) -> bool:
     return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
 
 
-def _show_detail(found: dict[str, Any]) -> None:
+def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> None:
     detail, key = parse(LockDetail, found), display_key(found["key"])
     lock = detail.lock
     if lock is None:
@@ -462,7 +526,7 @@ def _show_detail(found: dict[str, Any]) -> None:
                 for position, waiter in enumerate(detail.waiters, start=1)
             ],
         )
-    if detail.waiting > len(detail.waiters):
+    if lists_waiters and detail.waiting > len(detail.waiters):
         say(_TRUNCATED)
 
 

@@ -49,7 +49,7 @@ class TopApp(App[None]):
         Binding("ctrl+c", "quit", "Quit", show=False, priority=True),
         Binding("ctrl+z", "suspend_process", "Suspend (fg resumes)", show=False, priority=True),
         Binding("p,space", "pause", "Pause", tooltip="Pause or resume refreshing"),
-        Binding("r", "refresh_now", "Refresh"),
+        Binding("r", "refresh_now", "Refresh", show=False),
         Binding("plus,equals_sign", "slower", "Refresh less often", show=False),
         Binding("minus", "faster", "Refresh more often", show=False),
         Binding("m", "next_theme", "Change the theme", show=False),
