@@ -6,7 +6,6 @@ Its exceptions are logged and otherwise ignored.
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import logging
 from collections.abc import Callable
@@ -15,9 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ticketing.client.errors import TicketError
-from ticketing.client.threads import GlobalLock, call_application
-
-_counting = GlobalLock(_thread.RLock)  # a signal handler may take a lock while its thread is counting
+from ticketing.client.threads import call_application
 
 
 class EventKind(StrEnum):
@@ -117,10 +114,7 @@ class Counters:
 
     def __call__(self, event: Event) -> None:
         """Count one event."""
-        with _counting.held:
-            self._count(event)
-
-    def _count(self, event: Event) -> None:
+        # No lock: Ctrl-C could leave it held. CPython switches threads only at calls and loops, never within `+=`.
         kind = event.kind
         if kind is EventKind.ASKED:
             self.waiting += 1
@@ -132,13 +126,16 @@ class Counters:
         elif kind is EventKind.FAILED:
             self.waiting -= 1
             self.waited_s += event.seconds
-            self.failed[event.detail] = self.failed.get(event.detail, 0) + 1
+            self.failed.setdefault(event.detail, 0)
+            self.failed[event.detail] += 1
         elif kind is EventKind.ENDED:
             self.holding -= 1
             self.held_s += event.seconds
-            self.ended[event.detail] = self.ended.get(event.detail, 0) + 1
+            self.ended.setdefault(event.detail, 0)
+            self.ended[event.detail] += 1
         elif kind is EventKind.EXTENDED:
-            self.extended[event.detail] = self.extended.get(event.detail, 0) + 1
+            self.extended.setdefault(event.detail, 0)
+            self.extended[event.detail] += 1
         elif kind is EventKind.SESSION_OPENED:
             self.sessions += 1
         elif kind is EventKind.SESSION_ENDED:

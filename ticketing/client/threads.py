@@ -71,14 +71,13 @@ def start_thread(target: Callable[[], None], name: str) -> threading.Thread | No
 class GlobalLock:
     """A module-level lock that a forked child inherits unlocked. Its holder must not yield to another greenlet."""
 
-    def __init__(self, create: Callable[[], Any] = native_lock) -> None:
-        self._create = create
+    def __init__(self) -> None:
         self._reset()
         after_fork(self._reset)
 
     def _reset(self) -> None:
-        self.held: contextlib.AbstractContextManager[object] = self._create()
-        """For `with`. Ctrl-C can interrupt an `__exit__` that is written in Python, but not this one."""
+        self.held = native_lock()
+        """Use it in `with`."""
 
 
 class _Relay:
