@@ -16,7 +16,7 @@ LEASE_WARNING = 0.2
 
 LOCK_COLUMNS = (
     Column("KEY", 23, grow=3, cut_middle=True),
-    Column("HOLDER", 17, rank=1, grow=2, max_width=60),
+    Column("HOLDER", 17, rank=1, grow=2, max_width=60, cut_middle=True),
     Column("FROM", 15, rank=5, grow=1, max_width=45, cut_middle=True),
     Column("TOKEN", 16, rank=4, right=True),
     Column("HELD", 6, right=True),
@@ -93,7 +93,7 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
     expiring = Tone.WARN if left is not None and left < LEASE_WARNING else None
     cells = [
-        Cell(glyphs.safe_key(lock.key) + (f" ({lock.label})" if lock.keys else ""), Tone.NAME),
+        Cell(glyphs.safe_key(lock.key) + (f" +{len(lock.keys) - 1}" if lock.keys else ""), Tone.NAME),
         Cell(members or glyphs.safe(holder_name(lock)), (changed or Tone.PLAIN) if lock.token else Tone.WARN),
         Cell("" if members else glyphs.safe(lock.remote), Tone.DIM),
         Cell("" if members else glyphs.safe(lock.token), changed or Tone.DIM),
