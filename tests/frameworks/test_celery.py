@@ -33,3 +33,16 @@ def test_task_is_retried_until_its_key_is_free(apps, rival):
         wait_for((apps.folder / "1-RETRY").exists)
         assert not (apps.folder / "1-SUCCESS").exists()
     wait_for((apps.folder / "1-SUCCESS").exists)
+
+
+def test_task_adopts_a_lock_from_a_process_that_has_exited(apps, rival):
+    (apps.folder / "queue").mkdir()
+    (apps.folder / "export").mkdir()
+    apps.write(tasks="\n".join(examples("frameworks.md", "Celery")), worker=WORKER)
+    apps.python("-c", "import worker, tasks; tasks.start_export(1); tasks.start_export(2)")
+    kept, expired = (rival.inspect_sync(f"export/{number}").holders[0] for number in (1, 2))
+    assert rival.release_sync("export/2", expired.token)
+    apps.start(sys.executable, "-m", "celery", "-A", "worker", "worker", "--pool=prefork", "-c", "1")
+    wait_for((apps.folder / "export/1-SUCCESS").exists)
+    wait_for((apps.folder / "export/2-FAILURE").exists)
+    assert rival.extend_sync("export/1", kept.token, 1) is None

@@ -1,5 +1,6 @@
-"""The rate limit and OpenTelemetry recipes of the frameworks guide."""
+"""The leader election, rate limit and OpenTelemetry recipes of the frameworks guide."""
 
+import asyncio
 import json
 import time
 
@@ -49,3 +50,37 @@ def test_opentelemetry_records_waits_and_holds(apps, rival):
         "lock.wait.duration timeout": 1,
         "lock.hold.duration released": 1,
     }
+
+
+async def test_followers_find_each_leader(rival):
+    names, seen = {"broker": rival}, asyncio.Queue()
+    exec(examples("frameworks.md", "Find the elected leader")[0], names)
+    resign = {"a:1": asyncio.Event(), "b:1": asyncio.Event()}
+
+    def campaign(address):
+        recipe = {}
+        exec(
+            examples("python.md", "Elect a leader")[0].replace("wait=None", f"wait=None, note={address!r}"),
+            recipe,
+        )
+        return recipe["campaign"](rival, lambda _token: resign[address].wait(), lease=3)
+
+    async def until_leader(address):
+        while await seen.get() != address:
+            pass
+
+    async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        follower = tasks.create_task(names["follow"](seen.put_nowait))
+        await until_leader(None)
+        tasks.create_task(campaign("a:1"))
+        await until_leader("a:1")
+        tasks.create_task(campaign("b:1"))
+        await rival.release(
+            "leader", (await rival.inspect("leader")).holders[0].token
+        )  # as if it had expired
+        await until_leader("b:1")
+        resign["b:1"].set()
+        await until_leader("a:1")
+        resign["a:1"].set()
+        await until_leader(None)
+        follower.cancel()

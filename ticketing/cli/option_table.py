@@ -88,6 +88,7 @@ LOCK_COMMANDS = {
             "--shared", None, "Run as a reader: beside other --shared jobs, but never beside a plain one."
         ),
         Option("--name", "NAME", "The holder's name in lock lists. Default: CMD's file name."),
+        Option("--note", "TEXT", "Show this to whoever inspects or waits for the lock. At most 256 bytes."),
         Option("--quiet -q", None, "Print no progress, and nothing if the lock is held elsewhere."),
         Option("--pass-token", None, "Leave TICKETING_TOKEN in CMD's environment."),
         *_LEASE,

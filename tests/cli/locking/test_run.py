@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -198,7 +199,9 @@ def test_two_jobs_share_a_key_and_a_third_waits(ticketing, first, second, refuse
     assert ticketing.ok("run", *refused.split(), *job) == "started"
 
 
-@pytest.mark.parametrize("words", ["a b --shared", "a --shared --limit 2", "a --allow-other-limits"])
+@pytest.mark.parametrize(
+    "words", ["a b --shared", "a --shared --limit 2", "a --allow-other-limits", "a --note \x07"]
+)
 def test_flags_that_do_not_fit_together_are_refused(run_cli, words):
     assert run_cli("run", *words.split(), "--", "true")[0] == 2
 
@@ -211,3 +214,22 @@ def test_extend_restarts_the_lease_of_the_holder_only(ticketing):
     ticketing.ok("release", "longer", token)
     code, out, _ = ticketing.run("extend", "longer", token, "--json")
     assert (code, json.loads(out)["extended"]) == (10, False)
+
+
+def test_waiting_command_names_the_holder_and_its_note_without_admin_access(ticketing, standalone, tmp_path):
+    client = Ticketing(shutil.copy(standalone.config, tmp_path))
+    words = ("run", "noted", "--name", "nightly", "--note", "until 4", "--", "sh", "-c", "echo; cat")
+    screen, terminal = os.openpty()
+    with client.start(*words, stdin=subprocess.PIPE) as holder, open(screen) as shown:  # noqa: PTH123
+        holder.stdout.readline()
+        code, _, err = client.run("acquire", "noted", "--wait", "0")
+        assert (code, "noted is held by nightly" in err, '"until 4"' in err) == (3, True, True)
+        with client.start("run", "spare", "noted", "--wait", "1m", "--", "true", stderr=terminal) as waiter:
+            os.close(terminal)
+            assert shown.readline().startswith("Waiting: noted is held by nightly")
+            assert (
+                "spare is reserved by a request that waits for noted"
+                in client.run("acquire", "spare", "--wait", "0")[2]
+            )
+            holder.stdin.close()
+        assert waiter.returncode == 0

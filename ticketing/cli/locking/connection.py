@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import logging
+import sys
 import time
 from argparse import Namespace
 from collections.abc import AsyncIterator
@@ -12,9 +14,9 @@ from typing import NamedTuple
 
 from ticketing.cli.arguments import client_access
 from ticketing.cli.errors import CommandFailed, ExitCode, say
-from ticketing.cli.locking.explain import describe_holder, with_diagnosis
+from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
 from ticketing.cli.output import printable
-from ticketing.client import LockConflict, LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing.client import KeyState, LockConflict, LockTimeout, Ticket, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
 CONNECT_S = 5.0
@@ -54,6 +56,7 @@ class LockRequest(NamedTuple):
     """The number of permits of a semaphore, or 0 for a lock."""
     allow_other_limits: bool = False
     shared: bool = False
+    note: str = ""
     reports_outage: bool = True
     """Exit 7 instead of 3 if the leader is gone when the wait times out."""
 
@@ -133,16 +136,23 @@ async def request_lock(broker: TicketBroker, access: Access, request: LockReques
         lease=request.lease_s,
         min_work_budget=request.budget_s,
         auto_extend=False,
+        note=request.note,
         on_retry=None if request.quiet else lambda _: say("Lost contact with the leader; still waiting."),
     )
+    progress = None
+    if not request.quiet and sys.stderr.isatty():
+        progress = asyncio.create_task(show_wait(broker, request.keys))
     try:
         return await lock.acquire()
     except LockConflict as error:
         raise _conflict(request, error.limit) from error
-    except LockTimeout:
+    except LockTimeout as error:
         if request.reports_outage and not await broker.wait_ready(0):
             raise _unreachable(broker, access) from None
-        raise _not_acquired(access, request) from None
+        raise _not_acquired(access, request, error.state) from None
+    finally:
+        if progress is not None:
+            progress.cancel()
 
 
 def _conflict(request: LockRequest, limit: int | None) -> CommandFailed:
@@ -157,21 +167,26 @@ def _conflict(request: LockRequest, limit: int | None) -> CommandFailed:
     return CommandFailed(f"{key} is in use as {usage}", ExitCode.BUSY, hint=hint)
 
 
-def _not_acquired(access: Access, request: LockRequest) -> CommandFailed:
-    key, holder = ", ".join(map(printable, request.keys)), ""
+def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) -> CommandFailed:
+    key = ", ".join(map(printable, request.keys))
     within = f" within {request.wait_s:g} s" if request.wait_s else ""
+    cause = "" if state is None else describe_state(state)
     if request.limit:
-        message = f"no permit of {key} (limit {request.limit}) was available{within}"
+        message = f"no permit of {key} (limit {request.limit}) was available{within}" + (
+            cause and f": {cause}"
+        )
     elif len(request.keys) > 1:
-        message = f"{key} were not all available{within}"
+        message = f"{key} were not all available{within}" + (cause and f": {cause}")
     else:
-        holder = describe_holder(access, request.keys[0])
-        message = f"{key} is held by {holder}" if holder else f"{key} is held or reserved by another client"
+        # Older nodes name the holder only through the admin API.
+        if not cause and (holder := describe_holder(access, request.keys[0])):
+            cause = f"{key} is held by {holder}"
+        message = cause or f"{key} is held or reserved by another client"
         if within:
             # A timeout alone does not prove that somebody holds the key.
-            message = f"{key} was not granted{within}" + (holder and f": it is held by {holder}")
+            message = f"{key} was not granted{within}" + (cause and f": it{cause.removeprefix(key)}")
     failure = CommandFailed(message, ExitCode.NOT_ACQUIRED)
-    return failure if holder else with_diagnosis(failure, access)
+    return failure if cause else with_diagnosis(failure, access)
 
 
 def _dated_ahead(message: str) -> CommandFailed:

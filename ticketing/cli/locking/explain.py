@@ -1,14 +1,17 @@
-"""Ask the admin API why a lock request failed. This is optional: it needs `admin.toml` and a full install."""
+"""Say why a lock request waits or failed. The admin API adds details if `admin.toml` and a full install exist."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ticketing.admin.errors import AdminError
 from ticketing.cli.cells import seconds
-from ticketing.cli.errors import CommandFailed
+from ticketing.cli.errors import CommandFailed, say
 from ticketing.cli.output import printable
+from ticketing.client import KeyState, TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.inputs.layout import ADMIN_FILE
 from ticketing.inputs.problems import ConfigError
@@ -17,7 +20,43 @@ if TYPE_CHECKING:
     from ticketing.admin.client import AdminAccess
 
 TIMEOUT_S = 1.0
+SHOW_WAIT_S = 1.0
+"""A waiting command looks up the holder this often, so a short wait prints nothing."""
 _UNAVAILABLE = (ImportError, ConfigError, AdminError, OSError)
+
+
+def describe_state(state: KeyState) -> str:
+    """Say who holds or reserves a key, or return an empty string if it is free."""
+    key = printable(state.key)
+    if state.holders:
+        first = state.holders[0]
+        others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
+        note = f'note "{printable(first.note)}", ' if first.note else ""
+        queue = f", {state.waiting} waiting" if state.waiting else ""
+        left = seconds(round(first.lease_left_s * 1000))
+        name = printable(first.name or "an unnamed client")
+        return f"{key} is held by {name} ({note}fencing token {first.token}, lease expires in {left}{queue}){others}"
+    if state.blocked_by:
+        return f"{key} is reserved by a request that waits for {printable(state.blocked_by)}"
+    return f"{key} is reserved by an earlier request" if state.waiting else ""
+
+
+async def show_wait(broker: TicketBroker, keys: Sequence[str]) -> None:
+    """Print whom a request waits for, and again whenever that changes, until cancelled."""
+    shown = None
+    while True:
+        await asyncio.sleep(SHOW_WAIT_S)
+        try:
+            states = [await broker.inspect(key) for key in keys]
+        except TicketError as error:
+            if error.kind == "unsupported":
+                return
+            continue  # The request itself reports outages and refusals.
+        state = max(states, key=lambda each: (bool(each.holders), bool(each.blocked_by)))
+        cause = (state.key, state.blocked_by, [holder.token for holder in state.holders[:1]])
+        if cause != shown and (text := describe_state(state)):
+            shown = cause
+            say(f"Waiting: {text}.")
 
 
 def describe_holder(access: Access, key: str) -> str:

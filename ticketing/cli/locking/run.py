@@ -9,7 +9,7 @@ from pathlib import Path
 from ticketing.cli.arguments import Invocation, parse_key, seconds, whole_number
 from ticketing.cli.errors import usage_error
 from ticketing.cli.locking.acquire import acquire, parse_job, parse_request
-from ticketing.protocol.fields import PERMITS_MAX, SET_KEYS_MAX
+from ticketing.protocol.fields import PERMITS_MAX, SET_KEYS_MAX, note_problem
 
 DURATION_MAX_S = 365 * 86_400
 WAIT_S = 5
@@ -37,9 +37,12 @@ def execute(options: Namespace, invocation: Invocation) -> int:
         raise usage_error("--shared needs exactly one key, and cannot be combined with --limit")
     if options.allow_other_limits and not limit:
         raise usage_error("--allow-other-limits needs --limit")
+    if options.note and (problem := note_problem(options.note)):
+        raise usage_error(f"invalid --note: {problem}")
     # The command's arguments may contain secrets, and operators see the name.
     request = request._replace(
         name=options.name or Path(job.command[0]).name,
+        note=options.note or "",
         quiet=options.quiet,
         limit=limit,
         shared=options.shared,
