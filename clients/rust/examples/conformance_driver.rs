@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ticketing::{Ticket, TicketBroker, TicketError, TlsMode};
+use ticketing::{KeyState, KeyWatch, Ticket, TicketBroker, TicketError, TlsMode};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
@@ -59,6 +59,7 @@ type Caller = mpsc::UnboundedSender<Arc<Call>>;
 struct Driver {
     brokers: Mutex<HashMap<u64, TicketBroker>>,
     tickets: Mutex<HashMap<u64, Arc<Ticket>>>,
+    watches: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<KeyWatch>>>>,
     calls: Mutex<HashMap<u64, Arc<Call>>>,
     /// The task of each `lock` call, for later calls `inside` its ticket.
     callers: Mutex<HashMap<u64, Caller>>,
@@ -103,6 +104,13 @@ fn time(call: &Value, name: &str) -> Result<Duration, Failure> {
     number(call, name).map(Duration::from_millis)
 }
 
+fn shown(state: KeyState) -> Value {
+    let holders = state.holders.iter().map(|one| {
+        json!({"token": one.token.to_string(), "name": one.name, "note": one.note, "shared": one.shared, "slot": one.slot})
+    });
+    json!({"holders": holders.collect::<Value>(), "waiting": state.waiting, "blocked_by": state.blocked_by})
+}
+
 impl Driver {
     fn broker(&self, call: &Value) -> Result<TicketBroker, Failure> {
         let id = number(call, "broker")?;
@@ -144,10 +152,15 @@ impl Driver {
                 _ => broker.lock_all(keys),
             };
             let lock = lock.shared(call["shared"] == true).allow_other_limits(call["allow_other_limits"] == true);
+            let lock = lock.note(call["note"].as_str().unwrap_or_default());
             lock.wait(wait).lease(lease).min_work_budget(budget).auto_extend(false).await?
         } else {
             broker.acquire(text(call, "key")?, wait, lease, budget).await?
         };
+        self.keep(call, ticket)
+    }
+
+    fn keep(&self, call: &Value, ticket: Ticket) -> Result<Value, Failure> {
         let ok = json!({
             "token": ticket.token().to_string(), "key": ticket.key(), "domain": ticket.domain(),
             "keys": Vec::from_iter(ticket.keys()), "slot": ticket.slot(), "shared": ticket.shared(),
@@ -186,6 +199,22 @@ impl Driver {
                 Ok(json!({"ready": ready}))
             }
             "acquire" | "lock" => self.acquire(&call).await,
+            "inspect" => Ok(shown(self.broker(&call)?.inspect(text(&call, "key")?).await?)),
+            "watch" => {
+                let watch = self.broker(&call)?.watch(text(&call, "key")?);
+                locked(&self.watches).insert(number(&call, "id")?, Arc::new(watch.into()));
+                Ok(json!({}))
+            }
+            "next" => {
+                let watch = locked(&self.watches).get(&number(&call, "watch")?).cloned();
+                let watch = watch.ok_or_else(|| Failure::Driver("there is no such watch".to_owned()))?;
+                Ok(shown(watch.lock().await.next().await?))
+            }
+            "adopt" => {
+                let token = text(&call, "token")?.parse().map_err(|_| Failure::Driver("bad token".to_owned()))?;
+                let ticket = self.broker(&call)?.adopt(text(&call, "key")?, token).await?;
+                self.keep(&call, ticket)
+            }
             "drop" => self.drop_call(&call),
             "release" => Ok(json!({"released": self.ticket(&call)?.release().await?})),
             "extend" => {

@@ -195,7 +195,9 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, problems: String) -> TicketErr
             TicketError::Conflict { detail: format!("{name} is in use {problem}, or another name") }
         }
         Outcome::Unsupported => {
-            let feature = if args.claim.needs_readers() {
+            let feature = if !args.claim.note.is_empty() {
+                "notes"
+            } else if args.claim.needs_readers() {
                 "shared locks and `allow_other_limits`"
             } else {
                 "key sets and semaphores"

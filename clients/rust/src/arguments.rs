@@ -7,7 +7,8 @@ use crate::clock::{Nanos, SECOND};
 use crate::core::requests::Claim;
 use crate::error::TicketError;
 use crate::protocol::fields::{
-    LEASE_MAX, LEASE_MIN, PERMITS_MAX, SET_KEYS_MAX, SHARED, TOKEN_END, WAIT_MAX, escaped, key_problem,
+    LEASE_MAX, LEASE_MIN, NOTE_BYTES_MAX, PERMITS_MAX, SET_KEYS_MAX, SHARED, TOKEN_END, WAIT_MAX, escaped,
+    key_problem,
 };
 
 const SHOWN_BYTES_MAX: usize = 160;
@@ -84,6 +85,17 @@ pub(crate) fn with_options(claim: Claim, shared: bool, other_limits: bool) -> Re
         return Err(invalid("allow_other_limits", "true", "false for a lock; only a semaphore has a limit"));
     }
     Ok(Claim { limit: if shared { SHARED } else { claim.limit }, other_limits, ..claim })
+}
+
+pub(crate) fn note(note: String) -> Result<String, TicketError> {
+    if note.len() > NOTE_BYTES_MAX || note.contains(char::is_control) {
+        return Err(invalid(
+            "note",
+            quoted(&note),
+            format!("at most {NOTE_BYTES_MAX} bytes without control characters"),
+        ));
+    }
+    Ok(note)
 }
 
 /// A wait: 0 to 255 s.

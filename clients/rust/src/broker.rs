@@ -14,8 +14,10 @@ use crate::core::requests::Claim;
 use crate::core::types::Key;
 use crate::core::{Settings, Task};
 use crate::error::TicketError;
+use crate::inspect::{self, KeyWatch};
 use crate::lock::Lock;
 use crate::protocol::fields::hello_text;
+use crate::protocol::key_state::KeyState;
 use crate::shared::{Handle, Shared, TaskGuard};
 use crate::ticket::Ticket;
 use crate::tls::{Connector, TlsMode};
@@ -101,7 +103,11 @@ impl TicketBroker {
         let budget = arguments::budget(min_work_budget, lease)?;
         let holds = self.handle.holdings().tokens();
         let claim = Claim { since: self.handle.now(), holds, ..arguments::key(key.as_ref())?.into() };
-        acquire(&self.handle, AcquireArgs { claim, wait, lease, budget }).await
+        let keys = claim.keys.clone();
+        match acquire(&self.handle, AcquireArgs { claim, wait, lease, budget }).await {
+            Ok(ticket) => Ok(ticket),
+            Err(error) => Err(inspect::explain(&self.handle, &keys, error).await),
+        }
     }
 
     /// Requests `key`. Unlike [`acquire`](Self::acquire), this waits through leader crashes without losing its queue
@@ -123,6 +129,34 @@ impl TicketBroker {
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
         Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
+    }
+
+    /// Returns who holds and awaits `key`. It takes no lock, and a deposed leader does not answer it.
+    ///
+    /// # Errors
+    ///
+    /// `NotConnected` if no leader answers in five seconds, `Unsupported` if the leader is older than 0.2.0, `Denied`
+    /// for a key outside the client token's scope, and `Busy`, `Auth`, `Closed` or `InvalidInput`.
+    pub async fn inspect(&self, key: impl AsRef<str>) -> Result<KeyState, TicketError> {
+        let key = Key::from(arguments::key(key.as_ref())?);
+        inspect::inspect(&self.handle, &key, 0).await
+    }
+
+    /// Follows the holders of `key` through leader changes. See [`KeyWatch::next`].
+    pub fn watch(&self, key: impl AsRef<str>) -> KeyWatch {
+        KeyWatch::new(self.handle.clone(), arguments::key(key.as_ref()).map(Key::from))
+    }
+
+    /// Takes over a lock that another process has [detached](Ticket::detach), and extends it automatically.
+    ///
+    /// Nothing stops two processes from adopting one grant, so give its fencing token to only one.
+    ///
+    /// # Errors
+    ///
+    /// `LeaseLost` if `token` no longer holds `key`, and those of [`inspect`](Self::inspect) and [`Ticket::extend`].
+    pub async fn adopt(&self, key: impl AsRef<str>, token: u64) -> Result<Ticket, TicketError> {
+        let key = Key::from(arguments::key(key.as_ref())?);
+        inspect::adopt(&self.handle, key, arguments::fencing_token(token)?).await
     }
 
     /// Releases a lock by key and fencing token, like [`Ticket::release`].

@@ -30,11 +30,13 @@ pub enum TicketErrorKind {
     Unsupported,
     /// A key is outside the client token's prefixes. The request had no effect.
     Denied,
+    /// Not adopted: the grant has ended.
+    LeaseLost,
 }
 
 impl TicketErrorKind {
     /// `timeout`, `busy`, `indeterminate`, `insufficient_lease`, `invalid_input`, `auth`, `protocol`, `io`,
-    /// `not_connected`, `closed`, `conflict`, `unsupported` or `denied`.
+    /// `not_connected`, `closed`, `conflict`, `unsupported`, `denied` or `lease_lost`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -51,6 +53,7 @@ impl TicketErrorKind {
             Self::Conflict => "conflict",
             Self::Unsupported => "unsupported",
             Self::Denied => "denied",
+            Self::LeaseLost => "lease_lost",
         }
     }
 }
@@ -119,7 +122,7 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the wait was 0 and the leader could not be reached.
+    /// Not acquired: the wait was 0 and the leader could not be reached. Or no leader answered an inspection.
     #[error("{detail}")]
     NotConnected {
         /// A one-line description.
@@ -149,6 +152,12 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
+    /// Not adopted: the lease expired, or the lock was released or revoked.
+    #[error("{detail}")]
+    LeaseLost {
+        /// A one-line description.
+        detail: String,
+    },
 }
 
 impl TicketError {
@@ -175,6 +184,7 @@ impl TicketError {
             Self::Conflict { .. } => TicketErrorKind::Conflict,
             Self::Unsupported { .. } => TicketErrorKind::Unsupported,
             Self::Denied { .. } => TicketErrorKind::Denied,
+            Self::LeaseLost { .. } => TicketErrorKind::LeaseLost,
         }
     }
 }

@@ -10,6 +10,7 @@ mod core;
 mod error;
 mod exit_flush;
 mod holdings;
+mod inspect;
 mod lock;
 mod protocol;
 mod random;
@@ -23,7 +24,9 @@ mod tls;
 
 pub use broker::{Closing, TicketBroker, TicketBrokerBuilder};
 pub use error::{TicketError, TicketErrorKind};
+pub use inspect::KeyWatch;
 pub use lock::Lock;
+pub use protocol::key_state::{Holder, KeyState};
 pub use ticket::Ticket;
 pub use tls::TlsMode;
 

@@ -19,6 +19,7 @@ use crate::core::requests::{Claim, Outcome, Retry};
 use crate::core::types::{DomainName, Response};
 use crate::error::TicketError;
 use crate::holdings::Site;
+use crate::inspect::explain;
 use crate::protocol::fields::WAIT_MAX;
 use crate::shared::Handle;
 use crate::ticket::Ticket;
@@ -49,6 +50,7 @@ pub struct Lock {
     auto_extend: bool,
     shared: bool,
     allow_other_limits: bool,
+    note: String,
     site: Site,
 }
 
@@ -63,6 +65,7 @@ impl Lock {
             min_work_budget: Duration::ZERO,
             auto_extend: true,
             shared: false,
+            note: String::new(),
             allow_other_limits: false,
             site: Location::caller(),
         }
@@ -110,13 +113,27 @@ impl Lock {
         Self { allow_other_limits, ..self }
     }
 
+    /// Attaches text to the grant, which [`inspect`](crate::TicketBroker::inspect) and operators see.
+    ///
+    /// The request fails with `InvalidInput` for more than 256 bytes or a control character, and with `Unsupported`
+    /// if the leader is older than 0.2.0.
+    pub fn note(self, note: impl Into<String>) -> Self {
+        Self { note: note.into(), ..self }
+    }
+
     async fn acquire(self) -> Result<Ticket, TicketError> {
         let handle = &self.handle;
         let lease = arguments::lease(self.lease)?;
         let claim = arguments::with_options(self.claim?, self.shared, self.allow_other_limits)?;
         let holds = handle.holdings().tokens();
         let args = AcquireArgs {
-            claim: Claim { since: handle.now(), resumable: true, holds, ..claim },
+            claim: Claim {
+                since: handle.now(),
+                resumable: true,
+                holds,
+                note: arguments::note(self.note)?,
+                ..claim
+            },
             wait: u64::try_from(self.wait.as_nanos()).unwrap_or(NEVER).min(NEVER),
             lease,
             budget: arguments::budget(self.min_work_budget, lease)?,
@@ -143,14 +160,18 @@ impl Lock {
             }
             repeat = true;
         };
-        let mut ticket = finish(handle, &args, outcome).map_err(|mut error| {
-            if let TicketError::Timeout { detail } = &mut error {
+        let mut ticket = match finish(handle, &args, outcome) {
+            Ok(ticket) => ticket,
+            Err(mut error) => {
                 // The earlier ticket may have ended during the wait.
                 let nested = nested.and_then(|_| handle.holdings().nested(&args.claim, handle.now()));
-                detail.extend(nested.map(|nested| format!("; {nested}; {NESTED_HINT}")));
+                if let (TicketError::Timeout { detail }, Some(nested)) = (&mut error, nested) {
+                    *detail += &format!("; {nested}; {NESTED_HINT}");
+                    return Err(error);
+                }
+                return Err(explain(handle, &args.claim.keys, error).await);
             }
-            error
-        })?;
+        };
         ticket.add_to_holdings(args.claim, self.site);
         Ok(if self.auto_extend { ticket.extend_automatically(&runtime) } else { ticket })
     }

@@ -289,6 +289,28 @@ impl Ticket {
         }
     }
 
+    /// Stops extending the lease without releasing the lock, and returns the fencing token.
+    ///
+    /// Another process can then [`adopt`](crate::TicketBroker::adopt) the lock, until its lease expires.
+    #[must_use = "only the fencing token can adopt or release the lock"]
+    pub fn detach(self) -> u64 {
+        self.stop_holding();
+        self.state.inner().release_started = true;
+        self.token()
+    }
+
+    /// Proves an adopted lease with an extension, and keeps extending it. Returns `None` if the grant has ended.
+    pub(crate) async fn take_over(self) -> Result<Option<Self>, TicketError> {
+        // A failed or dropped adoption must not release the lock.
+        self.state.inner().release_started = true;
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_| arguments::no_runtime())?;
+        if !self.extend(None).await? {
+            return Ok(None);
+        }
+        self.state.inner().release_started = false;
+        Ok(Some(self.extend_automatically(&runtime)))
+    }
+
     /// Starts a task that extends the lease until the ticket is released, dropped or lost.
     pub(crate) fn extend_automatically(mut self, runtime: &tokio::runtime::Handle) -> Self {
         self.extender =

@@ -199,6 +199,28 @@ async fn readers_mixed_limits_and_nested_locks_follow_the_grant_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_detached_lock_is_watched_and_adopted_through_a_leader_crash() {
+    let Some(mut cluster) = Cluster::start(3, &[]) else { return };
+    let (web, worker) = (broker(&cluster), broker(&cluster));
+    let mut watch = worker.watch("job");
+    assert_eq!(watch.next().await.expect("a state").holders, []);
+    let token = web.lock("job").note("10.0.3.7:8080").lease(100 * SECOND).await.expect("it is free").detach();
+    web.close().await;
+    let held = watch.next().await.expect("a change").holders.remove(0);
+    assert_eq!((held.token, held.note.as_str()), (token, "10.0.3.7:8080"));
+
+    let next = tokio::spawn(async move { watch.next().await });
+    cluster.leader().kill();
+    cluster.leader();
+    assert_eq!(worker.inspect("job").await.expect("a state").holders[0].note, held.note);
+    let ticket = worker.adopt("job", token).await.expect("it is still held");
+    assert!((SECOND..100 * SECOND).contains(&ticket.conservative_remaining()) && !next.is_finished());
+    drop(ticket);
+    assert_eq!(next.await.expect("no panic").expect("a change").holders, []);
+    assert_eq!(worker.adopt("job", token).await.expect_err("it was released").kind(), TicketErrorKind::LeaseLost);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_with_a_ca_and_tokens() {
     let Some(cluster) = Cluster::start(1, &["--tls"]) else { return };
     let connect =

@@ -33,6 +33,7 @@ impl Dispatcher {
             let before = out.len();
             match session.queue.pop_front() {
                 None => return,
+                Some(Item::Inspect(frame)) => out.extend(frame),
                 Some(Item::Cancel(owner, key)) => session.write_cancel(out, owner, key, env.now),
                 Some(Item::Retry(retry_id)) => {
                     if let Some(retry) = self.retries.open().get(&retry_id).filter(|one| one.session == Some(id)) {
@@ -49,6 +50,7 @@ impl Dispatcher {
     pub(super) fn on_reply(&mut self, env: &mut Env, id: SessionId, event: ReplyEvent) {
         match event {
             ReplyEvent::Acquire(request, outcome) => self.acquires.complete(env.effects, request, outcome),
+            ReplyEvent::Inspected(signal) => env.effects.push(Deferred::Notify(signal)),
             ReplyEvent::Orphaned(token, key, lease) => {
                 let domain = env.pool.sessions.get(&id).and_then(|session| session.domain.clone());
                 self.compensate(env, token, key, domain, lease);
@@ -123,6 +125,8 @@ impl Dispatcher {
             match item {
                 Item::Acquire(request) => self.acquires.route(env, request),
                 Item::Retry(retry) => self.retries.attempt_failed(env, retry, id),
+                // Its caller sees the route change and asks again.
+                Item::Inspect(_) => {}
                 Item::Cancel(owner, key) => {
                     // This cancel was marked uncertain when it overflowed the table.
                     self.retries.submit(env, Retry::cancel(owner, key, session.domain.clone(), deadline, 0));
@@ -151,7 +155,7 @@ impl Dispatcher {
             session.queue.retain(|item| match item {
                 Item::Acquire(id) => self.acquires.requests.contains_key(id),
                 Item::Retry(id) => self.retries.open().contains_key(id),
-                Item::Cancel(..) => true,
+                Item::Cancel(..) | Item::Inspect(_) => true,
             });
         }
     }

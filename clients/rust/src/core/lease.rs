@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 use super::types::{DomainName, Key, Response, RetryId};
-use crate::clock::{Nanos, SECOND, less_drift};
+use crate::clock::{NEVER, Nanos, SECOND, less_drift};
 use crate::protocol::fields::LEASE_MAX;
 
 /// Lease state shared by a `Ticket` and its pending releases and extensions, which can outlive it.
@@ -22,6 +22,7 @@ pub(crate) struct LeaseState {
 
 #[derive(Debug)]
 pub(crate) struct Inner {
+    /// `NEVER` while a grant is being adopted: its first extension sets the expiry.
     pub(crate) expiry: Nanos,
     /// Seconds.
     pub(crate) lease: u16,
@@ -37,7 +38,7 @@ pub(crate) struct Inner {
     pub(crate) failures: u64,
     /// The latest of those failures.
     pub(crate) failure: Response,
-    /// A release was started, so dropping the ticket must not start another.
+    /// A release was started, or is up to another process, so dropping the ticket must not start one.
     pub(crate) release_started: bool,
 }
 
@@ -110,7 +111,8 @@ impl LeaseState {
         } else if response == Response::Extended {
             // The server never shortens a lease: it keeps the longer one.
             inner.lease = inner.lease.max(lease);
-            inner.expiry = inner.expiry.max(moment + less_drift(u64::from(inner.lease) * SECOND));
+            let proven = if inner.expiry == NEVER { 0 } else { inner.expiry };
+            inner.expiry = proven.max(moment + less_drift(u64::from(inner.lease) * SECOND));
         } else if response == Response::NotHeld {
             inner.lost = true;
         }

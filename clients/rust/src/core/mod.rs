@@ -9,6 +9,7 @@ mod domain;
 mod effects;
 mod endpoint;
 mod env;
+pub(crate) mod inspections;
 mod leader;
 pub(crate) mod lease;
 mod pending;
@@ -23,6 +24,7 @@ pub(crate) mod types;
 mod tests;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
@@ -32,14 +34,17 @@ use self::dispatcher::Dispatcher;
 use self::effects::Effects;
 pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
+use self::inspections::Inspection;
 pub(crate) use self::pool::Settings;
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::requests::expires_by;
 use self::requests::{Acquire, Claim, Outcome, Retry, State};
 pub(crate) use self::retries::RETRY_TIMEOUT;
-use self::session::{Event, Session};
+use self::session::{Event, Item, Session};
 use self::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
+use crate::protocol::fields::OWNER_TOP_BIT;
+use crate::protocol::frames;
 use crate::random::Random;
 
 /// How long closing waits for pending releases and cancels.
@@ -156,6 +161,19 @@ impl Core {
     /// Starts a release or extension. Returns `None` if too many are pending.
     pub(crate) fn submit(&mut self, retry: Retry, now: Nanos) -> Option<RetryId> {
         self.step(now, |dispatcher, env| dispatcher.retries.submit(env, retry))
+    }
+
+    /// Sends `I` to the leader. Returns `None` without a leader that supports it.
+    pub(crate) fn inspect(&mut self, key: &Key, version: u64, token: u64, now: Nanos) -> Option<Arc<Inspection>> {
+        let (leader, id) = (self.pool.leader_session()?, self.pool.new_id() | OWNER_TOP_BIT);
+        let session = self.pool.sessions.get_mut(&leader).filter(|session| session.inspection())?;
+        let inspection = Arc::default();
+        if session.inspections.add(id, key.clone(), &inspection) {
+            let mut frame = Vec::new();
+            frames::encode_inspect(&mut frame, id, version, token, key.as_bytes());
+            self.step(now, |_, env| env.pool.enqueue(leader, Item::Inspect(frame)));
+        }
+        Some(inspection)
     }
 
     /// Releases a grant that no caller holds.

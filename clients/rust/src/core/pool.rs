@@ -116,6 +116,11 @@ impl Pool {
         self.leader.is_ready()
     }
 
+    /// The session to the node that a hint names as the leader.
+    pub(crate) fn leader_session(&self) -> Option<SessionId> {
+        self.leader.session()
+    }
+
     /// Whether this connection's task should keep running.
     pub(crate) fn is_wanted(&self, id: ConnectionId) -> bool {
         self.connections.iter().any(|connection| connection.id == id)

@@ -31,6 +31,8 @@ pub(crate) struct Claim {
     pub(crate) other_limits: bool,
     /// The fencing tokens that the calling task holds. The request may pass the waiters that wait for them.
     pub(crate) holds: Vec<u64>,
+    /// Text for the grant, or empty.
+    pub(crate) note: String,
     /// When the call began, which determines its queue position.
     pub(crate) since: Nanos,
     /// The caller repeats a lost request after confirming its cancel.
@@ -53,9 +55,9 @@ impl Claim {
         self.limit == SHARED || self.other_limits
     }
 
-    /// Whether this is a key set, a permit or a shared lock, which only `W` can request.
+    /// Whether this is a key set, a permit, a shared lock or has a note, which only `W` can request.
     pub(crate) fn needs_scheduling(&self) -> bool {
-        self.limit > 0 || self.keys.len() > self.key.len()
+        self.limit > 0 || self.keys.len() > self.key.len() || !self.note.is_empty()
     }
 }
 
@@ -68,6 +70,7 @@ impl From<&str> for Claim {
             limit: 0,
             other_limits: false,
             holds: Vec::new(),
+            note: String::new(),
             since: 0,
             resumable: false,
         }

@@ -7,6 +7,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use tokio::sync::Notify;
+
+use super::inspections::{Answer, Inspections};
 use super::pending::{Matched, Pending};
 use super::requests::{Acquire, Claim, Grant, Operation, Outcome, Retry, expires_by};
 use super::types::{CloseKind, CloseReason, ConnectionId, DomainName, Key, RequestId, Response, RetryId};
@@ -15,6 +18,7 @@ use crate::protocol::decoder::{Reply, ReplyDecoder};
 use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, escaped};
 use crate::protocol::frames::{self, BUSY, DENIED, EXTENDED, NOT_LEADING, RELEASED, TIMEOUT};
 use crate::protocol::handshake::{Banner, ClientHandshake, Verdict};
+use crate::protocol::key_state;
 
 /// Applies separately to TCP connect, TLS, the banner and the first line.
 pub(crate) const HANDSHAKE_TIMEOUT: Nanos = 3 * SECOND;
@@ -48,6 +52,8 @@ pub(crate) enum Item {
     Retry(RetryId),
     /// A cancel that did not fit in the retry table.
     Cancel(u64, Key),
+    /// An encoded `I`.
+    Inspect(Vec<u8>),
 }
 
 /// A decoded server message. When one reply yields several events, the one that completes a request comes before
@@ -80,6 +86,8 @@ pub(crate) enum ReplyEvent {
     /// A grant for an abandoned request, which must be released: fencing token, key and longest possible lease.
     Orphaned(u64, Key, u16),
     Answered(Vec<RetryId>, Response),
+    /// An inspection has its answer, and this signal wakes its caller.
+    Inspected(Arc<Notify>),
     Extended {
         candidates: Vec<RetryId>,
         response: Response,
@@ -135,6 +143,7 @@ pub(crate) struct Session {
     pub(crate) close_reason: Option<CloseReason>,
     pub(crate) opened: Option<Nanos>,
     pub(crate) queue: VecDeque<Item>,
+    pub(crate) inspections: Inspections,
     hello: Vec<u8>,
     handshake: ClientHandshake,
     decoder: ReplyDecoder,
@@ -175,6 +184,7 @@ impl Session {
             close_reason: None,
             opened: None,
             queue: VecDeque::new(),
+            inspections: Inspections::default(),
             hello,
             handshake: ClientHandshake::new(token),
             decoder: ReplyDecoder::default(),
@@ -206,8 +216,15 @@ impl Session {
         self.scheduling() && self.banner.as_ref().is_some_and(|banner| banner.readers)
     }
 
+    /// Whether the node supports `I` and notes.
+    pub(crate) fn inspection(&self) -> bool {
+        self.readers() && self.banner.as_ref().is_some_and(|banner| banner.inspection)
+    }
+
     pub(crate) fn supports(&self, claim: &Claim) -> bool {
-        (self.scheduling() || !claim.needs_scheduling()) && (self.readers() || !claim.needs_readers())
+        (self.scheduling() || !claim.needs_scheduling())
+            && (self.readers() || !claim.needs_readers())
+            && (self.inspection() || claim.note.is_empty())
     }
 
     /// When `on_timer` must be called.
@@ -311,6 +328,20 @@ impl Session {
             Reply::Granted { token, owner, slot, waited_ms, key } => {
                 self.granted(token, owner, slot, waited_ms, key, now)
             }
+            Reply::State { id, text } => match key_state::parse(text) {
+                Some(state) => self.inspected(id, state.key.clone().as_bytes(), Answer::State(state)),
+                None => self.fail(CloseKind::Protocol, "malformed reply: an invalid key state"),
+            },
+            Reply::Refused { opcode: BUSY, owner, key } if self.inspections.contains(owner) => {
+                self.inspected(owner, key, Answer::Busy)
+            }
+            Reply::Refused { opcode: NOT_LEADING, owner, key } if self.inspections.contains(owner) => {
+                self.inspected(owner, key, Answer::NotLeading);
+                self.status(StatusEvent::NotLeader);
+            }
+            Reply::Echoed { opcode: DENIED, number, key } if self.inspections.contains(number) => {
+                self.inspected(number, key, Answer::Denied)
+            }
             Reply::Refused { opcode, owner, key } => self.not_granted(opcode, owner, None, key),
             Reply::Conflict { owner, limit, key } => {
                 self.not_granted(frames::CONFLICT_LIMIT, owner, Some(limit), key)
@@ -326,6 +357,13 @@ impl Session {
             }
             Reply::Moved(address) => self.status(StatusEvent::Moved(address.to_owned())),
             Reply::Error(reason) => self.refused(reason),
+        }
+    }
+
+    fn inspected(&mut self, id: u64, key: &[u8], answer: Answer) {
+        match self.inspections.answer(id, key, answer) {
+            Some(signal) => self.reply(ReplyEvent::Inspected(signal)),
+            None => self.unknown(frames::STATE, key),
         }
     }
 
@@ -475,7 +513,9 @@ impl Session {
         let &Acquire { ref claim, lease, .. } = request;
         let passes = self.readers() && !claim.holds.is_empty();
         if self.scheduling() && (claim.resumable || request.leader_only || passes) {
-            let text = self.readers().then(|| frames::with_options(&claim.keys, claim.other_limits, &claim.holds));
+            let text = self
+                .readers()
+                .then(|| frames::with_options(&claim.keys, claim.other_limits, &claim.holds, &claim.note));
             // Equal times mean "new request", which the leader appends without estimating this clock's offset.
             let first = if request.leader_only || request.delayed { claim.since } else { now };
             frames::encode_w(

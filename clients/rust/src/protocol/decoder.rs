@@ -4,11 +4,12 @@
 //! the input is split. The decoder buffers at most one partial frame plus the latest input.
 
 use super::fields::{
-    ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
+    ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, STATE_BYTES_MAX, TOKEN_END, address_problem, escaped,
+    key_problem,
 };
 use super::frames::{
     BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE,
-    NOT_HELD, NOT_LEADING, PERMIT, RELEASED, TIMEOUT, UNSUPPORTED,
+    NOT_HELD, NOT_LEADING, PERMIT, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
@@ -22,6 +23,8 @@ pub(crate) enum Reply<'a> {
     Conflict { owner: u64, limit: u16, key: &'a [u8] },
     /// `R`, `N`, `X` or `D`. `number` is the fencing token, or the owner of a cancel or a denied acquire.
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
+    /// `S`: the state of a key, still to be parsed.
+    State { id: u64, text: &'a [u8] },
     /// `L`: a leader hint.
     Leader(&'a str),
     /// `M`: a leader hint that closes the session.
@@ -56,10 +59,10 @@ impl ReplyDecoder {
         self.buffer.extend_from_slice(data);
     }
 
-    /// The number of undecoded bytes.
+    /// The undecoded bytes.
     #[cfg(test)]
-    pub(crate) fn pending(&self) -> usize {
-        self.buffer.len() - self.position
+    pub(crate) fn pending(&self) -> &[u8] {
+        &self.buffer[self.position..]
     }
 
     /// Returns the next reply, or `Ok(None)` if more bytes are needed. An error is permanent.
@@ -107,6 +110,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         GRANTED => Some((17, KEY_LINE_MAX)),
         GRANTED_WAITED => Some((21, KEY_LINE_MAX)),
         CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
+        STATE => Some((9, STATE_BYTES_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
         CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED | DENIED => {
             Some((9, KEY_LINE_MAX))
@@ -147,6 +151,9 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
     let text = &frame[header..];
     if header == 1 {
         return read_text(opcode, text);
+    }
+    if opcode == STATE {
+        return Ok(Reply::State { id: u64_at(frame, 1), text });
     }
     if let Some(problem) = key_problem(text) {
         return Err(Malformed(format!("invalid key in frame '{}': {problem}", char::from(opcode))));

@@ -15,6 +15,11 @@ pub(crate) const PERMITS_MAX: u16 = 10_000;
 pub(crate) const SHARED: u16 = u16::MAX;
 /// The most grants that a request can name as held by its caller.
 pub(crate) const HOLDS_MAX: usize = 32;
+pub(crate) const NOTE_BYTES_MAX: usize = 256;
+/// Limit on the text of `S`.
+pub(crate) const STATE_BYTES_MAX: usize = 32 * 1024;
+/// Seconds after which the leader answers a watch although nothing has changed.
+pub(crate) const WATCH_MAX: u64 = 10;
 /// An oversized key up to this length is a bad key. A longer one is a bad frame.
 pub(crate) const KEY_LINE_MAX: usize = 192;
 /// Limit on the client description in `H`.

@@ -14,6 +14,10 @@ pub(crate) const W: u8 = b'W';
 pub(crate) const RELEASE: u8 = b'R';
 pub(crate) const CANCEL: u8 = b'C';
 pub(crate) const EXTEND: u8 = b'X';
+/// Inspect or watch a key. Only for servers that announce `+i`.
+pub(crate) const INSPECT: u8 = b'I';
+/// The version that makes `INSPECT` answer without waiting for a change.
+pub(crate) const AT_ONCE: u64 = u64::MAX;
 /// Describes the client to operators.
 pub(crate) const HELLO: u8 = b'H';
 
@@ -32,6 +36,7 @@ pub(crate) const NOT_LEADING: u8 = b'V';
 pub(crate) const RELEASED: u8 = b'R';
 pub(crate) const NOT_HELD: u8 = b'N';
 pub(crate) const EXTENDED: u8 = b'X';
+pub(crate) const STATE: u8 = b'S';
 pub(crate) const LEADER: u8 = b'L';
 pub(crate) const MOVED: u8 = b'M';
 pub(crate) const ERROR: u8 = b'E';
@@ -90,10 +95,18 @@ pub(crate) fn encode_w(
 }
 
 /// The text of a `W` with options, only for a `+r` server. `holds` are the fencing tokens that the caller keeps.
-pub(crate) fn with_options(keys: &str, other_limits: bool, holds: &[u64]) -> String {
+pub(crate) fn with_options(keys: &str, other_limits: bool, holds: &[u64], note: &str) -> String {
+    let note = (!note.is_empty()).then(|| format!("n{note}"));
     let words =
         other_limits.then(|| "o".to_owned()).into_iter().chain(holds.iter().map(|token| format!("h{token}")));
-    format!("{keys}\r{}", words.collect::<Vec<_>>().join(" "))
+    format!("{keys}\r{}", words.chain(note).collect::<Vec<_>>().join(" "))
+}
+
+/// `I`: the reply comes when the holders differ from `version`. A `token` other than 0 lists only that holder.
+pub(crate) fn encode_inspect(out: &mut Vec<u8>, id: u64, version: u64, token: u64, key: &[u8]) {
+    out.push(INSPECT);
+    out.extend_from_slice([id, version, token].map(u64::to_be_bytes).as_flattened());
+    text(out, key);
 }
 
 /// `R`: release, only while `token` still holds the key.

@@ -63,6 +63,7 @@ fn fields_of(reply: Reply<'_>) -> Value {
             "opcode": char::from(opcode).to_string(), "owner": owner.to_string(), "key": shown(key)}),
         Reply::Conflict { owner, limit, key } => serde_json::json!({
             "opcode": "J", "owner": owner.to_string(), "limit": limit, "key": shown(key)}),
+        Reply::State { id, text } => serde_json::json!({"opcode": "S", "id": id.to_string(), "text": shown(text)}),
         Reply::Echoed { opcode, number, key } => serde_json::json!({
             "opcode": char::from(opcode).to_string(), "token": number.to_string(), "key": shown(key)}),
         Reply::Leader(text) => serde_json::json!({"opcode": "L", "text": text}),
@@ -199,7 +200,12 @@ fn scheduling_frames_match_the_vectors() {
         let mut keys = cases(case, "keys").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ");
         if let Some(holds) = case["holds"].as_array() {
             let holds: Vec<u64> = holds.iter().map(|token| token.as_str().unwrap().parse().unwrap()).collect();
-            keys = frames::with_options(&keys, case["other_limits"] == true, &holds);
+            keys = frames::with_options(
+                &keys,
+                case["other_limits"] == true,
+                &holds,
+                case["note"].as_str().unwrap_or_default(),
+            );
         }
         let [wait, lease, limit] = ["wait", "lease", "limit"].map(|field| seconds(case, field));
         let times = ["first_us", "now_us"].map(|field| number(case, field));
@@ -214,5 +220,34 @@ fn scheduling_frames_match_the_vectors() {
         for field in ["token", "owner", "slot", "waited_ms", "limit", "key"] {
             assert_eq!(decoded[field], case[field], "{case}");
         }
+    }
+}
+
+#[test]
+fn inspection_frames_match_the_vectors() {
+    let golden = load("golden_scheduling.json");
+    for case in cases(&golden, "inspections") {
+        let ([id, version, token], mut out) =
+            (["id", "version", "token"].map(|one| number(case, one)), Vec::new());
+        frames::encode_inspect(&mut out, id, version, token, text(case, "key").as_bytes());
+        assert_eq!(out, hex(case, "hex"), "{case}");
+    }
+    for case in cases(&golden, "states") {
+        let mut decoder = ReplyDecoder::default();
+        decoder.feed(&hex(case, "hex"));
+        let Ok(Some(Reply::State { id, text: body })) = decoder.next() else { panic!("{case}") };
+        let state = super::key_state::parse(body).expect("a good state");
+        let numbers = ["id", "version", "holder_count", "waiting"].map(|one| number(case, one));
+        assert_eq!([id, state.version, state.holder_count, state.waiting], numbers);
+        assert_eq!(case["blocked_by"], state.blocked_by.unwrap_or_default());
+        let holders = state.holders.iter().map(|one| {
+            serde_json::json!({
+                "token": one.token.to_string(), "held_ms": one.held.as_millis() as u64,
+                "lease_left_ms": one.lease_left.as_millis() as u64, "lease_s": one.lease.as_secs(),
+                "limit": one.limit.unwrap_or(0), "slot": one.slot.unwrap_or(0),
+                "name": one.name, "note": one.note, "keys": one.keys})
+        });
+        assert_eq!(case["holders"], holders.collect::<Value>());
+        assert_eq!(super::key_state::parse(&[body, b"\r7"].concat()), None);
     }
 }

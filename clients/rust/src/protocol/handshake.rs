@@ -25,6 +25,8 @@ pub(crate) struct Banner {
     pub(crate) scheduling: bool,
     /// `+r`: the server supports readers and the options of `W`, and replies with `J`.
     pub(crate) readers: bool,
+    /// `+i`: the server supports `I` and notes.
+    pub(crate) inspection: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -77,6 +79,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         extended: false,
         scheduling: false,
         readers: false,
+        inspection: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -92,6 +95,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             "x" => banner.extended = true,
             "w" => banner.scheduling = true,
             "r" => banner.readers = true,
+            "i" => banner.inspection = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

@@ -6,6 +6,7 @@ pub(crate) mod decoder;
 pub(crate) mod fields;
 pub(crate) mod frames;
 pub(crate) mod handshake;
+pub(crate) mod key_state;
 
 #[cfg(test)]
 mod golden;

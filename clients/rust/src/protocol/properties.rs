@@ -3,6 +3,7 @@
 use crate::random::Random;
 
 use super::decoder::{Reply, ReplyDecoder};
+use super::fields::STATE_BYTES_MAX;
 use super::frames;
 use super::handshake::ClientHandshake;
 
@@ -71,7 +72,9 @@ fn decoding_ignores_chunking_and_buffers_at_most_one_frame() {
             rest = others;
             decoder.feed(piece);
             drain(&mut decoder, &mut cut);
-            assert!(decoder.pending() <= 25 + 193, "{} bytes are kept", decoder.pending());
+            let longest =
+                if decoder.pending().starts_with(&[frames::STATE]) { 9 + STATE_BYTES_MAX } else { 25 + 193 };
+            assert!(decoder.pending().len() <= longest, "{} bytes are kept", decoder.pending().len());
         }
         assert_eq!(whole, cut, "{data:?}");
     }
@@ -109,4 +112,13 @@ fn any_bytes_end_a_handshake_or_leave_it_waiting_for_a_bounded_line() {
             assert!(handshake.take_rest().len() < 256);
         }
     }
+}
+
+#[test]
+fn an_overlong_key_state_is_malformed() {
+    let mut decoder = ReplyDecoder::default();
+    decoder.feed(&[frames::STATE; 9 + STATE_BYTES_MAX]);
+    assert_eq!(decoder.next(), Ok(None));
+    decoder.feed(b"x");
+    assert!(decoder.next().is_err());
 }

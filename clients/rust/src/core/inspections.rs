@@ -1,0 +1,57 @@
+//! One session's unanswered `I` requests. They change nothing, so a caller simply asks again after any failure.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::Notify;
+
+use super::types::Key;
+use crate::protocol::key_state::KeyState;
+
+/// The server allows fewer, but it may have stopped answering.
+const OPEN_MAX: usize = 10_000;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Answer {
+    /// `S`
+    State(KeyState),
+    /// `B`, or too many open requests.
+    Busy,
+    /// `D`
+    Denied,
+    /// `V`
+    NotLeading,
+}
+
+/// One request. It stays open until it is answered or its session closes, even if its caller has left.
+#[derive(Default)]
+pub(crate) struct Inspection {
+    pub(crate) answer: OnceLock<Answer>,
+    pub(crate) answered: Arc<Notify>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inspections(HashMap<u64, (Key, Arc<Inspection>)>);
+
+impl Inspections {
+    /// Returns false, and answers `Busy`, if too many are open.
+    pub(super) fn add(&mut self, id: u64, key: Key, inspection: &Arc<Inspection>) -> bool {
+        if self.0.len() >= OPEN_MAX {
+            inspection.answer.set(Answer::Busy).ok();
+            return false;
+        }
+        self.0.insert(id, (key, inspection.clone()));
+        true
+    }
+
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    /// Stores an answer and returns the signal for its caller, or `None` if it matches no request.
+    pub(super) fn answer(&mut self, id: u64, key: &[u8], answer: Answer) -> Option<Arc<Notify>> {
+        let (_, inspection) = self.0.remove(&id).filter(|(asked, _)| asked.as_bytes() == key)?;
+        inspection.answer.set(answer).ok();
+        Some(inspection.answered.clone())
+    }
+}

@@ -1,0 +1,204 @@
+//! Asks the leader who holds a key: for `inspect`, `watch` and `adopt`, and to explain a timeout.
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::acquire::refused;
+use crate::arguments;
+use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
+use crate::core::RETRY_TIMEOUT;
+use crate::core::inspections::Answer;
+use crate::core::lease::LeaseState;
+use crate::core::types::Key;
+use crate::error::TicketError;
+use crate::protocol::fields::{WATCH_MAX, escaped};
+use crate::protocol::frames::AT_ONCE;
+use crate::protocol::key_state::KeyState;
+use crate::shared::Handle;
+use crate::ticket::{Ticket, ensure_open};
+
+/// The longest that a timeout waits for the name of the holder.
+const EXPLAIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Nanos = 20 * MILLISECOND;
+const BUSY_PAUSE: Nanos = SECOND;
+
+/// Follows the holders of one key. [`TicketBroker::watch`](crate::TicketBroker::watch) creates it.
+#[must_use = "a watch does nothing until `next` is awaited"]
+pub struct KeyWatch {
+    handle: Arc<Handle>,
+    key: Result<Key, TicketError>,
+    version: u64,
+}
+
+impl KeyWatch {
+    pub(crate) fn new(handle: Arc<Handle>, key: Result<Key, TicketError>) -> Self {
+        Self { handle, key, version: AT_ONCE }
+    }
+
+    /// Returns the current state at the first call. Later calls wait, through any outage, until the holders change.
+    ///
+    /// A slow caller skips to the newest state. Dropping the future loses no change.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`inspect`](crate::TicketBroker::inspect), except `NotConnected` and `Busy`.
+    pub async fn next(&mut self) -> Result<KeyState, TicketError> {
+        let key = self.key.clone()?;
+        loop {
+            match ask(&self.handle, &key, self.version, 0, WATCH_MAX * SECOND + RETRY_TIMEOUT).await {
+                Ok(state) if state.version != self.version => {
+                    self.version = state.version;
+                    return Ok(state);
+                }
+                Ok(_) | Err(TicketError::NotConnected { .. }) => {}
+                Err(TicketError::Busy { .. }) => pause(&self.handle, BUSY_PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for KeyWatch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("KeyWatch").field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+async fn pause(handle: &Handle, time: Nanos) {
+    sleep(Duration::from_nanos(handle.with(|core| core.pool.jittered(time)))).await;
+}
+
+/// A `token` other than 0 lists only that holder.
+pub(crate) async fn inspect(handle: &Handle, key: &Key, token: u64) -> Result<KeyState, TicketError> {
+    ask(handle, key, AT_ONCE, token, RETRY_TIMEOUT).await
+}
+
+async fn ask(
+    handle: &Handle,
+    key: &Key,
+    version: u64,
+    token: u64,
+    within: Nanos,
+) -> Result<KeyState, TicketError> {
+    handle.bind()?;
+    timeout(Duration::from_nanos(within), ask_leader(handle, key, version, token)).await.unwrap_or_else(|_| {
+        let (key, problems) = (escaped(key.as_bytes()), handle.with(|core| core.pool.last_problems()));
+        let seconds = within / SECOND;
+        let detail =
+            format!("cannot inspect '{key}': no leader answered within {seconds} s{problems}; retry later");
+        Err(TicketError::NotConnected { detail })
+    })
+}
+
+/// Asks each new leader until one answers.
+async fn ask_leader(handle: &Handle, key: &Key, version: u64, token: u64) -> Result<KeyState, TicketError> {
+    let failed = |cause| format!("cannot inspect '{}': {cause}", escaped(key.as_bytes()));
+    let routes = handle.with(|core| core.effects.readiness.clone());
+    let (mut asked, mut inspection) = (None, None);
+    loop {
+        let mut changed = pin!(routes.notified());
+        changed.as_mut().enable();
+        handle.bind()?;
+        handle.with(|core| {
+            ensure_open(core)?;
+            if let Some(reason) = core.pool.refusal() {
+                return Err(refused(reason));
+            }
+            if inspection.is_none() || asked != core.pool.leader_session() {
+                (asked, inspection) =
+                    (core.pool.leader_session(), core.inspect(key, version, token, handle.now()));
+            }
+            if inspection.is_none() && core.pool.is_ready() {
+                return Err(TicketError::Unsupported {
+                    detail: failed("the leader is too old; upgrade all nodes"),
+                });
+            }
+            Ok(())
+        })?;
+        let Some(open) = inspection.clone() else {
+            changed.await;
+            continue;
+        };
+        if open.answer.get().is_none() {
+            tokio::select! {
+                () = open.answered.notified() => {}
+                () = changed => {}
+            }
+        }
+        match open.answer.get() {
+            None => {}
+            Some(Answer::State(state)) => return Ok(state.clone()),
+            Some(Answer::Denied) => return Err(TicketError::denied("inspect", &escaped(key.as_bytes()))),
+            Some(Answer::Busy) => {
+                let detail = failed("too many inspections and watches are in progress; retry later");
+                return Err(TicketError::Busy { detail });
+            }
+            Some(Answer::NotLeading) => {
+                inspection = None;
+                pause(handle, RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64) -> Result<Ticket, TicketError> {
+    let lost = || TicketError::LeaseLost {
+        detail: format!(
+            "cannot adopt '{}': token {token} does not hold it, because its lease expired or it was released or \
+             revoked; acquire the key again, and hand it over with a longer lease",
+            escaped(key.as_bytes())
+        ),
+    };
+    let holders = inspect(handle, &key, token).await?.holders;
+    let holder = holders.into_iter().find(|holder| holder.token == token).ok_or_else(lost)?;
+    let domain = handle.with(|core| core.pool.domains.current().cloned());
+    let state = LeaseState::new(key.clone(), token, domain, arguments::lease(holder.lease)?, NEVER);
+    let others = holder.keys.iter().map(String::as_str).filter(|other| **other != *key);
+    let keys = std::iter::once(&*key).chain(others).collect::<Vec<_>>().join(" ");
+    let ticket = Ticket::new(handle.clone(), state, keys.into(), holder.slot, holder.shared);
+    ticket.take_over().await?.ok_or_else(lost)
+}
+
+/// Adds the holder or the blocking key to a timeout, if the leader names it at once.
+pub(crate) async fn explain(handle: &Handle, keys: &str, mut error: TicketError) -> TicketError {
+    let TicketError::Timeout { detail } = &mut error else { return error };
+    let send = |key: &str| handle.with(|core| core.inspect(&key.into(), AT_ONCE, 0, handle.now()));
+    let inspections: Vec<_> = keys.split(' ').filter_map(send).collect();
+    let all_answered = async {
+        for inspection in inspections.iter().filter(|one| one.answer.get().is_none()) {
+            inspection.answered.notified().await;
+        }
+    };
+    timeout(EXPLAIN, all_answered).await.ok();
+    let states = inspections.iter().filter_map(|one| match one.answer.get() {
+        Some(Answer::State(state)) if !state.holders.is_empty() || state.blocked_by.is_some() => Some(state),
+        _ => None,
+    });
+    if let Some(state) = states.min_by_key(|state| state.holders.is_empty()) {
+        let subject = if state.key == keys { "it".to_owned() } else { quoted(&state.key) };
+        *detail += &format!("; {subject} is {}", describe(state));
+    }
+    error
+}
+
+fn describe(state: &KeyState) -> String {
+    let Some(holder) = state.holders.first() else {
+        return format!(
+            "reserved by a request that waits for {}",
+            quoted(state.blocked_by.as_deref().unwrap_or(""))
+        );
+    };
+    let name = if holder.name.is_empty() { "another client".to_owned() } else { escaped(holder.name.as_bytes()) };
+    let note = if holder.note.is_empty() { String::new() } else { format!(", note {}", quoted(&holder.note)) };
+    let others =
+        if state.holder_count > 1 { format!(" and {} more", state.holder_count - 1) } else { String::new() };
+    format!("held by {name} (token {}{note}){others}", holder.token)
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", escaped(text.as_bytes()))
+}
