@@ -16,7 +16,7 @@ LEASE_WARNING = 0.2
 
 LOCK_COLUMNS = (
     Column("KEY", 23, grow=3, cut_middle=True),
-    Column("HOLDER", 17, rank=1, grow=2, max_width=60, cut_middle=True),
+    Column("HOLDER", 17, rank=1, grow=2, max_width=60),
     Column("FROM", 15, rank=5, grow=1, max_width=45, cut_middle=True),
     Column("TOKEN", 16, rank=4, right=True),
     Column("HELD", 6, right=True),
@@ -25,6 +25,8 @@ LOCK_COLUMNS = (
     Column("WAITERS", 8, right=True),
     Column("MAX WAIT", 8, rank=2, right=True),
 )
+BLOCKED_COLUMNS = tuple(column._replace(cut_middle=True) for column in LOCK_COLUMNS)
+"""For a "blocked by" row, where the end of the blocking key matters. For a holder, the start does."""
 PERMIT_COLUMNS = (
     Column("SLOT", 6, right=True),
     *(column for column in LOCK_COLUMNS if column.title in ("HOLDER", "TOKEN", "HELD", "LEFT", "LEASE")),
@@ -105,7 +107,7 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
         Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
         Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
     ]
-    return row_line(LOCK_COLUMNS, cells, width, glyphs)
+    return row_line(BLOCKED_COLUMNS if lock.blocked_by else LOCK_COLUMNS, cells, width, glyphs)
 
 
 def hot_header(state: DashboardState, width: int) -> Line:
