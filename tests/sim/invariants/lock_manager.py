@@ -13,6 +13,7 @@ from tests.sim.world import MS, S, Violation
 from ticketing.locks.manager.keystate import GRANTING, KeyState, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.node.leader.state import ServingLeader
+from ticketing.node.state.features import CURRENT
 from ticketing.raft.core import Raft
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class ManagerChecks:
         "_able_ns",
         "_checked_ns",
         "_lead",
+        "_level",
         "_overdue",
         "_pending",
         "_rate_ns",
@@ -80,6 +82,8 @@ class ManagerChecks:
         self._overdue: set[tuple[int, int]] = set()
         """(fencing token, renewal) of leases that were long overdue at the last check, with nothing in flight."""
         self._taken_over = 0
+        self._level = CURRENT
+        """The highest feature level that the leader was allowed, or had in flight, after the previous iteration."""
 
     def before_applying(self, lead: ServingLeader) -> None:
         """Record undelivered grants before the leader applies entries."""
@@ -94,6 +98,7 @@ class ManagerChecks:
         if lead is not self._lead:
             self._lead = lead
             self._taken_over = lead.lock_manager._stats.counters["taken_over"]
+            self._level = CURRENT
             self._pending.clear()
             self._undelivered.clear()
             self._overdue.clear()
@@ -101,6 +106,10 @@ class ManagerChecks:
         self._check_bounds(process, lead)
         manager = lead.lock_manager
         check_waiting(process, manager)
+        allowed, in_flight = manager.groups.level, manager.groups.level_in_flight()
+        if in_flight > max(allowed, self._level):
+            raise Violation("older versions see no new entry", f"{process.name} proposes level {in_flight}")
+        self._level = max(allowed, in_flight)
         may_end = sum(budget_left(manager)) >= COMMAND_BYTES
         if not lead.serving or lead._entries or raft.transferring is not None or not may_end:
             self._pending.clear()

@@ -1,0 +1,47 @@
+"""A node rolls back to the version without readers and notes. That program comes from the git history."""
+
+import pytest
+
+from tests.e2e.cluster import checkout, wait_status
+from tests.e2e.waiting import until_async
+from ticketing import TicketBroker, Unsupported
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+
+async def test_older_node_rejoins_once_readers_and_mixed_limits_are_gone(make_cluster, tmp_path):
+    cluster = make_cluster()
+    cluster.start()
+    node = cluster.others(await cluster.wait_healthy())[0]
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        reader = await broker.lock("report", shared=True).acquire()
+        small, large = [await broker.semaphore("pool", n, allow_other_limits=True).acquire() for n in (3, 5)]
+        noted = await broker.lock("leader", note="10.0.3.7:8080").acquire()
+        node.terminate()
+        assert await node.ended() == 0
+        node.program = checkout("6077f92", tmp_path / "older")
+        node.start()
+
+        async def readers_are_refused():
+            try:
+                await (await broker.lock("other", shared=True).acquire()).release()
+            except Unsupported:
+                return True
+            return False
+
+        await until_async(readers_are_refused, "the leader to refuse new readers")
+        assert await reader.release()
+        assert (await wait_status(node))["role"] == "waiting"
+        assert await small.release()
+        leader = await cluster.wait_healthy()
+        assert await readers_are_refused()
+
+        await leader.admin_request("POST", "/v1/transfer", {"to": node.place, "reason": "a test"})
+
+        async def older_node_leads():
+            return await cluster.leader() is node
+
+        await until_async(older_node_leads, "the older node to lead")
+        async with broker.semaphore("pool", 5) as permit:
+            assert permit.slot == small.slot
+        assert [await large.release(), await noted.release()] == [True, True]
