@@ -50,6 +50,7 @@ class Membership:
         self.undone: dict[str, None] = {}
         """Replacement commands that may have been undone."""
         self.request: Request | None = None
+        self._last_request: Request | None = None
         self._resizes = 0
         self._pushed = 0
         """The newest generation that the operator has considered pushing."""
@@ -130,7 +131,7 @@ class Membership:
             for machine in machines:
                 machine.nodes = NodeList(nodes.generation, (*nodes.nodes, *add))
         undo_ns = self.world.now + self.world.between(0, 4 * S) if self.world.chance(0.25) else None
-        self.request = Request(generation, add, remove, undo_ns)
+        self.request = self._last_request = Request(generation, add, remove, undo_ns)
         self._send(self.request)
 
     def _send(self, request: Request) -> None:
@@ -151,9 +152,10 @@ class Membership:
         nodes = self._leader_nodes()
         if nodes is None:
             return
-        if self.request is not None and nodes.generation >= self.request.generation:
-            self.request = None
-        elif self.request is not None:
+        # A resize that was complete can be lost with its domain, and is then open again.
+        last = self._last_request
+        self.request = last if last is not None and nodes.generation < last.generation else None
+        if self.request is not None:
             self._send(self.request)
         if nodes.generation > self._pushed:
             self._pushed = nodes.generation

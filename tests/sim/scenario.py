@@ -45,7 +45,8 @@ from ticketing.node.settings import (
 from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.state_files import FLOOR, PERMIT, RECORD, REPLACE
 from ticketing.raft.election import Role
-from ticketing.raft.types import BLANK, MIB, Configuration, Member, RaftSettings
+from ticketing.raft.messages import decode_change
+from ticketing.raft.types import BLANK, MIB, Configuration, EntryKind, Member, RaftSettings
 
 ELECTION_NS = 800 * MS
 LEADER_WITHIN_NS = 10 * ELECTION_NS
@@ -379,7 +380,16 @@ class Scenario:
         return retired or undone or any(process.node.member in known for known in voters)
 
     def _is_voter(self, process: Process) -> bool:
-        return process.node.member in self._committed(process).voters
+        """Return whether the last committed configuration of the process's domain needs it, even as outgoing."""
+        state = process.node.state
+        domain = None if state is None else self.invariants.domains.get(state.domain.domain_id)
+        if domain is None:
+            return False
+        for index in sorted(domain.decided, reverse=True):
+            _term, (kind, data) = domain.decided[index]
+            if kind == EntryKind.CONFIGURATION:
+                return decode_change(data).configuration.is_voter(process.node.member)
+        return process.node.member in domain.voters
 
     def _committed(self, process: Process) -> Configuration:
         """Return the newest configuration committed in the process's domain."""
