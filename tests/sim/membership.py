@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -51,6 +52,8 @@ class Membership:
         """Replacement commands that may have been undone."""
         self.request: Request | None = None
         self._last_request: Request | None = None
+        self._late: Machine | None = None
+        """A new node that starts only when the other one has been a learner for a while."""
         self._resizes = 0
         self._pushed = 0
         """The newest generation that the operator has considered pushing."""
@@ -130,9 +133,16 @@ class Membership:
             add = tuple(machine.spec for machine in machines)
             for machine in machines:
                 machine.nodes = NodeList(nodes.generation, (*nodes.nodes, *add))
+            if self.world.chance(0.5):
+                self._late = machines[1]
+                self._late.retired = True
         undo_ns = self.world.now + self.world.between(0, 4 * S) if self.world.chance(0.25) else None
         self.request = self._last_request = Request(generation, add, remove, undo_ns)
         self._send(self.request)
+
+    def _start_late(self, machine: Machine) -> None:
+        machine.retired = False
+        self._scenario.start(machine)
 
     def _send(self, request: Request) -> None:
         def act(operations) -> None:
@@ -157,6 +167,11 @@ class Membership:
         self.request = last if last is not None and nodes.generation < last.generation else None
         if self.request is not None:
             self._send(self.request)
+        if self._late is not None and (
+            self.request is None or self._scenario.leader().node.raft.configuration.learners
+        ):
+            self.world.after(S, partial(self._start_late, self._late))
+            self._late = None
         if nodes.generation > self._pushed:
             self._pushed = nodes.generation
             for machine in self._scenario.machines.values():
