@@ -197,6 +197,8 @@ class Operator:
         def ask() -> None:
             if len(scenario.invariants.domains) > before and scenario.majority_alive():
                 self._forming = False
+                if first:  # An automatic recovery may have formed the domain instead, with its quarantine.
+                    self.skip_long_quarantine()
                 return
             self.membership.stop_unfinished_moves()
             process = scenario.machine_at(self.membership.newest().nodes[0].client).process
