@@ -58,6 +58,21 @@ def test_first_flag_serves_at_once(fake_admin: FakeAdmin, run_cli: RunCli) -> No
     assert fake_admin.commands()[0].body["first"] is True
 
 
+def test_flags_are_not_lost_if_the_nodes_recover_just_before_the_request(fake_admin, run_cli):
+    def form(_request):
+        first = len(fake_admin.commands()) == 1
+        state = {"domain": NEW, "serves_in_s": 30 * first}
+        fake_admin.statuses(*(node_status(n, serving=n == 1 and not first, **state) for n in (1, 2, 3)))
+        return {"accepted": True}
+
+    fake_admin.on("POST", "/v1/form", form)
+    fake_admin.statuses(waiting(1), waiting(2), waiting(3))
+    assert run_cli("form", "--first", "--yes")[:2] == (0, f"formed domain {NEW}; it serves now\n")
+    fake_admin.statuses(waiting(1), waiting(2), waiting(3))
+    code, _, err = run_cli("form", "--first-token", str(1 << 55), "--yes")
+    assert (code, "recovered by themselves" in err) == (1, True)
+
+
 def test_form_needs_confirmation(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     forms(fake_admin, serves_in_s=0)
     fake_admin.statuses(waiting(1), node_status(2, leads=0), waiting(3))

@@ -96,7 +96,17 @@ def form_domain(
     _request(access, proposer.address, first=first, floor=floor)
     say(f"{proposer.name} is proposing a new domain")
     old_domains = {status.domain for status in statuses_of(replies)}
-    return _wait_for_leader(access, lambda status: status.domain not in old_domains)
+    leader = _wait_for_leader(access, lambda status: status.domain not in old_domains)
+    # With `auto_recover`, the nodes may have fixed the domain just before the request arrived.
+    if leader.seniority[0] < floor:
+        raise CommandFailed(
+            f"the nodes recovered by themselves, with fencing tokens from {leader.seniority[0]}",
+            hint="to raise them, set first_token in every node.toml and restart all nodes together",
+        )
+    if first and leader.serves_in_s:
+        _request(access, proposer.address, first=True, floor=floor)
+        leader = _wait_for_leader(access, lambda status: status.serving)
+    return leader
 
 
 def _request(access: AdminAccess, address: str, *, first: bool, floor: int) -> None:
