@@ -350,7 +350,7 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
     if status.disk_fault:
         message = (
             f"the disk of {name} has failed ({status.disk_fault}); the node keeps running, but while it leads,"
-            " new locks can get `busy`; repair the disk or replace the node"
+            " new locks can get `busy` and no node can join; repair the disk or replace the node"
         )
         yield Finding("disk_failed", message)
     if process.reload_fault:

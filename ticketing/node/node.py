@@ -31,6 +31,7 @@ from ticketing.node.membership.messages import JoinAccepted
 from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import REMOVED, start_refusal
 from ticketing.node.membership.rejoin_driver import RejoinDriver
+from ticketing.node.membership.replacement import LEARNER_SILENT_NS
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.framing import PeerKind
@@ -250,11 +251,14 @@ class Node:
         self.bootstrap.protocol.rejoined(domain.first_token, now_ns)
         self.bootstrap.execute()
         self._records.store_joined(
-            domain, accepted.node_id, partial(self._become_learner, domain, accepted.node_id)
+            domain, accepted.node_id, partial(self._become_learner, domain, accepted.node_id, now_ns)
         )
 
-    def _become_learner(self, domain: DomainInfo, node_id: int, now_ns: int) -> None:
+    def _become_learner(self, domain: DomainInfo, node_id: int, accepted_ns: int, now_ns: int) -> None:
         self.local.joining_domain = ""
+        if now_ns - accepted_ns > LEARNER_SILENT_NS * 4 // 5:
+            self.rejoin.start_over()  # The disk was so slow that the leader may have dropped this node id.
+            return
         self.rejoin.protocol = None
         empty = ReplicatedState(domain, LockTable(domain.first_token), Members(), BLANK, now_ns)
         self._become_member(node_id, empty, BLANK, now_ns)

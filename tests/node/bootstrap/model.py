@@ -80,6 +80,9 @@ class Process:
     def lease_bound(self) -> None:
         return None
 
+    def joining(self) -> bool:
+        return False
+
     def token_mark(self) -> int:
         return 0
 

@@ -4,8 +4,9 @@ import pytest
 
 from tests.node.bootstrap.test_fencing_tokens import grant_many
 from tests.node.bootstrap.test_recovery import acquire, end_all, every_size, form, kill, stop
-from tests.node.fake_shell import OWNER, formed
+from tests.node.fake_shell import OWNER, Cluster, formed
 from ticketing.node.bootstrap.journal import REWRITE_NS
+from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -97,6 +98,46 @@ def test_a_bound_that_could_not_be_rewritten_still_covers_later_grants(end):
     end_all(cluster, end)
     fail(*cluster.machines, fails=False)
     assert 19 < form(cluster) < 21
+
+
+def test_leadership_moves_to_an_older_version_that_reports_no_tokens():
+    cluster = Cluster()
+    failed = cluster.machines[0]
+    failed.drops = lambda _name, kind, _payload: kind == PeerKind.TOKENS
+    cluster.start()
+    cluster.settle()
+    fail(failed)
+    cluster.world.run(REWRITE_NS + 3 * SECOND)
+    assert cluster.leader is not failed
+
+
+def test_a_node_whose_disk_failed_while_it_joined_asks_again():
+    cluster = formed()
+    joining = cluster.followers[0]
+    joining.kill()
+    fail(joining)
+    joining.start()
+    cluster.world.run(15 * SECOND)
+    fail(joining, fails=False)
+    cluster.world.run(5 * SECOND)
+    assert (joining.stopped, joining.up.status()["role"]) == (None, "follower")
+
+
+def test_a_node_that_is_still_recording_its_join_takes_part_in_no_bootstrap():
+    cluster = formed()
+    first, second, joining = cluster.machines
+    joining.kill()
+    fail(joining)
+    joining.start()
+    cluster.world.until(lambda: joining.up.local.joining_domain)
+    for machine in (first, second):
+        machine.kill()
+        machine.start()
+    first.call(lambda: first.up.form(first=True, first_token=0))
+    cluster.world.run(35 * SECOND)
+    assert "check its disk" in " ".join(first.up.status()["membership"]["waiting_for"])
+    fail(joining, fails=False)
+    cluster.settle()
 
 
 def test_a_learner_is_promoted_only_when_a_leader_has_stored_the_membership():

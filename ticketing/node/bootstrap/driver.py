@@ -66,6 +66,10 @@ class BootstrapDriver:
         """Return the id of this process's domain, or ""."""
         return self._local.domain_id
 
+    def joining(self) -> bool:
+        """Return whether this process is still writing the record of a domain that has accepted it."""
+        return bool(self._local.joining_domain)
+
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
         return self._journal.latest(self._shell.elapsed_ns())

@@ -47,6 +47,9 @@ class BootstrapHost(Protocol):
     def domain(self) -> str:
         """Return the id of this process's domain, or ""."""
 
+    def joining(self) -> bool:
+        """Return whether this process is still writing the record of a domain that has accepted it."""
+
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
 
@@ -165,6 +168,8 @@ class BootstrapState:
             found.append("its clock shows a date before 2026")
         if self.storing:
             found.append("is writing the initial state")
+        if self.host.joining():
+            found.append("is writing its record of another domain; check its disk")
         if cause is Cause.RECOVERY and not self.settings.auto_recover:
             found.append("does not have auto_recover set")
         if cause is not Cause.PERMIT:

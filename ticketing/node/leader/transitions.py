@@ -222,7 +222,9 @@ class Leadership:
         for target in view.successors(now_ns):
             name, clock = view.name_of(target), clocks.get(target.incarnation)
             inside = clock is not None and clock.reports_inside
-            if inside and tokens.is_current(name) and not disks.failed(target.incarnation, now_ns):
+            # An older version reports no tokens, which matters only if they are the reason to transfer.
+            current = tokens.is_current(name) if tokens.overdue else not tokens.outdated_among([name])
+            if inside and current and not disks.failed(target.incarnation, now_ns):
                 if self.transfer_to(target, now_ns) is None:
                     self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
                     why = (
