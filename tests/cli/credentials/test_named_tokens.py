@@ -147,12 +147,14 @@ def test_other_rotations_and_replacement_keep_named_tokens(make_hosts):
     ):
         hosts.run(command)
         assert (exported / "ca.pem").read_bytes() == (hosts.root / "ca/ca.pem").read_bytes()
+    before = (exported / "client.toml").read_text()
     hosts.run("node replace --node 2 --yes --host d.example --no-wait")
     hosts.refuses("token remove billing --yes", 9)
     hosts.run("node replace --node 2 --yes")
     assert_works(hosts)
     node = load_node(hosts.root / "node-2")
+    assert "d.example:5225" in read_client_file(exported / "client.toml").addrs
+    (exported / "client.toml").write_text(before)
     assert [finding.subject for finding in checks.exports(hosts.root, node)] == ["billing"]
     hosts.run("token export")
     assert not list(checks.exports(hosts.root, node))
-    assert "d.example:5225" in read_client_file(exported / "client.toml").addrs
