@@ -25,7 +25,7 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits of the listeners; see docs/operations/security.md. Sizes are in bytes."""
+    """Limits of the listeners; see docs/reference/limits.md. Sizes are in bytes."""
 
     unauthenticated: int = 512
     unauthenticated_per_source: int = 256
