@@ -1,15 +1,19 @@
 """Match each exit from a shared `Lock` to its entry. Blocks overlap on a semaphore, and after a lost lease.
 
-The rule: an exit ends the latest block of the same function call or `ExitStack`, or else the only open block.
-Any other exit is refused. The thread or task cannot decide, because a generator may move between them.
+The rule: an exit ends the latest block of the same function call or `ExitStack`, or else the only block of the same
+object (the calling method's `self`), or else the only open block. Any other exit is refused.
+
+If several blocks share a wrapper object, the rule applies again to the wrapper's caller. The thread or task cannot
+decide, because a generator may move between them.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack
 from types import FrameType
 
 from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
@@ -48,17 +52,18 @@ class LossWatcher:
 class Block:
     """One entered block. Only a lock's entry method may create one."""
 
-    __slots__ = ("_frame", "_owner_position", "_position", "lease", "owner", "pid", "ticket", "watcher")
+    __slots__ = ("calls", "lease", "pid", "ticket", "watcher")
 
     def __init__(self, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
         self.ticket = ticket
         self.lease = ticket._lease
         self.watcher = watcher
         self.pid = os.getpid()
-        frame = self._frame = _calling_frame()
-        owner = self.owner = _owner(frame) if frame.f_code.co_name in _DELEGATES else frame
-        self._position = frame.f_lasti
-        self._owner_position = owner.f_lasti if type(owner) is FrameType else 0
+        frame = _calling_frame()
+        self.calls = [(frame, frame.f_lasti)]
+        """The frames that entered, innermost first, each with the position of its call."""
+        if frame.f_code.co_name in _DELEGATES:
+            self.calls = [(each, each.f_lasti) for each in _callers(frame)]
 
     def release_soon(self) -> None:
         """End the block without waiting. A ticket that re-entered blocks share is released by the last."""
@@ -79,25 +84,43 @@ class Block:
             raise LeaseLost(text)
         error.add_note(text)
 
-    def was_entered_here(self, frame: FrameType, owner: object) -> bool:
-        """Return whether the exit comes from the very call that entered, which `with` never does.
 
-        A pool's worker does: it runs the entries and exits of unrelated callers.
-        """
-        if frame is self._frame:
-            return abs(frame.f_lasti - self._position) <= _ONE_CALL
-        return type(owner) is FrameType and abs(owner.f_lasti - self._owner_position) <= _ONE_CALL
+def _callers(frame: FrameType) -> Iterator[FrameType]:
+    """Yield one frame for each wrapper object that delegates to the lock, and then the frame that uses them."""
+    yield frame
+    while frame.f_code.co_name in _DELEGATES and (outer := frame.f_back):
+        if outer.f_code.co_name not in _DELEGATES or _self(outer) is not _self(frame):
+            yield outer
+        frame = outer
 
 
-def _owner(frame: FrameType) -> object:
-    """Return the exit stack or function call on whose behalf `frame` enters or exits a lock."""
-    while frame.f_code.co_name in _DELEGATES:
-        if frame.f_globals is vars(contextlib) and "ExitStack." in frame.f_code.co_qualname:
-            return frame.f_locals["self"]
-        if frame.f_back is None:
-            break
-        frame = frame.f_back
-    return frame
+def _self(frame: FrameType) -> object:
+    """Return the object whose method the frame runs, or None. This is slow, so a plain `with` never calls it."""
+    return frame.f_locals.get("self")
+
+
+def _own_block(blocks: list[Block], frame: FrameType) -> Block | None:
+    """Return the block of the function call, exit stack or object that exits through `frame`, if it is certain.
+
+    A pool's worker enters and exits for unrelated callers. It makes both calls from one place in its code, so such
+    an entry matches neither by function call nor by object.
+    """
+    for depth, caller in enumerate(_callers(frame)):
+        if depth:
+            blocks = [block for block in blocks if depth < len(block.calls)]
+        for block in reversed(blocks):
+            entry, position = block.calls[depth]
+            if entry is caller:
+                return block if abs(caller.f_lasti - position) > _ONE_CALL else None
+        if (owner := _self(caller)) is None:
+            return None
+        entries = ((block, block.calls[depth][0]) for block in blocks)
+        blocks = [
+            block for block, entry in entries if entry.f_code is not caller.f_code and _self(entry) is owner
+        ]
+        if len(blocks) == 1 or (blocks and isinstance(owner, ExitStack | AsyncExitStack)):
+            return blocks[-1]
+    return None
 
 
 def _calling_frame() -> FrameType:
@@ -128,9 +151,8 @@ class OpenBlocks(list[Block]):
                     each.release_soon()
 
     def _match(self, frame: FrameType) -> Block:
-        blocks, owner = list(self), _owner(frame)
-        own = next((block for block in reversed(blocks) if block.owner is owner), None)
-        if own is not None and not own.was_entered_here(frame, owner):
+        blocks = list(self)
+        if own := _own_block(blocks, frame):
             return own
         # A forked child inherits the blocks of threads that it does not have.
         blocks = [block for block in blocks if block.pid == os.getpid()] or blocks
