@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 
 import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 
 from tests.client.support.fake_server import until
 from tests.client.support.lock_table import FakeLockTable
@@ -80,6 +81,31 @@ def test_next_caller_on_a_pool_thread_does_not_reenter(broker):
     with pytest.raises(LockTimeout):
         contextvars.Context().run(lock.__enter__)
     lock.__exit__(None, None, None)
+
+
+async def test_task_keeps_its_locks_across_sync_to_async(broker):
+    """asgiref copies the callee's context variables back to the caller."""
+    lock = broker.lock("key", wait=0, reentrant=True)
+    async with lock as outer:
+        with pytest.raises(LockTimeout, match=r"is not free$"):
+            await sync_to_async(lock(lambda: None))()
+        async with lock as inner:
+            assert inner is outer
+
+
+@pytest.mark.parametrize("callee", ["task", "another thread"])
+def test_thread_keeps_its_locks_across_async_to_sync(broker, callee):
+    async def in_task():
+        async with lock:
+            pass
+
+    lock = broker.lock("key", wait=0, reentrant=True)
+    in_thread = sync_to_async(lock(lambda: None), thread_sensitive=False)
+    with lock as outer:
+        with pytest.raises(LockTimeout, match=r"is not free$"):
+            async_to_sync(in_task if callee == "task" else in_thread)()
+        with lock as inner:
+            assert inner is outer
 
 
 def test_detached_ticket_is_no_longer_the_callers(broker):

@@ -34,8 +34,9 @@ def oldest_tokens(holdings: Holdings, runtime: object) -> tuple[int, ...]:
     return tuple(lease.token for lease in oldest if holdings.get(lease) is runtime)
 
 
-# A context variable, because a pool's thread serves unrelated callers, each in its own context.
-_holdings: ContextVar[tuple[object, Holdings]] = ContextVar("ticketing_holdings")
+# A context variable, because a pool's thread serves unrelated callers, each in its own context. It is keyed by
+# caller, because asgiref copies a callee's variables back. Contexts share the value, so it is replaced, never changed.
+_holdings: ContextVar[dict[object, Holdings]] = ContextVar("ticketing_holdings")
 
 
 def callers_holdings() -> Holdings:
@@ -43,8 +44,13 @@ def callers_holdings() -> Holdings:
     loop = running_loop()
     task = None if loop is None else asyncio.current_task(loop)
     caller = get_ident() if task is None else weakref.ref(task)
-    found = _holdings.get(None)
-    if found is None or found[0] != caller:
-        found = (caller, {})
-        _holdings.set(found)
-    return found[1]
+    by_caller = _holdings.get(None)
+    if by_caller is None:
+        by_caller = {}
+    elif (found := by_caller.get(caller)) is not None:
+        return found
+    else:
+        by_caller = {other: held for other, held in by_caller.items() if held}
+    found = by_caller[caller] = {}
+    _holdings.set(by_caller)
+    return found
