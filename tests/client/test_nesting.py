@@ -9,6 +9,7 @@ from asgiref.sync import async_to_sync, sync_to_async
 from tests.client.support.fake_server import until
 from tests.client.support.lock_table import FakeLockTable
 from ticketing import InsufficientLease, LeaseLost, LockTimeout, TicketBroker
+from ticketing.client.holdings import held_on, oldest_tokens
 from ticketing.protocol import frames
 
 
@@ -115,6 +116,29 @@ def test_detached_ticket_is_no_longer_the_callers(broker):
     ticket.detach()
     with pytest.raises(LockTimeout, match=r"is not free$"), broker.lock("key", wait=0, reentrant=True):
         pass
+
+
+@pytest.mark.parametrize("search", ["held_on", "oldest_tokens"])
+def test_search_survives_a_release_by_another_thread(broker, search):
+    class Interrupted(dict):
+        """Loses a grant after an iterator is created and before it is read."""
+
+        def __iter__(self):
+            return self.release(super().__iter__())
+
+        def __reversed__(self):
+            return self.release(super().__reversed__())
+
+        def release(self, iterator):
+            self.pop(released._lease, None)
+            return iterator
+
+    with broker.lock("kept") as kept, broker.lock("released") as released:
+        holdings = Interrupted({kept._lease: broker, released._lease: broker})
+        if search == "held_on":
+            assert held_on(holdings, broker, (b"kept", b"released")) == [kept._lease]
+        else:
+            assert oldest_tokens(holdings, broker) == (kept.token,)
 
 
 async def test_reentry_checks_the_outer_lease(new_server, new_broker, clock):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from itertools import islice
 from threading import get_ident
@@ -23,15 +24,25 @@ SEARCHED_MAX = 256
 
 def held_on(holdings: Holdings, runtime: object, keys: tuple[bytes, ...]) -> list[LeaseState]:
     """Return the grants on any of these keys, latest first."""
-    latest, wanted = list(islice(reversed(holdings), SEARCHED_MAX)), set(keys)
+    latest, wanted = _take(holdings, reversed, SEARCHED_MAX), set(keys)
     mine = [lease for lease in latest if not wanted.isdisjoint(lease.keys) and holdings.get(lease) is runtime]
     return [lease for lease in mine if not lease.release_started]
 
 
 def oldest_tokens(holdings: Holdings, runtime: object) -> tuple[int, ...]:
     """Return as many fencing tokens as a request can name."""
-    oldest = list(islice(holdings, HOLDS_MAX))
+    oldest = _take(holdings, iter, HOLDS_MAX)
     return tuple(lease.token for lease in oldest if holdings.get(lease) is runtime)
+
+
+def _take(
+    holdings: Holdings, order: Callable[[Holdings], Iterator[LeaseState]], count: int
+) -> list[LeaseState]:
+    """Return the first `count` grants in this order."""
+    try:
+        return list(islice(order(holdings), count))
+    except RuntimeError:  # Another thread removed a grant. A copy is atomic, but too slow to make every time.
+        return list(islice(order(holdings.copy()), count))
 
 
 # A context variable, because a pool's thread serves unrelated callers, each in its own context. It is keyed by
