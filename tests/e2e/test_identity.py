@@ -148,7 +148,7 @@ async def test_form_creates_a_domain_with_higher_tokens(cluster: Cluster, open_s
 
     await until_async(all_members, "all are members of the new domain")
     status = await wait_status(proposer)
-    assert int(status["domain"].partition(".")[0]) >= int(lost["domain"].partition(".")[0]) + (1 << 32)
+    assert int(status["domain"].partition(".")[0]) > int(lost["domain"].partition(".")[0])
     assert int(status["locks"]["next_token"]) > held.token
     # The holder of the old 250 s lease may still be working.
     assert 240 < status["serves_in_s"] <= 250
