@@ -76,6 +76,15 @@ def test_control_characters_are_escaped() -> None:
     assert "\x1b" not in lines[0]
 
 
+def test_json_escapes_every_unprintable_character_and_keeps_the_value():
+    stream, key = io.StringIO(), "좌석\x7f\x9b\u202e\U000e0001"
+    log = Log(stream, form="json")
+    log("info", "lease expired", key=key)
+    log.close()
+    line = stream.getvalue().rstrip("\n")
+    assert (line.isprintable(), "좌석" in line, json.loads(line)["key"]) == (True, True, key)
+
+
 def test_rate_limit_is_per_event_and_counts_suppressed_lines() -> None:
     stream = io.StringIO()
     now = [0.0]

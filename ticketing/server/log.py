@@ -6,6 +6,7 @@ Logging never blocks the event loop. A thread writes the lines, and a full queue
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import queue
 import threading
@@ -112,7 +113,13 @@ class _Formatter(logging.Formatter):
         for name, value in fields.items():
             # A field about another node must not overwrite the name of the node that logs it.
             line[name if line.get(name, value) == value else f"of_{name}"] = _json_value(value)
-        return msgspec.json.encode(line).decode()
+        text = msgspec.json.encode(line).decode()
+        # JSON escapes only ASCII controls. A terminal also obeys others, and clients choose keys and names.
+        return (
+            text
+            if text.isprintable()
+            else "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
+        )
 
 
 def _json_value(value: object) -> object:
