@@ -13,7 +13,7 @@ from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.settings import NodeSpec
 
 
-class ClusterDirectory(NamedTuple):
+class DeployedCluster(NamedTuple):
     """A validated cluster directory."""
 
     path: Path
@@ -27,7 +27,7 @@ class ClusterDirectory(NamedTuple):
         return max(node.model.node.stop_wait_s for node in self.nodes.values()) + 35
 
 
-def read_cluster(path: Path) -> ClusterDirectory:
+def read_cluster(path: Path) -> DeployedCluster:
     """Load every node's configuration. Raise `ConfigError` if one is missing, invalid or inconsistent."""
     nodes = {name: load_node(file) for name, file in node_files(path).items()}
     if not nodes:
@@ -46,4 +46,4 @@ def read_cluster(path: Path) -> ClusterDirectory:
         # The new nodes must run before the resize can commit.
         specs += tuple(resize.add)
         nodes |= {name: load_node(path / prepared) for name, prepared in resize.directories.items()}
-    return ClusterDirectory(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})
+    return DeployedCluster(path.absolute(), specs, {spec.name: nodes[spec.name] for spec in specs})

@@ -6,13 +6,13 @@ import json
 import os
 
 from ticketing.config.load import LoadedNode
-from ticketing.deploy.cluster import ClusterDirectory
+from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import is_loopback, is_name, parse_address
 from ticketing.inputs.problems import config_error
 
 
-def compose_files(cluster: ClusterDirectory, image: str) -> Files:
+def compose_files(cluster: DeployedCluster, image: str) -> Files:
     """Return `compose.yaml`. Containers run as the directory's owner, who alone can read the secrets."""
     services = ""
     taken: set[str] = set()

@@ -11,7 +11,7 @@ import tomli_w
 
 from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
-from ticketing.deploy.cluster import ClusterDirectory
+from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
@@ -41,7 +41,7 @@ def volume_size(given: str | None, out: Path) -> str:
     return given or (earlier[1] if earlier else STORAGE)
 
 
-def kubernetes_files(cluster: ClusterDirectory, image: str, storage: str = STORAGE) -> Files:
+def kubernetes_files(cluster: DeployedCluster, image: str, storage: str = STORAGE) -> Files:
     """Return the manifests and the script. The Service name and namespace come from the nodes' host names."""
     ports = _ports(cluster.specs[0])
     service, namespace = _service_and_namespace(cluster, ports)
@@ -74,7 +74,7 @@ def _ports(spec: NodeSpec) -> dict[str, int]:
     return {name: parse_address(address).port for name, address in addresses.items() if address}
 
 
-def _service_and_namespace(cluster: ClusterDirectory, ports: dict[str, int]) -> tuple[str, str]:
+def _service_and_namespace(cluster: DeployedCluster, ports: dict[str, int]) -> tuple[str, str]:
     pods = [f"node-{number + 1}" for number in range(len(cluster.specs))]
     match = _POD_HOST.fullmatch(parse_address(cluster.specs[0].client).host)
     if match and all(
@@ -113,12 +113,12 @@ def _node_files(name: str, node: LoadedNode, ports: dict[str, int]) -> dict[str,
     return files | {f"{name}.toml": tomli_w.dumps(config).encode()}
 
 
-def _client_files(cluster: ClusterDirectory) -> dict[str, bytes]:
+def _client_files(cluster: DeployedCluster) -> dict[str, bytes]:
     client = find_access(ConnectionFlags(config=str(cluster.path)), {}, cluster.path)
     return _access_files("client", client.tls, addrs=client.addrs, token=client.token)
 
 
-def _admin_files(cluster: ClusterDirectory) -> dict[str, bytes]:
+def _admin_files(cluster: DeployedCluster) -> dict[str, bytes]:
     admin = find_admin(ConnectionFlags(config=str(cluster.path)), {}, cluster.path)
     nodes = [{"name": spec.name, "admin": spec.admin} for spec in cluster.specs]
     return _access_files("admin", admin.tls, token=admin.token, nodes=nodes)

@@ -6,12 +6,12 @@ import json
 import re
 from collections.abc import Callable
 
-from ticketing.deploy.cluster import ClusterDirectory
+from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.problems import config_error
 
 
-def monitoring_files(cluster: ClusterDirectory, job: str, token: Callable[[], str]) -> Files:
+def monitoring_files(cluster: DeployedCluster, job: str, token: Callable[[], str]) -> Files:
     """Return the files for a Prometheus job. `token` is called only if a scrape needs a read-only token."""
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,30}", job):
         raise config_error("must be 1 to 30 letters, digits, hyphens or underscores", key="--job")

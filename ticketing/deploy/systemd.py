@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ticketing.deploy.cluster import ClusterDirectory
+from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.problems import config_error
 
@@ -12,7 +12,7 @@ UNIT = "ticketing@.service"
 _TEMPLATE_PROGRAM = "/usr/local/bin/ticketing"
 
 
-def systemd_files(cluster: ClusterDirectory, program: str) -> Files:
+def systemd_files(cluster: DeployedCluster, program: str) -> Files:
     """Return the files for hosts on which the `ticketing` command is at the path `program`."""
     if not re.fullmatch(r"/[\w./+-]+", program):
         raise config_error("must be an absolute path without spaces or special characters", key="--program")

@@ -22,7 +22,7 @@ from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.bootstrap.recovery import Quarantine
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockHealth
+from ticketing.node.clock.gate import ClockGate
 from ticketing.node.events import EventLog
 from ticketing.node.iteration import Iteration
 from ticketing.node.leader.transitions import Leadership
@@ -82,7 +82,7 @@ class Node:
         self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
         self.node_lists = NodeLists(local, shell, peers)
         self.node_lists.on_changed = self._nodes_changed
-        self.clock = clock = ClockHealth(settings.delta_ns)
+        self.clock = clock = ClockGate(settings.delta_ns)
         self.checksums = Checksums()
         self.snapshots = snapshots = SnapshotManager(
             local, shell, peers, self._install, self._discarded.append

@@ -15,7 +15,7 @@ from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import Quarantine
 from ticketing.node.clients.token_sync import TokenSync
 from ticketing.node.clock import messages as clock_messages
-from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.iteration import Iteration
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
@@ -66,7 +66,7 @@ class PeerRouter:
     _local: LocalProcess
     _shell: Shell
     _peers: Peers
-    _clock: ClockHealth
+    _clock: ClockGate
     _iteration: Iteration
     _leadership: Leadership
     _snapshots: SnapshotManager

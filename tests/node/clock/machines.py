@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ticketing.node.clock.gate import ClockHealth
+from ticketing.node.clock.gate import ClockGate
 from ticketing.raft.types import Member
 from ticketing.units import MS
 
@@ -18,7 +18,7 @@ class Machine:
         self.elapsed_ppb = elapsed_ppb
         self.wall_offset = wall_offset
         self.wall_ppb = wall_ppb
-        self.health = ClockHealth(500 * MS)
+        self.health = ClockGate(500 * MS)
 
     def elapsed(self, true: int) -> int:
         return self.elapsed_offset + true + true * self.elapsed_ppb // 10**9

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.node.clock.machines import Machine, S, exchange
 from ticketing.node.clock import messages as clock_messages
-from ticketing.node.clock.gate import PEERS_MAX, ClockHealth, ClocksApartError, read_together
+from ticketing.node.clock.gate import PEERS_MAX, ClockGate, ClocksApartError, read_together
 from ticketing.node.clock.messages import ClockProbe, ClockReply
 from ticketing.node.clock.samples import READING_ERROR_NS, RHO_PPB, PeerClock
 from ticketing.raft.types import Member
@@ -136,7 +136,7 @@ class TestSample:
 
     @pytest.mark.parametrize(("us", "taken"), [(1000, True), (1001, False), (-1000, True), (-1001, False)])
     def test_local_step_during_a_probe_discards_the_sample(self, us: int, taken: bool) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         probe = health.probe(7, 0, 10 * S, None)
         reply = ClockReply(probe.sent_ns, 5, 10 * S, 5, 10 * S)
@@ -145,7 +145,7 @@ class TestSample:
 
     @pytest.mark.parametrize(("us", "taken"), [(1000, True), (1001, False), (-1000, True), (-1001, False)])
     def test_peer_step_during_a_probe_discards_the_sample(self, us: int, taken: bool) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         probe = health.probe(7, 0, 10 * S, None)
         reply = ClockReply(probe.sent_ns, 0, 10 * S, 2 * MS, 10 * S + 2 * MS + us * 1000)
@@ -153,7 +153,7 @@ class TestSample:
         assert refusal == (None if taken else "peer_wall_moved")
 
     def test_only_one_reply_to_the_current_probe_counts(self) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         old = health.probe(7, 0, S, None)
         new = health.probe(7, 100, S + 100, None)
@@ -172,7 +172,7 @@ class TestSample:
         ],
     )
     def test_impossible_times_are_discarded(self, reply: ClockReply) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.reply(7, reply, MS, S + MS) == "malformed"
@@ -481,14 +481,14 @@ class TestProbing:
 
     def test_a_first_probe_that_nobody_answers_is_soon_repeated(self) -> None:
         """The peer may have had no link yet to answer on."""
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.due(250 * MS - 1) == []
         assert health.due(250 * MS) == [7]
 
     def test_probe_is_retried_early_without_a_valid_sample(self) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.reply(7, ClockReply(0, 0, S, 0, S), MS, S + MS) is None
@@ -498,13 +498,13 @@ class TestProbing:
         assert health.next_due_ns() == 4 * S + 501 * MS
 
     def test_probe_does_not_supersede_an_acceptable_reply(self) -> None:
-        health = ClockHealth(1600 * MS)
+        health = ClockGate(1600 * MS)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.next_due_ns() == 800 * MS
 
     def test_samples_overlap_for_any_delta(self) -> None:
-        health = ClockHealth(60 * S)
+        health = ClockGate(60 * S)
         health.watch(7, 0)
         health.probe(7, 0, S, None)
         assert health.next_due_ns() == 1 * S
@@ -529,7 +529,7 @@ class TestProbing:
 
 class TestOwnSteps:
     def test_steps_of_our_wall_clock_are_counted_and_slews_are_not(self) -> None:
-        health = ClockHealth(500 * MS)
+        health = ClockGate(500 * MS)
         assert health.observe(0, 100 * S) == 0
         assert health.observe(1 * S, 101 * S + MS) == 0
         assert health.observe(2 * S, 102 * S + MS + 30 * MS) == 30 * MS

@@ -15,7 +15,7 @@ from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
 
 if TYPE_CHECKING:
-    from ticketing.deploy.cluster import ClusterDirectory
+    from ticketing.deploy.cluster import DeployedCluster
 
 app = new_app(
     help="Write deployment files for a cluster.",
@@ -152,14 +152,14 @@ def monitoring(
     return _write(files, out, steps, force, output)
 
 
-def _read(directory: Path | None, out: Path | None, target: str) -> tuple[ClusterDirectory, Path]:
+def _read(directory: Path | None, out: Path | None, target: str) -> tuple[DeployedCluster, Path]:
     from ticketing.deploy.cluster import read_cluster
 
     directory = (directory or Path("." if Path(CLIENT_FILE).is_file() else CLUSTER_FOLDER)).expanduser()
     return read_cluster(directory), (out or directory / "deploy" / target).expanduser()
 
 
-def _check_image(cluster: ClusterDirectory, image: str) -> None:
+def _check_image(cluster: DeployedCluster, image: str) -> None:
     if image.split() != [image]:
         raise usage_error(f"--image: {image!r} is not an image name", hint="for example: ticketing:local")
     if any(node.settings.chronyc for node in cluster.nodes.values()):

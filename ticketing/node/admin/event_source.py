@@ -10,7 +10,7 @@ from collections import Counter
 from ticketing.node.admin.peer_log import PeerLog
 from ticketing.node.admin.status import StatusReporter, describe_replacement
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.replacement import ReplacementView
@@ -53,7 +53,7 @@ class EventSource:
         shell: Shell,
         events: EventLog,
         peers: Peers,
-        clock: ClockHealth,
+        clock: ClockGate,
         leadership: Leadership,
         status: StatusReporter,
     ) -> None:

@@ -18,7 +18,7 @@ from ticketing.node.admin.preconditions import contact
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.clock.view import ClockView
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
@@ -57,7 +57,7 @@ class StatusReporter:
         shell: Shell,
         clients: Clients,
         peers: Peers,
-        clock: ClockHealth,
+        clock: ClockGate,
         leadership: Leadership,
     ) -> None:
         self._local, self._shell = local, shell

@@ -9,7 +9,7 @@ from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.messages import encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import DomainRecords
-from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
 from ticketing.node.peers.links import Peers
@@ -28,7 +28,7 @@ class BootstrapDriver:
         local: LocalProcess,
         shell: Shell,
         peers: Peers,
-        clock: ClockHealth,
+        clock: ClockGate,
         records: DomainRecords,
         journal: LeaseJournal,
         *,

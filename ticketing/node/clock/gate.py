@@ -56,7 +56,7 @@ class _CachedOpen(NamedTuple):
     high_ns: int
 
 
-class ClockHealth:
+class ClockGate:
     """Clock samples of all peers and the decisions based on them. Times are nanoseconds; `wall_ns` is Unix time."""
 
     __slots__ = (

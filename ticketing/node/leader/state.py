@@ -11,7 +11,7 @@ from ticketing.locks.manager.admission import ManagerLimits
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.manager.stats import LockStats
 from ticketing.node.bootstrap.records import DomainRecords
-from ticketing.node.clock.gate import ClockHealth
+from ticketing.node.clock.gate import ClockGate
 from ticketing.node.settings import NodeSettings
 from ticketing.node.state.local import MemberState
 from ticketing.raft.core import Raft
@@ -30,7 +30,7 @@ Invariant: the lock manager's budget never exceeds Raft's. The slack is therefor
 """
 
 
-def gate_open(clock: ClockHealth, raft: Raft, now_ns: int, wall_ns: int) -> bool:
+def gate_open(clock: ClockGate, raft: Raft, now_ns: int, wall_ns: int) -> bool:
     """Return whether this member's clock agrees with a majority. See docs/internals/specification.md#clocks."""
     configuration = raft.configuration
     return clock.gate(now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing)
@@ -57,7 +57,7 @@ class ServingLeader:
     def __init__(
         self,
         member: MemberState,
-        clock: ClockHealth,
+        clock: ClockGate,
         records: DomainRecords,
         settings: NodeSettings,
         stats: LockStats,

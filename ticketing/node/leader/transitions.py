@@ -9,7 +9,7 @@ from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
-from ticketing.node.clock.gate import ClockHealth, read_together
+from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.stop_approval import PendingStops
@@ -39,7 +39,7 @@ class Leadership:
         shell: Shell,
         clients: Clients,
         peers: Peers,
-        clock: ClockHealth,
+        clock: ClockGate,
         snapshots: SnapshotManager,
         stops: PendingStops,
         journal: LeaseJournal,
