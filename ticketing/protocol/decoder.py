@@ -327,14 +327,10 @@ def _read_text_reply(data: bytes, position: int, replies: list[Reply]) -> int:
 
 
 def _keys_problem(text: bytes) -> str | None:
-    if (
-        0 < len(text) <= KEY_BYTES_MAX
-        and text.isascii()
-        and SPACE not in text
-        and CARRIAGE_RETURN not in text
-    ):
+    text = text.partition(b"\r")[0]  # Options follow.
+    if 0 < len(text) <= KEY_BYTES_MAX and text.isascii() and SPACE not in text:
         return None
-    keys = text.partition(b"\r")[0].split(b" ")
+    keys = text.split(b" ")
     if len(keys) > SET_KEYS_MAX:
         return f"the key set has {len(keys)} keys, more than {SET_KEYS_MAX}"
     return next(filter(None, map(key_problem, keys)), None)

@@ -113,6 +113,9 @@ class Options(NamedTuple):
     """Text for the grant, valid by `fields.note_problem`. It needs a `+i` server."""
 
 
+NO_OPTIONS = Options()
+
+
 def encode_acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
     """Encode `A`. Wait and lease are whole seconds, and the server replies BUSY if they are out of range."""
     assert NEWLINE not in key
@@ -169,6 +172,8 @@ def options_of(tail: bytes) -> Options | None:
     start = tail.find(b"\r", W_OPTIONS.size)
     if start < 0:
         return None
+    if start == len(tail) - 1:
+        return NO_OPTIONS  # Every plain `lock()` sends this.
     other_limits = False
     holds: list[int] = []
     words, _, note_bytes = (b" " + tail[start + 1 :]).partition(b" n")

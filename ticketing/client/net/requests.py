@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ticketing.client.futures import complete
-from ticketing.protocol.frames import DENIED, EXTEND, Options
+from ticketing.protocol.frames import DENIED, EXTEND, NO_OPTIONS, Options
 from ticketing.units import RATE_PER_MILLE, SECOND
 
 # States of an acquire.
@@ -33,9 +33,6 @@ CLOSED = 4
 
 UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
-
-
-NO_OPTIONS = Options()
 
 
 class Carrier(Protocol):

@@ -16,7 +16,6 @@ from ticketing.client.net.in_flight import InFlight, RetryListener
 from ticketing.client.net.inspections import Inspections, Response
 from ticketing.client.net.requests import (
     ABANDONED,
-    NO_OPTIONS,
     NO_SESSION,
     QUEUED,
     SENT,
@@ -392,7 +391,7 @@ class Session(asyncio.BufferedProtocol):
         options = claim.options if claim and self.banner.readers else None
         # `now` may be a cached reading from before `first_ns`.
         first_us = (first_ns if 0 < first_ns < now else now) // 1000
-        if options is NO_OPTIONS:
+        if options is frames.NO_OPTIONS:
             return (
                 _pack_w(W, wait, request.lease, owner, limit, first_us, now // 1000)
                 + b" ".join(keys)
