@@ -57,6 +57,11 @@ def change_leader_under_a_queue(scenario) -> None:
         )
     clients[0].release(outer)
     scenario.until(lambda: all(one.outcome for one in (*waiters, *blocked)), 15 * S)
+    for calls in waiters, blocked:
+        if how == "partition" and not calls[-1].outcome and (granted := [one for one in calls if one.token]):
+            # Unlike the libraries, this client does not repeat a release that went to the deposed leader.
+            clients[0].release(granted[-1])
+            scenario.until(lambda calls=calls: calls[-1].outcome, 5 * S)
     for calls in (holder, *waiters), (outer, nested, *blocked):
         tokens = [one.token for one in calls]
         if 0 in tokens or tokens != sorted(tokens):

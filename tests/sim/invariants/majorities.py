@@ -118,7 +118,8 @@ class Majorities:
         index = raft.configuration_index
         fresh = configuration.joint and index > raft.commit_index and self._promoted.get(raft) != index
         self._promoted[raft] = index
-        if fresh and (absent := [voter for voter in configuration.voters if voter not in self._processes]):
+        promoted = (voter for voter in configuration.voters if voter not in configuration.outgoing)
+        if fresh and (absent := [voter for voter in promoted if voter not in self._processes]):
             raise Violation("no lagging voter", f"{process.name} promotes {absent}, which never joined")
         if fresh and history and history[0][0] <= now - CAUGHT_UP_NS:
             for voter in configuration.voters:
