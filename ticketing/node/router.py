@@ -35,7 +35,7 @@ from ticketing.node.membership.messages import (
     decode_stop,
 )
 from ticketing.node.membership.node_lists import NodeLists, retirement_text
-from ticketing.node.membership.rejoin import REMOVED, Stop
+from ticketing.node.membership.rejoin import REMOVED, Stop, removed
 from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.removal import RemovalNotices
 from ticketing.node.membership.shutdown import Shutdown
@@ -220,6 +220,10 @@ class PeerRouter:
             self._rejoin.protocol.link_refused(name, failure.text, self._shell.elapsed_ns())
         if failure.by_peer and self._local.member is not None and failure.reason == Refusal.REMOVED:
             self._shutdown.removed(f"{name or 'a member'} reports that this process was replaced")
+        # A node that was being added is in no node list yet, so it takes no part in forming the next domain.
+        unlisted = self._local.spec.generation > self._local.settings.generation
+        if failure.reason == Refusal.OTHER_DOMAIN and unlisted and self._bootstrap.protocol.long_leaderless:
+            self._shutdown.exit(*removed("the cluster has formed a new domain", voted=False))
 
     def snapshot_link_up(self, peer: LinkPeer, link: Link) -> None:
         """Handle a new outbound snapshot link."""

@@ -407,6 +407,35 @@ def test_survivors_of_a_growth_form_a_domain_without_a_restart():
     cluster.world.until(lambda: cluster.serving() and all(map(votes, cluster.machines)))
 
 
+def test_a_learner_that_outlives_its_domain_exits_to_be_restarted():
+    cluster = formed()
+    old = list(cluster.machines)
+    learner, _ = plan_growth(cluster)
+    learner.start()
+    cluster.world.until(lambda: learner.up.state and learner.up.state.applied_index)
+    for machine in old:
+        machine.kill()
+        machine.start()
+    old[0].call(lambda: old[0].up.form(first=True, first_token=0))
+    cluster.world.until(lambda: learner.stopped, 40 * SECOND)
+    assert (learner.stopped[0], "formed a new domain" in learner.stopped[1]) == (1, True)
+
+
+def test_a_prepared_replacement_does_not_block_the_rejoin_that_a_resize_needs():
+    cluster = formed()
+    restarted, nodes = cluster.followers[0], in_use(cluster.leader)
+    added = plan_growth(cluster)
+    cluster.world.run(SECOND)
+    restarted.kill()
+    spec = spec_at(restarted.spec.name, "elsewhere", 1)
+    prepared = NodeList(0, tuple(spec if node.name == spec.name else node for node in nodes.nodes))
+    install(cluster, spec.name, prepared, "command").start()
+    cluster.world.run(2 * SECOND)
+    for machine in (restarted, *added):
+        machine.start()
+    cluster.world.until(lambda: all(map(votes, added)))
+
+
 def test_shrunk_cluster_forms_again_without_its_first_node():
     cluster = formed(5)
     a, b, *kept = cluster.machines

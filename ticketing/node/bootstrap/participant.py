@@ -100,6 +100,11 @@ class Bootstrap:
         return not process.permit or bool(domains)
 
     @property
+    def long_leaderless(self) -> bool:
+        """Whether this member has had no leader for so long that its domain may have ended."""
+        return self._process.leaderless_ns >= LEADERLESS_NS
+
+    @property
     def in_progress(self) -> bool:
         """Whether an operator's `form` is pending here, or a bootstrap has just been recorded."""
         if self._process.half_formed and self._process.leaderless_ns < LEADERLESS_NS:

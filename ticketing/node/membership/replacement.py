@@ -326,6 +326,8 @@ class Replacement:
     # --- obstacles
 
     def _outranks(self, request: JoinRequest, other: JoinRequest, view: ClusterView) -> bool:
+        if open_resize(view):
+            request, other = other, request  # A replacement waits for the resize, which may need the rejoin.
         return self._by_operator(request, view) and not self._by_operator(other, view)
 
     @staticmethod
