@@ -158,7 +158,7 @@ def test_semaphore_admits_its_limit_and_refuses_another_limit(ticketing):
     "line",
     [
         "run loop -- sh -c 'echo >> rounds; exec sleep 60'",
-        "acquire loop -- sh -c 'trap \"exit 130\" INT; echo >> rounds; sleep 60'",
+        "acquire loop -- sh -c 'trap \"exit 130\" INT; (echo >> rounds; exec sleep 60)'",
         "run loop -- timeout 200 sh -c 'echo >> rounds; exec sleep 200'",
         "run loop --hold-at-least 1h -- sh -c 'echo $PPID >> rounds'",
     ],
