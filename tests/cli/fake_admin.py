@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import ThreadingTCPServer
@@ -27,7 +27,8 @@ class Request(NamedTuple):
     headers: dict[str, str]
 
 
-Reply = dict[str, Any] | tuple[int, dict[str, Any]]
+Reply = dict[str, Any] | tuple[int, dict[str, Any]] | Iterator[dict[str, Any] | None]
+"""A body, a status with a body, or the lines of an event stream, where None is a keep-alive."""
 Route = Reply | Callable[[Request], Reply]
 
 
@@ -36,11 +37,12 @@ class FakeAdmin:
 
     def __init__(self, count: int = 3) -> None:
         self.routes: dict[tuple[str, str, str], Route] = {}
+        self.fallback: Route | None = None
+        """Answers the requests that no route matches."""
         self.requests: list[Request] = []
         self.down: set[str] = set()
         self.tokens = {TOKEN}
         """The accepted admin tokens."""
-        self._lock = threading.Lock()
         self.servers = {f"node-{n}": self._server(f"node-{n}") for n in range(1, count + 1)}
 
     def address(self, place: str) -> str:
@@ -65,6 +67,11 @@ class FakeAdmin:
             self.servers[place].shutdown()
             self.servers[place].server_close()
 
+    def restart(self, place: str) -> None:
+        """Start a stopped node on a new port."""
+        self.servers[place] = self._server(place)
+        self.down.remove(place)
+
     def commands(self) -> list[Request]:
         """Return the requests other than GET."""
         return [request for request in self.requests if request.method != "GET"]
@@ -83,19 +90,15 @@ class FakeAdmin:
             (folder / name).chmod(0o600)
         return folder
 
-    def answer(self, request: Request) -> tuple[int, dict[str, Any]]:
-        with self._lock:
-            self.requests.append(request)
-            reply = self.routes.get((request.place, request.method, request.path))
-            if reply is None:
-                reply = self.routes.get(("*", request.method, request.path))
+    def answer(self, request: Request) -> Reply:
+        self.requests.append(request)
         if request.headers.get("authorization") not in {f"Bearer {token}" for token in self.tokens}:
             return error(401, "unauthorized", "the admin token is missing or wrong")
+        reply = self.routes.get(("*", request.method, request.path), self.fallback)
+        reply = self.routes.get((request.place, request.method, request.path), reply)
         if reply is None:
             return error(404, "not_found", f"nothing at {request.path}")
-        if callable(reply):
-            reply = reply(request)
-        return reply if isinstance(reply, tuple) else (200, reply)
+        return reply(request) if callable(reply) else reply
 
     def _server(self, place: str) -> ThreadingTCPServer:
         fake_admin = self
@@ -113,7 +116,22 @@ class FakeAdmin:
                     json.loads(body) if body else None,
                     {name.lower(): value for name, value in self.headers.items()},
                 )
-                status, value = fake_admin.answer(request)
+                reply = fake_admin.answer(request)
+                with suppress(ConnectionError):
+                    if isinstance(reply, Iterator):
+                        self._stream(reply)
+                    else:
+                        self._respond(*(reply if isinstance(reply, tuple) else (200, reply)))
+
+            def _stream(self, lines: Iterator[dict[str, Any] | None]) -> None:
+                self.send_response(200)
+                self.end_headers()
+                for line in lines:
+                    if place in fake_admin.down:
+                        return
+                    self.wfile.write(b"\n" if line is None else json.dumps(line).encode() + b"\n")
+
+            def _respond(self, status: int, value: dict[str, Any]) -> None:
                 content = json.dumps(value).encode()
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(content)))

@@ -1,19 +1,19 @@
-"""A scripted cluster that serves the admin API on loopback."""
+"""A model of a cluster's state, which `FakeAdmin` serves as the admin API."""
 
 from __future__ import annotations
 
-import asyncio
+import queue
+import threading
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import unquote
 
-import msgspec
-from aiohttp import web
-
+from tests.cli.fake_admin import TOKEN, FakeAdmin, Request, error
 from ticketing.admin.client import AdminAccess, Reply
 from ticketing.admin.errors import AdminError
 from ticketing.tui.model import ClusterView, NodeView
 
-TOKEN = "admin-token"
 FIRST_TOKEN = 1_883_295_221_547_008
 
 
@@ -57,175 +57,123 @@ class Lock:
         }
 
 
+@dataclass
 class FakeNode:
     """One node. It does not respond while `responsive` is cleared."""
 
-    def __init__(self, cluster: FakeCluster, name: str, node_id: int) -> None:
-        self.cluster = cluster
-        self.name = name
-        self.node_id = node_id
-        self.address = "127.0.0.1:7225"
-        self.up = True
-        self.responsive = asyncio.Event()
-        self.responsive.set()
-        self.runner: web.AppRunner | None = None
-        self.requests: list[str] = []
-        self.events: asyncio.Queue[Any] = asyncio.Queue()
-        """Lines for the event stream."""
-        self.readers = 0
-        self.busy = 0
-        self.busy_max = 0
+    name: str
+    node_id: int
+    address: str = "127.0.0.1:7225"
+    up: bool = True
+    responsive: threading.Event = field(default_factory=threading.Event)
+    stalled: int = 0
+    """Requests that arrived while it did not respond."""
+    events: queue.Queue[Any] = field(default_factory=queue.Queue)
+    """Lines for the event stream."""
+    readers: int = 0
 
-    async def start(self) -> None:
-        app = web.Application(middlewares=[self._guard])
-        app.router.add_get("/v1/status", self._status)
-        app.router.add_get("/v1/locks", self._locks)
-        app.router.add_get("/v1/locks/{key}", self._lock)
-        app.router.add_post("/v1/locks/{key}/revoke", self._revoke)
-        app.router.add_get("/v1/members", self._members)
-        app.router.add_get("/v1/events", self._events)
-        app.router.add_post("/v1/members/{place}/replace", self._replace)
-        app.router.add_post("/v1/transfer", self._transfer)
-        self.runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.01)
-        await self.runner.setup()
-        site = web.TCPSite(self.runner, "127.0.0.1", 0)
-        await site.start()
-        self.up = True
-        self.address = f"127.0.0.1:{self.runner.addresses[0][1]}"
-
-    async def stop(self) -> None:
-        if self.runner is not None:
-            await self.runner.cleanup()
-            self.runner, self.up = None, False
-
-    @web.middleware
-    async def _guard(self, request: web.Request, handler: Any) -> web.StreamResponse:
-        self.requests.append(request.path_qs)
-        self.cluster.operators.add(request.headers.get("Ticketing-Operator"))
-        self.busy += 1
-        self.busy_max = max(self.busy_max, self.busy)
-        try:
-            await self.responsive.wait()
-            if request.headers.get("Authorization") != f"Bearer {self.cluster.token}":
-                return _error(401, "unauthorized", "the admin token is missing or wrong")
-            if request.path != "/v1/status" and self.cluster.leader != self.name:
-                return self._not_leader()
-            try:
-                response: web.StreamResponse = await handler(request)
-            except web.HTTPNotFound:
-                return _error(404, "not_found", "Not Found")
-            return response
-        finally:
-            self.busy -= 1
-
-    def _not_leader(self) -> web.Response:
-        leader = self.cluster.nodes.get(self.cluster.leader or "")
-        named = {"place": leader.name, "client": "", "admin": leader.address} if leader is not None else None
-        return _json({"error": {"code": "not_leader", "message": "", "hint": "", "leader": named}}, 421)
-
-    async def _status(self, _request: web.Request) -> web.Response:
-        return _json(self.cluster.status(self))
-
-    async def _locks(self, request: web.Request) -> web.Response:
-        query, cluster = request.query, self.cluster
-        limit = int(query.get("limit", "100"))
-        if not 1 <= limit <= 1000:
-            return _error(400, "bad_request", "limit is 1..1000")
-        order, prefix = query.get("order", "key"), query.get("prefix", "")
-        if "contains" in query and not cluster.can_search:
-            return _error(400, "bad_request", "unknown parameter")
-        text = query.get("contains", "")
-        found = [lock for lock in cluster.by(order) if lock.key.startswith(prefix) and text in lock.key]
-        if order == "key":
-            found = [lock for lock in found if lock.key > query.get("after", "")]
-        page = found[:limit]
-        following = page[-1].key if order == "key" and len(found) > limit else None
-        return _json({"locks": [lock.to_json(cluster.wall_ms) for lock in page], "next": following})
-
-    async def _lock(self, request: web.Request) -> web.Response:
-        lock = self.cluster.locks.get(request.match_info["key"])
-        if lock is None:
-            return _json({"lock": None, "waiters": [], "waiting": 0, "next": None})
-        limit = int(request.query.get("limit", "100"))
-        waiters = [vars(waiter) for waiter in lock.waiters[:limit]]
-        following = "x" if len(lock.waiters) > limit else None
-        shown = lock.to_json(self.cluster.wall_ms) if lock.token else None
-        return _json({"lock": shown, "waiters": waiters, "waiting": len(lock.waiters), "next": following})
-
-    async def _revoke(self, request: web.Request) -> web.Response:
-        body = msgspec.json.decode(await request.read())
-        key = request.match_info["key"]
-        self.cluster.commands.append(("revoke", key, body))
-        lock = self.cluster.locks.get(key)
-        if lock is None or str(lock.token) != body["token"]:
-            return _json({"revoked": False})
-        del self.cluster.locks[key]
-        return _json({"revoked": True})
-
-    async def _events(self, request: web.Request) -> web.StreamResponse:
-        response = web.StreamResponse()
-        response.enable_chunked_encoding()
-        await response.prepare(request)
+    def stream(self) -> Iterator[dict[str, Any] | None]:
         self.readers += 1
         try:
             while True:
-                await response.write(msgspec.json.encode(await self.events.get()) + b"\n\n")
+                try:
+                    yield self.events.get(timeout=0.1)
+                except queue.Empty:
+                    yield None
         finally:
             self.readers -= 1
-
-    async def _members(self, _request: web.Request) -> web.Response:
-        return _json({"members": [], "changes": self.cluster.changes, "highest_node_id": "3"})
-
-    async def _replace(self, request: web.Request) -> web.Response:
-        body = msgspec.json.decode(await request.read())
-        self.cluster.commands.append(("replace", request.match_info["place"], body))
-        return _json({"change": {}})
-
-    async def _transfer(self, request: web.Request) -> web.Response:
-        body = msgspec.json.decode(await request.read())
-        self.cluster.commands.append(("transfer", "", body))
-        if self.cluster.transfer_error:
-            return _error(409, "no_transfer", self.cluster.transfer_error)
-        return _json({"accepted": True})
 
 
 class FakeCluster:
     """Nodes that share one lock table and at most one leader."""
 
     def __init__(self, size: int = 3) -> None:
-        self.nodes = {f"node-{n}": FakeNode(self, f"node-{n}", n) for n in range(1, size + 1)}
+        self.nodes = {f"node-{n}": FakeNode(f"node-{n}", n) for n in range(1, size + 1)}
         self.leader: str | None = "node-1"
-        self.token = TOKEN
         self.term = 4
         self.locks: dict[str, Lock] = {}
         self.counters: dict[str, int] = {"lock_granted": 0, "lock_handed_over": 0, "lock_timeout": 0}
         self.gate = "open"
         self.wall_ms = 1_796_051_000_000
-        self.commands: list[tuple[str, str, dict[str, Any]]] = []
         self.changes: list[dict[str, Any]] = []
         self.transfer_error = ""
         self.can_search = True
-        self.operators: set[str | None] = set()
         self.overrides: dict[str, Any] = {}
         """Fields that replace those of every status."""
         self._orders: dict[str, list[Lock]] = {}
 
     async def __aenter__(self) -> FakeCluster:
+        self.admin = FakeAdmin(len(self.nodes))
+        self.admin.fallback = self._answer
         for node in self.nodes.values():
-            await node.start()
+            node.address = self.admin.address(node.name)
+            node.responsive.set()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         for node in self.nodes.values():
             node.responsive.set()
-            await node.stop()
+        self.admin.close()
+
+    def _answer(self, request: Request) -> Any:
+        node = self.nodes[request.place]
+        node.stalled += not node.responsive.is_set()
+        node.responsive.wait()
+        match [unquote(part) for part in request.path.split("/")[2:]]:
+            case ["status"]:
+                return self.status(node)
+            case _ if self.leader != node.name:
+                leader = self.nodes.get(self.leader or "")
+                named = leader and {"place": leader.name, "client": "", "admin": leader.address}
+                return error(421, "not_leader", "", leader=named)
+            case ["locks"]:
+                return self._list(request.query)
+            case ["locks", key]:
+                return self._detail(key, int(request.query.get("limit", "100")))
+            case ["locks", key, "revoke"]:
+                held = key in self.locks and str(self.locks[key].token) == request.body["token"]
+                return {"revoked": held and bool(self.locks.pop(key))}
+            case ["events"]:
+                return node.stream()
+            case ["members"]:
+                return {"members": [], "changes": self.changes, "highest_node_id": "3"}
+            case ["members", _, "replace"]:
+                return {"change": {}}
+            case ["transfer"] if self.transfer_error:
+                return error(409, "no_transfer", self.transfer_error)
+            case ["transfer"]:
+                return {"accepted": True}
+        return error(404, "not_found", "Not Found")
+
+    def _list(self, query: dict[str, str]) -> Any:
+        limit = int(query.get("limit", "100"))
+        if not 1 <= limit <= 1000:
+            return error(400, "bad_request", "limit is 1..1000")
+        order, prefix = query.get("order", "key"), query.get("prefix", "")
+        if "contains" in query and not self.can_search:
+            return error(400, "bad_request", "unknown parameter")
+        text = query.get("contains", "")
+        found = [lock for lock in self.by(order) if lock.key.startswith(prefix) and text in lock.key]
+        if order == "key":
+            found = [lock for lock in found if lock.key > query.get("after", "")]
+        page = found[:limit]
+        following = page[-1].key if order == "key" and len(found) > limit else None
+        return {"locks": [lock.to_json(self.wall_ms) for lock in page], "next": following}
+
+    def _detail(self, key: str, limit: int) -> dict[str, Any]:
+        lock = self.locks.get(key, Lock(key, 0))
+        return {
+            "lock": lock.to_json(self.wall_ms) if lock.token else None,
+            "waiters": [vars(waiter) for waiter in lock.waiters[:limit]],
+            "waiting": len(lock.waiters),
+            "next": "x" if len(lock.waiters) > limit else None,
+        }
 
     def access(self) -> AdminAccess:
         return AdminAccess(tuple((node.name, node.address) for node in self.nodes.values()), TOKEN)
 
     def hold(self, *locks: Lock) -> None:
-        for lock in locks:
-            self.locks[lock.key] = lock
+        self.locks.update({lock.key: lock for lock in locks})
 
     def hold_many(self, count: int) -> None:
         """Add many locks, and sort them once rather than for each request."""
@@ -246,9 +194,15 @@ class FakeCluster:
         return sorted(locks, key=lambda lock: lock.key.encode())
 
     async def kill(self, name: str) -> None:
-        await self.nodes[name].stop()
+        self.admin.stop(name)
+        self.nodes[name].up = False
         if self.leader == name:
             self.leader = None
+
+    def restart(self, name: str, node_id: int) -> None:
+        self.admin.restart(name)
+        node = self.nodes[name]
+        node.node_id, node.address, node.up = node_id, self.admin.address(name), True
 
     def elect(self, name: str, *, terms: int = 1) -> None:
         self.leader = name
@@ -321,23 +275,15 @@ class FakeCluster:
             },
         }
         if leads:
-            waited = [len(lock.waiters) for lock in self.locks.values() if lock.waiters]
+            waited = [len(lock.waiters) for lock in list(self.locks.values()) if lock.waiters]
             body["locks"] |= {"waiting": sum(waited), "keys_waited_for": len(waited)}
         return body | self.overrides
 
 
-def _json(value: dict[str, Any], status: int = 200) -> web.Response:
-    return web.Response(body=msgspec.json.encode(value), status=status, content_type="application/json")
-
-
-def _error(status: int, code: str, message: str) -> web.Response:
-    return _json({"error": {"code": code, "message": message, "hint": ""}}, status)
-
-
 def contended(key: str, token: int, waiters: int) -> Lock:
     """Return a lock with a queue."""
-    queue = [
+    line = [
         Waiter(str(2**63 + n), f"shop/web-{n % 9}/{400 + n}", f"10.0.0.{n % 250}:5{n:04d}", 60_000 - 40 * n)
         for n in range(waiters)
     ]
-    return Lock(key, token, waiters=queue)
+    return Lock(key, token, waiters=line)

@@ -76,13 +76,13 @@ async def test_replacement_progress_and_new_id_are_shown() -> None:
             }
         ]
         await top.until_shown("replacing node-2: catching up, snapshot 43%")
-        cluster.nodes["node-2"].node_id = 4
-        await cluster.nodes["node-2"].start()
+        cluster.admin.requests.clear()
+        cluster.restart("node-2", node_id=4)
         cluster.changes = []
         await top.until_shown("node-2 was replaced: id 2 became 4")
         await top.until(lambda: not top.shows("replacing"))
         # The dashboard learned the node's new port from the leader.
-        assert cluster.nodes["node-2"].requests
+        assert any(request.place == "node-2" for request in cluster.admin.requests)
 
 
 async def test_growing_queue_rises_to_the_top() -> None:
@@ -99,10 +99,10 @@ async def test_growing_queue_rises_to_the_top() -> None:
 async def test_hanging_node_does_not_block_refreshes() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster, status_wait_s=0.05) as top:
         cluster.nodes["node-3"].responsive.clear()
-        await top.until_shown("no answer")
+        await top.until(lambda: cluster.nodes["node-3"].stalled and top.shows("no answer"))
         snapshot = top.app.state.snapshot
         await top.until(lambda: top.app.state.snapshot is not snapshot)
-        assert cluster.nodes["node-3"].busy_max == 1, "only one request is in flight"
+        assert cluster.nodes["node-3"].stalled == 1, "only one request is in flight"
         cluster.nodes["node-3"].responsive.set()
         await top.until_shown("node-3 is reachable again")
 
@@ -131,7 +131,7 @@ async def test_streamed_event_triggers_a_refresh() -> None:
 
 async def test_wrong_token_is_not_diagnosed_as_an_outage() -> None:
     async with FakeCluster() as cluster:
-        cluster.token = "another"
+        cluster.admin.tokens = {"another"}
         async with run_dashboard(cluster) as top:
             await top.until_shown("the admin token is missing or wrong")
             assert top.shows("ACCESS DENIED")
@@ -565,7 +565,7 @@ async def test_admin_keys_need_the_admin_flag() -> None:
             assert not {"X", "T", "R", "upper_x", "upper_t", "upper_r"} & set(bound)
             await top.press("X", "T", "R", "y")
             assert top.on(MainScreen)
-            assert cluster.commands == []
+            assert cluster.admin.commands() == []
 
 
 async def test_revoke_sends_token_reason_and_operator() -> None:
@@ -580,13 +580,13 @@ async def test_revoke_sends_token_reason_and_operator() -> None:
             assert top.on(ConfirmScreen), "a reason is required"
             await top.write("stuck job")
             await top.press("enter")
-            await top.until(lambda: cluster.commands)
-            ((name, key, body),) = cluster.commands
-            assert (name, key) == ("revoke", "seat/A-12")
-            assert body["token"] == str(FIRST_TOKEN + 30)
-            assert body["reason"] == "stuck job"
-            assert body["id"]
-            assert cluster.operators == {operator()}
+            await top.until(cluster.admin.commands)
+            (revoke,) = cluster.admin.commands()
+            assert revoke.path == "/v1/locks/seat%2FA-12/revoke"
+            assert revoke.body["token"] == str(FIRST_TOKEN + 30)
+            assert revoke.body["reason"] == "stuck job"
+            assert revoke.body["id"]
+            assert revoke.headers["ticketing-operator"] == operator()
             await top.until(lambda: "revoked" in top.notifications())
             await top.until(lambda: not top.shows("seat/A-12"))
 
@@ -614,7 +614,7 @@ async def test_escape_cancels_a_command() -> None:
                 await top.press(key)
                 assert top.on(ConfirmScreen)
                 await top.press("escape")
-            assert cluster.commands == []
+            assert cluster.admin.commands() == []
 
 
 async def test_transfer_goes_to_the_selected_node() -> None:
@@ -622,10 +622,10 @@ async def test_transfer_goes_to_the_selected_node() -> None:
         await top.press("tab", "down", "T")
         assert top.shows("Transfer leadership to node-2?")
         await top.press("enter")
-        assert cluster.commands == [], "enter must not confirm"
+        assert cluster.admin.commands() == [], "enter must not confirm"
         await top.press("y")
-        await top.until(lambda: cluster.commands)
-        assert cluster.commands[0][2]["to"] == "node-2"
+        await top.until(cluster.admin.commands)
+        assert cluster.admin.commands()[0].body["to"] == "node-2"
 
 
 async def test_rejected_command_shows_the_reason() -> None:
@@ -641,8 +641,8 @@ async def test_replace_applies_to_the_selected_node() -> None:
         await top.press("R")
         assert any("select a node first" in note for note in top.notifications())
         await top.press("tab", "down", "down", "R", "y")
-        await top.until(lambda: cluster.commands)
-        assert cluster.commands[0][:2] == ("replace", "node-3")
+        await top.until(cluster.admin.commands)
+        assert cluster.admin.commands()[0].path == "/v1/members/node-3/replace"
 
 
 async def test_no_command_is_sent_without_a_leader() -> None:

@@ -28,7 +28,8 @@ def keys(snapshot):
 
 
 def requests(cluster, text):
-    return [sum(text in path for path in node.requests) for node in cluster.nodes.values()]
+    places = [request.place for request in cluster.admin.requests if text in request.path]
+    return [places.count(name) for name in cluster.nodes]
 
 
 async def test_locks_come_from_the_leader_with_queues_first(cluster, reader):
@@ -99,7 +100,7 @@ async def test_silent_node_gets_one_request_whose_late_response_counts(cluster):
         silent.responsive.set()
         while (await reader.read(Query())).cluster.nodes[1].error:
             pass
-    assert silent.requests == ["/v1/status"]
+    assert requests(cluster, "/")[1] == 1
 
 
 @pytest.mark.parametrize("trusted", [True, False])
