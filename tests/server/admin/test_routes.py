@@ -195,6 +195,23 @@ def test_revoke_hands_over_and_is_idempotent(on_loop: Run, tmp_path: Path) -> No
     on_loop(scenario())
 
 
+def test_repeated_announcement_reaches_the_node(on_loop, tmp_path, monkeypatch):
+    """A node that leads for a second time has forgotten the first one."""
+    announced = []
+    monkeypatch.setattr(
+        "ticketing.node.admin.commands.Commands.replace",
+        lambda _self, _name, *, command_id, **_: announced.append(command_id) or {},
+    )
+
+    async def scenario():
+        async with standalone(tmp_path) as server:
+            for _ in range(2):
+                await request(server.admin, "POST", "/v1/members/node-1/replace", {"id": "r1"})
+
+    on_loop(scenario())
+    assert announced == ["r1", "r1"]
+
+
 def test_revoke_needs_a_token_and_a_reason(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with standalone(tmp_path) as server:

@@ -38,14 +38,16 @@ class CommandRunner:
         self._results: dict[_CommandKey, Result] = {}
         self._running: dict[_CommandKey, asyncio.Task[Result]] = {}
 
-    async def run(self, request: web.Request, body: CommandBody, action: Action) -> web.Response:
+    async def run(
+        self, request: web.Request, body: CommandBody, action: Action, *, repeatable: bool = False
+    ) -> web.Response:
         """Run `action`, or return the result of an earlier command with the same id, method and path.
 
-        A failure is not remembered, so a rejected command can be retried.
+        A failure is not remembered, so a rejected command can be retried. A `repeatable` action runs every time.
         """
         check_text("id", body.id, ID_CHARS_MAX)
         check_text("reason", body.reason, REASON_CHARS_MAX)
-        if not body.id:
+        if repeatable or not body.id:
             return json_response(await self._audited(request, body, action))
         key = (request.method, request.path, body.id)
         if key in self._results:

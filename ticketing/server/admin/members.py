@@ -122,7 +122,8 @@ class MemberRoutes:
                 addresses=addresses,
             )
 
-        return await self._commands.run(request, body, action)
+        # An announcement ends with the leader's term, so a remembered result could be wrong.
+        return await self._commands.run(request, body, action, repeatable=True)
 
     async def _undo(self, request: web.Request) -> web.Response:
         body = await read_body(request, UndoBody)
