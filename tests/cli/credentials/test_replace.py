@@ -30,6 +30,7 @@ MODULE = "ticketing.cli.commands.membership"
 def test_prepare_then_resume(hosts):
     prepared = Path(hosts.run(f"{REPLACE} --no-wait --reason disk")["folder"])
     command = read_command(prepared)
+    assert command.command_id.endswith("@a")  # The domain's id.
     assert command.why == hosts.leader.announced["node-2"]["reason"] == "disk"
     assert [path.name for path in (prepared / "state").iterdir()] == ["replace.json"]
     assert {path.stat().st_mode & 0o777 for path in prepared.rglob("*.*")} == {0o600}

@@ -128,6 +128,10 @@ def _no_majority(replies: Sequence[Reply]) -> bool:
     return diagnose_replies(replies).state in NO_MAJORITY
 
 
+def _newest(statuses: Sequence[NodeStatus]) -> NodeStatus:
+    return max(statuses, key=lambda status: (status.seniority, status.serving), default=NodeStatus())
+
+
 class Replacement:
     """A replacement through the leader. All methods except `wait` need the lock of the cluster directory."""
 
@@ -157,8 +161,14 @@ class Replacement:
         runs = any(status.place == self._name for status in statuses)
         question = f"{self._name} is running. It will be removed when its replacement has caught up."
         generation = successor.next_generation(nodes, statuses)
+        domain_id = (_newest(statuses).domain or "").partition(".")[2]
         successor.prepare(
-            nodes, generation, reason, voter.node_id, lambda: confirm(question, yes=yes or not runs)
+            nodes,
+            generation,
+            reason,
+            voter.node_id,
+            lambda: confirm(question, yes=yes or not runs),
+            domain_id,
         )
         try:
             joined = joined or (not self._is_ours(change) and self._announce() and change is None)
@@ -233,8 +243,7 @@ class Replacement:
         for finding in cluster_health(replies).findings:
             if finding.code == "retired_host":
                 say(f"note: {finding.message}")
-        view = max(statuses, key=lambda status: (status.seniority, status.serving), default=NodeStatus())
-        return view.raft.member(self._name).node_id
+        return _newest(statuses).raft.member(self._name).node_id
 
     def undo(self, reason: str) -> None:
         """Cancel the replacement and delete its directory. A process that was started for it exits by itself."""

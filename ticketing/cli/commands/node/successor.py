@@ -76,8 +76,12 @@ class Successor:
         reason: str,
         old_node_id: str | None,
         confirm: Callable[[], None],
+        domain_id: str = "",
     ) -> None:
-        """Create the directory, or refresh its credentials. A new one is made only after `confirm` returns."""
+        """Create the directory, or refresh its credentials. A new one is made only after `confirm` returns.
+
+        Other domains than `domain_id` admit the node only after an announcement, because they know of no undo.
+        """
         cluster, resuming, old = self.cluster, self._prepared.exists(), self._old_node()
         spec = replacement.plan_addresses(cluster.root, self.name, self._prepared, self._host)
         if self._here and self._old_node_uses(spec) and node_pid(self._prepared) is None:
@@ -89,7 +93,7 @@ class Successor:
             membership.require_empty(self._target(spec))
             confirm()
             command = OperatorCommand(
-                command_id=new_id(), who=operator(), why=reason or "ticketing node replace"
+                command_id=f"{new_id()}@{domain_id}", who=operator(), why=reason or "ticketing node replace"
             )
             listed = with_node(nodes, spec._replace(generation=generation))
             replacement.prepare(cluster.root, old, listed, self.name, self._prepared, command)
