@@ -10,6 +10,7 @@ from ticketing.locks.manager import passing
 from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
+from ticketing.protocol.rights import Rights
 
 
 @pytest.fixture
@@ -202,6 +203,15 @@ def test_holder_passes_the_set_that_waits_for_it(harness, client, wait, keys, li
     inner = take(harness, client, 5, keys, limit=limit, wait=wait, holds=[outer])
     assert release(harness, client, inner, b"b") == []
     assert release(harness, client, outer, b"a") == ["G3"]
+
+
+@pytest.mark.parametrize(("scope", "expected"), [((b"a", b"b"), ["G3"]), ((b"b",), ["T3"])])
+def test_only_a_grant_in_scope_lets_a_request_pass(harness, client, scope, expected):
+    outer, (scoped,) = take(harness, client, 1, b"a"), clients("s")
+    scoped.rights = Rights(prefixes=scope)
+    harness.want(client, 2, b"a b")
+    harness.want(scoped, 3, b"b", holds=[outer], wait=0)
+    assert replies(harness, scoped) == expected
 
 
 def test_nested_read_passes_a_waiting_writer_but_never_upgrades(harness, client):

@@ -122,7 +122,8 @@ class Passing:
             self._steps_left -= min(len(semaphore.permits), len(by_token)) // 16
             tokens = sorted(semaphore.permits.keys() & by_token.keys())
         requests = (waiter for token in tokens for waiter in by_token.get(token, ()))
-        return list(islice(requests, limit))
+        # A client can name any token, but it cannot hold a key outside its scope.
+        return [waiter for waiter in islice(requests, limit) if waiter.session.rights.allows(key)]
 
     def _rounds(self, waiter: Waiter) -> int:
         """Return the number of the round in which passing this waiter would fall."""
