@@ -106,7 +106,7 @@ def replace(cluster, old, host):
     nodes, name = in_use(running(cluster)[0]), old.spec.name
     spec = spec_at(name, host, nodes.generation + 1)
     prepared = NodeList(nodes.generation, tuple(spec if n.name == name else n for n in nodes.nodes))
-    new = install(cluster, name, prepared, f"command-{spec.generation}")
+    new = install(cluster, name, prepared, f"{spec.generation}@{running(cluster)[0].up.local.domain_id}")
     new.start()
     cluster.world.until(lambda: votes(new))
     cluster.world.run(100 * MS)
@@ -197,6 +197,29 @@ def test_prepared_replacement_retires_nobody_before_it_votes():
     cluster.world.run(SECOND)
     assert votes(old)
     assert all(NODES not in machine.disk for machine in (a, old, c))
+
+
+@pytest.mark.parametrize("resumed", [False, True])
+def test_prepared_replacement_joins_a_later_domain_only_if_it_is_announced_again(resumed):
+    """The new domain cannot know whether the replacement was undone."""
+    cluster = formed()
+    a, old, c = cluster.machines
+    command_id = f"command@{a.up.local.domain_id}"
+    if not resumed:
+        command(cluster, "undo", "b", command_id=command_id)
+        cluster.world.run(100 * MS)
+    form_again(cluster, [a, old, c])
+    new = install(cluster, "b", NodeList(0, (a.spec, spec_at("b", "elsewhere", 1), c.spec)), command_id)
+    new.start()
+    cluster.world.run(4 * SECOND)
+    assert votes(old)
+    if resumed:
+        command(cluster, "replace", "b", command_id=command_id)
+        cluster.world.until(lambda: votes(new), 15 * SECOND)
+    else:
+        old.kill()
+        cluster.world.run(8 * SECOND)
+        assert not votes(new)
 
 
 def test_operator_retires_a_destroyed_host_without_a_leader():

@@ -29,7 +29,7 @@ REJOIN_NS = 10 * SECOND
 
 
 class Announced(NamedTuple):
-    """An operator's replacement whose process has not asked to join yet. For display only, and not replicated."""
+    """An operator's replacement whose process has not asked to join yet. It is not replicated."""
 
     command_id: str
     who: str
@@ -163,7 +163,9 @@ class Coordinator:
         self, request: JoinRequest, generation: int, now_ns: int
     ) -> JoinResponse | JoinAccepted:
         """Return the response to a join request from an installation of this generation."""
-        return self.replacement.join_requested(request, self.view(), now_ns, generation)
+        known = self.announced.get(request.place)
+        announced = "" if known is None else known.command_id
+        return self.replacement.join_requested(request, self.view(), now_ns, generation, announced)
 
     def stop_requested(self, request: StopRequest, now_ns: int) -> None:
         """Respond to a member that wants to stop."""

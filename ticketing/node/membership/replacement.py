@@ -94,9 +94,12 @@ class Replacement:
     # --- requests
 
     def join_requested(
-        self, request: JoinRequest, view: ClusterView, now_ns: int, generation: int = 0
+        self, request: JoinRequest, view: ClusterView, now_ns: int, generation: int = 0, announced: str = ""
     ) -> JoinResponse | JoinAccepted:
-        """Queue or refresh a join request from an installation of this generation, and return the response."""
+        """Queue or refresh a join request from an installation of this generation, and return the response.
+
+        `announced` is the id of the command that an operator has announced to this leader for the node, if any.
+        """
         members = view.members
         record = members.by_incarnation(request.incarnation)
         if record is not None and view.configuration.is_voter(record.member):
@@ -113,6 +116,13 @@ class Replacement:
         if request.operator and request.command_id in members.undone:
             return _response(
                 request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
+            )
+        if request.command_id != announced and self._is_from_another_domain(request, generation, view):
+            advice = (
+                f"resume it with `ticketing node replace --node {request.place}`, or delete its directory"
+            )
+            return _response(
+                request, Verdict.DENIED, f"this replacement was prepared for an earlier domain; {advice}"
             )
         for other in members.records:
             if other.place != request.place and not {other.client, other.peer}.isdisjoint(
@@ -133,6 +143,12 @@ class Replacement:
             pending = self._pending[request.place] = _Pending(request, generation, now_ns)
         pending.until_ns = now_ns + REQUEST_VALID_NS
         return _response(request, Verdict.WAITING, self._waits_for(pending, view, now_ns))
+
+    def _is_from_another_domain(self, request: JoinRequest, generation: int, view: ClusterView) -> bool:
+        """Return whether a replacement that has not joined may have been undone without this domain's knowledge."""
+        _, at, domain_id = request.command_id.rpartition("@")
+        listed = view.nodes.find(request.place)
+        return bool(at and listed and generation > listed.generation) and domain_id != self._domain_id
 
     def applied(self, node_id: int, applied_index: int) -> None:
         """Record a new voter's `JoinApplied`."""
