@@ -38,6 +38,7 @@ def test_seeds_exercise_elections_conflicts_changes_and_snapshots() -> None:
 def test_run_is_independent_of_the_hash_seed(seed: int) -> None:
     def digest(hash_seed: str) -> str:
         command = [sys.executable, "-m", "tests.sim", "--seed", str(seed), "--no-log", "--digest"]
+        command.append("--messages")
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         return done.stdout.splitlines()[0]

@@ -38,8 +38,8 @@ def show_frames(frames: Iterable[tuple[int, bytes]]) -> Iterator[str]:
 def _show_frame(kind: int, payload: bytes) -> str:
     if kind == PeerKind.RAFT:
         return show_message(_names, messages.decode(payload[DOMAIN_TAG_BYTES:]), _show_data)
-    if kind == PeerKind.HANDSHAKE:
-        return f"handshake of {len(payload)} bytes"
+    if kind not in DECODERS:
+        return f"{PeerKind(kind).name.lower()} of {len(payload)} bytes"
     return repr(DECODERS[PeerKind(kind)](payload))
 
 
