@@ -186,6 +186,21 @@ def test_each_replacement_retires_all_earlier_ones():
         assert status_of_exit(cluster, old) == 12
 
 
+@pytest.mark.parametrize("name", "abc")
+def test_replacement_can_be_announced_again_while_it_runs(name):
+    """Resuming `node replace` does that, perhaps to a leader that never saw the first announcement."""
+    cluster = formed()
+    specs = tuple(spec_at(name, "new", 1) if m.spec.name == name else m.spec for m in cluster.machines)
+    new = install(cluster, name, NodeList(0, specs), "command")
+    new.drops = lambda _name, kind, _payload: kind == PeerKind.SNAPSHOT
+    new.start()
+    cluster.world.run(3 * SECOND)
+    assert not votes(new)
+    assert command(cluster, "replace", name, command_id="command")["change"]["command_id"] == "command"
+    with pytest.raises(CannotError, match="one change at a time"):
+        command(cluster, "replace", name, command_id="another")
+
+
 def test_prepared_replacement_retires_nobody_before_it_votes():
     cluster = formed()
     a, old, c = cluster.machines

@@ -102,10 +102,10 @@ class Commands:
         for record in view.members.records:
             if record.place != name and not {record.client, record.peer, record.admin}.isdisjoint(addresses):
                 raise CannotError("no_replace", f"{record.place} uses these addresses; choose others")
-        if (refusal := coordinator.replacement.refusal(name, view, now_ns)) is not None:
-            raise CannotError("no_replace", refusal)
         known = coordinator.announced.get(name)
         if known is None or known.command_id != command_id:
+            if (refusal := coordinator.replacement.refusal(name, view, now_ns, command_id)) is not None:
+                raise CannotError("no_replace", refusal)
             known = coordinator.announced[name] = Announced(command_id, who, why, self._shell.wall_ns() // MS)
             fields = {"command": command_id, "who": who, "why": why, "addresses": list(addresses)}
             self._shell.log("audit", "replacement announced", of=name, **fields)

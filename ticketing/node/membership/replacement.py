@@ -195,8 +195,12 @@ class Replacement:
         change = MembersChange("undo", name, 0, command_id=command_id, who=who, why=why)
         return proposal(view.configuration, change, f"{name}: command {command_id} undone by {who}: {why}")
 
-    def refusal(self, name: str, view: ClusterView, now_ns: int) -> str | None:
-        """Return why an operator cannot start replacing this node now, or None."""
+    def refusal(self, name: str, view: ClusterView, now_ns: int, command_id: str = "") -> str | None:
+        """Return why an operator cannot start replacing this node now, or None. A running command can be repeated."""
+        running = [(record.place, record.command_id) for record in view.members.records]
+        running += [(each.request.place, each.request.command_id) for each in self._pending.values()]
+        if command_id and (name, command_id) in running:
+            return None
         busy = RESIZING if open_resize(view) else self.busy(view, now_ns)
         if busy is not None:
             return f"one change at a time: {busy}"
