@@ -118,13 +118,15 @@ async def test_readers_are_listed_and_revoked_one_by_one(cluster, broker, locks)
     assert await (await late).release()
 
 
-async def test_semaphore_shows_the_smallest_limit_and_each_larger_one(broker, locks):
+async def test_semaphore_shows_the_smallest_limit_and_each_larger_one(cluster, broker, tmp_path, capfd):
     permits = [
         await broker.semaphore("exports", limit, allow_other_limits=True).acquire() for limit in (5, 3)
     ]
-    shown = locks("show exports")
-    assert "2 of 3 permits" in shown
-    assert shown.count("own limit 5") == 1
+    for config in (str(cluster.config), shutil.copy(cluster.config, tmp_path)):
+        await asyncio.to_thread(main, ["locks", "show", "exports", "--config", config])
+        summary, header, *rows, _ = capfd.readouterr().out.splitlines()
+        assert "2 of 3 permits" in summary
+        assert [row[header.index("OWN LIMIT") :] for row in rows] == ["5", ""]
     for permit in permits:
         await permit.release()
 

@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from ticketing.admin.errors import AdminError
-from ticketing.cli.errors import ExitCode, admin_failure, say, usage_error, use_color
+from ticketing.cli.errors import CommandFailed, ExitCode, as_failure, say, usage_error, use_color
 from ticketing.cli.output import write_json, write_line
 from ticketing.inputs.values import parse_duration
 from ticketing.units import MS
@@ -51,8 +51,8 @@ def report(
         try:
             once()
             last_error = ""
-        except AdminError as error:
-            if admin_failure(error).code != ExitCode.UNREACHABLE:
+        except (AdminError, CommandFailed) as error:
+            if as_failure(error).code != ExitCode.UNREACHABLE:
                 raise
             if clear or str(error) != last_error:
                 say(f"error: {error}")

@@ -30,7 +30,7 @@ from ticketing.admin.models import (
     parse,
 )
 from ticketing.server.settings import REFUSAL_DELAY_S
-from ticketing.tui.history import longest_history
+from ticketing.tui.history import merged_history
 from ticketing.tui.model import ClusterView, HotList, KeyView, LockList, NodeView, Snapshot
 from ticketing.tui.query import Query
 from ticketing.units import MS, SECOND
@@ -250,8 +250,8 @@ class Reader:
                 return Reply(node.name, node.reply.address, None, error)
             return Reply(node.name, node.reply.address, body)
 
-        reply = longest_history(await asyncio.gather(*map(read, cluster.responding)))
-        return None if reply is None else parse(History, reply.body).events
+        body = merged_history(await asyncio.gather(*map(read, cluster.responding)), HISTORY_EVENTS)
+        return None if body is None else parse(History, body).events
 
     async def _read_changes(self, cluster: ClusterView) -> tuple[Change, ...]:
         raft = cluster.leader.raft

@@ -290,5 +290,23 @@ def test_history_comes_from_the_node_that_has_run_longest(fake_admin: FakeAdmin,
     code, out, _ = run_cli("locks", "history", "k")
     assert (code, out.splitlines()[1].split()) == (
         0,
-        ["1970-01-01", "00:01:00", "expired", "k", "7", "job", "-", "note:", "a\\x1b[2J"],
+        ["1970-01-01", "00:01:00", "expired", "7", "job", "-", "note:", "a\\x1b[2J"],
     )
+
+
+def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    def history(since_ms, *tokens):
+        events = [{"time_ms": n * 100 + since_ms, "what": "expired", "key": "k", "token": str(n)} for n in tokens]
+        return {"events": events, "since_ms": since_ms}
+
+    fake_admin.on("GET", "/v1/history", history(1, 4, 2, 1), "node-1")  # It was cut off twice.
+    fake_admin.on("GET", "/v1/history", history(2, 5, 4, 3, 2), "node-2")
+    fake_admin.on("GET", "/v1/history", history(3, 5), "node-3")
+    for limit, expected in (("9", "54321"), ("4", "5432")):
+        found = json.loads(run_cli("locks", "history", "k", "--limit", limit, "--json")[1])
+        assert ("".join(event["token"] for event in found["events"]), found["since_ms"]) == (expected, 1)
+
+
+def test_free_key_with_a_hidden_blocker_is_shown_as_reserved(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.on("GET", "/v1/locks/k", {"lock": None, "waiters": [], "waiting": 1, "next": None})
+    assert run_cli("locks", "show", "k")[1].startswith("k is free, but reserved for a waiting request\n")

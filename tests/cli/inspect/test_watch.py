@@ -7,14 +7,21 @@ from unittest.mock import Mock
 import pytest
 
 from ticketing.admin.errors import AdminError
-from ticketing.cli.errors import CommandFailed
+from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.watch import interval, report
 
 
-def test_watch_prints_json_lines_through_an_outage_and_stops_on_a_permanent_error(capsys):
-    outage = AdminError("no_leader", "electing")
-    fetch = Mock(side_effect=[{"n": 1}, outage, outage, {"n": 2}, AdminError("unauthorized", "wrong token")])
-    with pytest.raises(AdminError, match="wrong token"):
+@pytest.mark.parametrize(
+    ("outage", "refusal"),
+    [
+        (AdminError("no_leader", "electing"), AdminError("unauthorized", "wrong token")),
+        (CommandFailed("electing", ExitCode.UNREACHABLE), CommandFailed("wrong token", ExitCode.REFUSED)),
+    ],
+    ids=["admin port", "client port"],
+)
+def test_watch_prints_json_lines_through_an_outage_and_stops_on_a_permanent_error(capsys, outage, refusal):
+    fetch = Mock(side_effect=[{"n": 1}, outage, outage, {"n": 2}, refusal])
+    with pytest.raises(type(refusal), match="wrong token"):
         report(fetch, print, as_json=True, watch=True)
     out, err = capsys.readouterr()
     assert [set(json.loads(line)) for line in out.splitlines()] == [{"time_ms", "n"}] * 2

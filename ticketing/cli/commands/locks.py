@@ -51,7 +51,7 @@ from ticketing.cli.output import printable, write_json, write_line, write_table
 from ticketing.cli.watch import interval, report
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_admin
 from ticketing.inputs.problems import ConfigError
-from ticketing.tui.history import event_details, event_holder, longest_history
+from ticketing.tui.history import event_details, event_holder, merged_history
 
 HOT = "hot"
 LIMIT_MAX = 100_000_000
@@ -245,12 +245,13 @@ def history(
 
     def fetch() -> dict[str, Any]:
         replies = call_all(access, target)
-        if (reply := longest_history(replies)) is None:
+        if (merged := merged_history(replies, count)) is None:
             errors = (reply.error for reply in replies if reply.error)
             raise _explained(min(errors, key=lambda error: error.code == "unreachable"), "history")
-        return reply.body or {}
+        return merged
 
-    report(fetch, partial(_show_history, limit=count), as_json=as_json, watch=watch, interval_s=interval_s)
+    view = partial(_show_history, limit=count, with_key=not name)
+    report(fetch, view, as_json=as_json, watch=watch, interval_s=interval_s)
     return ExitCode.DONE
 
 
@@ -351,10 +352,14 @@ async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
         }
         for holder in state.holders
     ]
+    # Holders may differ in their limits, and the smallest one applies.
+    lock = min(holders, key=lambda holder: holder["limit"] or 0, default=None)
+    for holder in holders:
+        if lock is not None and holder["limit"] != lock["limit"]:
+            holder.update(own_limit=holder["limit"], limit=lock["limit"])
     return {
         "key": key,
-        # Holders may differ in their limits, and the smallest one applies.
-        "lock": min(holders, key=lambda holder: holder["limit"] or 0, default=None),
+        "lock": lock,
         "permits": [holder for holder in holders if holder["in_use"]][: limit or None],
         "waiters": [],
         "waiting": state.waiting,
@@ -424,6 +429,24 @@ def _write_locks(rows: Sequence[Lock], *, with_age: bool) -> None:
     )
 
 
+def _write_permits(permits: Sequence[Lock]) -> None:
+    _write_columns(
+        ("SLOT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
+        [
+            (
+                "" if permit.shared else cell(permit.slot),
+                text(permit.token),
+                with_token_name(text(permit.name), permit.token_name),
+                seconds(_held_ms(permit)),
+                seconds(permit.lease_left_ms),
+                str(permit.own_limit or ""),
+                printable(permit.note or ""),
+            )
+            for permit in permits
+        ],
+    )
+
+
 def _held_ms(lock: Lock) -> float | None:
     # This compares the wall clocks of two machines, which is good enough for display.
     return max(0, time.time() * 1000 - lock.granted_at_ms) if lock.granted_at_ms else None
@@ -437,10 +460,11 @@ def _show_hot(found: dict[str, Any]) -> None:
     ]
     if rows:
         write_table(("KEY", "GRANTS", "WAITED", "TIMEOUTS", "WAITERS"), rows)
-    say(f"{'totals of' if rows else 'no key was used in'} the last {hot.window_s:.0f} s")
+    window = f"the last {hot.window_s:.0f} s"
+    say(f"totals of {window}; a grant counts when it ends" if rows else f"no key was used in {window}")
 
 
-def _show_history(found: dict[str, Any], *, limit: int) -> None:
+def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
     recorded = parse(History, found)
     if recorded.events:
         _write_columns(
@@ -449,7 +473,7 @@ def _show_history(found: dict[str, Any], *, limit: int) -> None:
                 (
                     _utc(event.time_ms),
                     text(event.what),
-                    display_key(event.key),
+                    display_key(event.key) if with_key else "",
                     text(event.token),
                     text(event_holder(event)),
                     seconds(event.held_ms),
@@ -478,17 +502,18 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> None:
     detail, key = parse(LockDetail, found), display_key(found["key"])
     lock = detail.lock
     if lock is None:
-        blocked = (
-            f", but reserved for a request that is blocked by {display_key(detail.blocked_by)}"
+        # A scoped token does not learn the name of a blocking key outside its scope.
+        request = (
+            f"a request that is blocked by {display_key(detail.blocked_by)}"
             if detail.blocked_by
-            else ""
+            else "a waiting request"
         )
-        write_line(f"{key} is free{blocked}")
+        write_line(f"{key} is free" + (f", but reserved for {request}" if detail.waiting else ""))
     elif lock.limit or lock.shared:
         semaphore = f"a semaphore with {lock.in_use} of {lock.limit} permits in use"
         readers = f"shared by {lock.in_use} {'reader' if lock.in_use == 1 else 'readers'}"
         write_line(f"{key} is {readers if lock.shared else semaphore}")
-        _write_locks(detail.permits, with_age=True)
+        _write_permits(detail.permits)
         if _more_permits(detail):
             say(f"only the first {len(detail.permits)} holders are listed")
     else:
