@@ -111,3 +111,11 @@ async def test_unconfigured_members_are_polled_only_at_trusted_addresses(cluster
         await reader.read(Query())
         await reader.read(Query())
     assert requests(cluster, "/v1/status") == [2, trusted, trusted]
+
+
+async def test_a_short_page_of_a_large_table_is_filled_by_key(cluster, reader):
+    """The oldest locks may all belong to one semaphore."""
+    cluster.overrides = {"locks": {"held": 60_000}}
+    listed = (await reader.read(Query())).locks
+    orders = [request.query["order"] for request in cluster.admin.requests if "/v1/locks" in request.path]
+    assert (orders, listed.scanned, listed.searched) == (["queue", "age", "key"], True, None)

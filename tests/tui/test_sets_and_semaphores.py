@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+from contextlib import aclosing
 
 import pytest
 
@@ -10,6 +11,8 @@ from tests.tui.harness import run_dashboard
 from ticketing import TicketBroker
 from ticketing.cli.local.cluster import DevCluster
 from ticketing.cli.main import main
+from ticketing.tui.query import Query
+from ticketing.tui.reader import Reader
 
 pytestmark = pytest.mark.process
 
@@ -134,8 +137,8 @@ async def test_semaphore_shows_the_smallest_limit_and_each_larger_one(cluster, b
 async def test_a_reserved_key_names_the_key_that_blocks_it(cluster, broker, locks):
     held = await broker.lock("row/1").acquire()
     waiting = asyncio.create_task(broker.lock_all(["row/1", "row/2"], wait=None).acquire())
-    async with run_dashboard(cluster) as top:
-        await top.until_shown("blocked by row/1")
+    async with broker.lock("unwanted"), run_dashboard(cluster, size=(80, 24)) as top:
+        await top.until(lambda: top.shows("blocked by row/1") and top.shows("│unwanted"))
     assert "blocked by row/1" in locks("list row/2 --sort queue")
     shown = locks("show row/2")
     assert "row/2 is free, but reserved for a request that is blocked by row/1" in shown
@@ -171,7 +174,34 @@ async def test_past_grants_show_in_the_history_and_the_hottest_keys(cluster, bro
         await top.until_shown("WAITED▼")
         await top.press("escape")
         await top.until_shown("Locks by waiters")
+        await top.press("slash", *"stuck", "enter")
+        await top.until_shown("enter opens this key")
+        await top.press("enter")
+        await top.until(lambda: top.shows("key     stuck") and top.shows("reason: hung"))
     assert [await held.release(), await abandoned.release()] == [False, False]
+
+
+async def test_large_groups_do_not_push_other_keys_off_the_page(cluster, broker):
+    async def rows(query):
+        listed = (await reader.read(query)).locks
+        assert not listed.error
+        return [lock.key for lock in listed.rows()], listed
+
+    groups = [*(broker.semaphore("a", 9) for _ in range(9)), broker.lock_all([f"b{n}" for n in range(9)])]
+    groups += [broker.lock("c", shared=True) for _ in range(9)]
+    tickets = [await lock.acquire() for lock in (*groups, broker.lock("d"))]
+    async with aclosing(Reader(cluster.access(), status_wait_s=60)) as reader:
+        for order in ("queue", "age", "lease_left", "key"):
+            keys, listed = await rows(Query(order, limit=4))
+            assert (sorted(keys), listed.grants) == (["a", "b0", "c", "d"], len(tickets)), order
+        paged, after = [], ""
+        while after is not None:
+            keys, listed = await rows(Query("key", limit=1, after=after))
+            paged, after = paged + keys, listed.next
+        assert paged == ["a", "b0", "c", "d"]
+        assert len((await rows(Query("age", grouped=False)))[1].locks) == 28
+    for ticket in tickets:
+        await ticket.release()
 
 
 async def test_the_filter_matches_holders(cluster, broker):

@@ -70,7 +70,9 @@ class LockList:
     wall_ms: float | None = None
     """The leader's wall clock when the page was read."""
     searched: int | None = None
-    """How many locks the filter examined, if it did not examine all."""
+    """How many locks the node examined, if a filter or large groups may hide others."""
+    scanned: bool = False
+    """Whether the list was expensive, so that the next one must wait."""
     error: str = ""
 
     def rows(self) -> list[Lock]:
@@ -81,6 +83,11 @@ class LockList:
             if group not in found or (lock.waiting or 0) > (found[group].waiting or 0):
                 found[group] = lock
         return list(found.values())
+
+    @property
+    def grants(self) -> int:
+        """The number of grants that the rows stand for."""
+        return sum(lock.in_use or 1 for lock in self.rows() if lock.token)
 
 
 @dataclass(frozen=True, slots=True)

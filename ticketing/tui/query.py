@@ -23,6 +23,8 @@ class Query:
     waiters: int = 100
     hot: str | None = None
     """One of `HOT_ORDERS`."""
+    grouped: bool = True
+    """Whether a key set, a semaphore and a shared lock each count once towards `limit`."""
 
     @property
     def filtered(self) -> bool:

@@ -44,7 +44,7 @@ SCANNED_KEYS_PER_S = 20_000
 """Listing by key or with a filter scans every held key. Such requests are spaced to stay below this rate."""
 
 ORDERED_SCAN_MAX = 2_000
-"""In the other orders a node applies a filter to this many locks (docs/reference/admin-api.md#locks)."""
+"""In the other orders a node filters and groups this many locks (docs/reference/admin-api.md#locks)."""
 
 MEMBERS_MAX = 16
 HISTORY_EVENTS = 20
@@ -159,30 +159,42 @@ class Reader:
     async def _read_locks(self, cluster: ClusterView, query: Query, force: bool) -> LockList:
         last = self._locks if self._locks.query.page == query.page else LockList(query)
         held = cluster.leader.locks.held or 0
-        spacing_ns = held * SECOND // SCANNED_KEYS_PER_S if query.order == "key" or query.filtered else 0
+        spacing_ns = held * SECOND // SCANNED_KEYS_PER_S if last.scanned else 0
         reusable = last.taken_ns and not last.error and not force and last.query.limit >= query.limit
         if query.key is not None or query.hot or (reusable and self._clock_ns() - last.taken_ns < spacing_ns):
             return last
         try:
             page, searched = await self._read_page(cluster, query, query.order)
-            locks = page.locks
-            if query.order == "queue" and len(locks) < min(query.limit, held):
-                # Fill up with keys that have no queue. Only the order by key applies a filter to every key.
-                rest, searched = await self._read_page(cluster, query, "key" if query.filtered else "age")
+            locks, order = page.locks, query.order
+            tokens = {lock.token for lock in locks if lock.token}
+            if order == "queue" and len(locks) < query.limit and len(tokens) < held:
+                # Fill up with keys that have no queue. Only the order by key examines every key.
+                order = "key" if query.filtered else "age"
+                rest, searched = await self._read_page(cluster, query, order)
+                if order == "age" and searched and searched < held:
+                    order = "key"
+                    rest, searched = await self._read_page(cluster, query, order)
                 queued = {lock.identity for lock in locks}
                 locks += tuple(lock for lock in rest.locks if lock.identity not in queued)
         except AdminError as error:
             return replace(last, error=str(error))
-        searched = searched if searched and searched < held else None
         return LockList(
-            query, locks[: query.limit], page.next, self._clock_ns(), cluster.leader.wall_ms, searched
+            query,
+            locks[: query.limit],
+            page.next,
+            self._clock_ns(),
+            cluster.leader.wall_ms,
+            searched if searched and searched < held else None,
+            scanned=order == "key" or query.filtered,
         )
 
     async def _read_page(self, cluster: ClusterView, query: Query, order: str) -> tuple[LockPage, int | None]:
-        """Return a page and, if there is one, the limit on the number of locks that its filter examined."""
+        """Return a page and, if it may lack matching locks, the limit on the number that the node examined."""
         common = {"order": order, "prefix": query.prefix, "after": query.after}
-        # Older nodes reject `holders`.
-        for more in ({"holders": "true"}, {}) if query.contains else ({},):
+        wanted = {"holders": query.contains, "grouped": query.grouped}
+        newer = {name: "true" for name, on in wanted.items() if on}
+        # Older nodes reject both parameters.
+        for more in (newer, {}) if newer else ({},):
             try:
                 page = await self._get(
                     cluster,
@@ -194,10 +206,11 @@ class Reader:
                     contains=query.contains,
                 )
             except AdminError as error:
-                if error.code != "bad_request" or not query.contains:
+                if error.code != "bad_request" or not (more or query.contains):
                     raise
             else:
-                return page, ORDERED_SCAN_MAX if query.filtered and order != "key" else None
+                crowded_out = "grouped" in more and order != "queue" and len(page.locks) < query.limit
+                return page, ORDERED_SCAN_MAX if order != "key" and (query.filtered or crowded_out) else None
         # Still older nodes reject `contains` too, so filter their largest page here.
         page = await self._get(cluster, LockPage, "/v1/locks", **common, limit=PAGE_MAX)
         text = unicodedata.normalize("NFC", query.contains)

@@ -296,7 +296,9 @@ def test_history_comes_from_the_node_that_has_run_longest(fake_admin: FakeAdmin,
 
 def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     def history(since_ms, *tokens):
-        events = [{"time_ms": n * 100 + since_ms, "what": "expired", "key": "k", "token": str(n)} for n in tokens]
+        events = [
+            {"time_ms": n * 100 + since_ms, "what": "expired", "key": "k", "token": str(n)} for n in tokens
+        ]
         return {"events": events, "since_ms": since_ms}
 
     fake_admin.on("GET", "/v1/history", history(1, 4, 2, 1), "node-1")  # It was cut off twice.

@@ -50,7 +50,8 @@ def top(
     limit = whole_number(rows, "--rows", 1, PAGE_MAX)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
     if once or as_json:
-        return _print_once(access, Query(order, prefix, limit=limit), as_json=as_json, ascii_only=ascii_only)
+        query = Query(order, prefix, limit=limit, grouped=not as_json)
+        return _print_once(access, query, as_json=as_json, ascii_only=ascii_only)
     return run_dashboard(
         access, Query(order, prefix), admin=admin, interval_s=interval_s, ascii_only=ascii_only
     )

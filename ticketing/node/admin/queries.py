@@ -5,7 +5,7 @@ Every member knows the holders, but only the leader knows the queues. No query s
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
@@ -35,7 +35,7 @@ from ticketing.units import MS, SECOND
 
 ORDERS = ("age", "lease_left", "queue")
 FILTERED_MAX = 2_000
-"""A filtered query examines only this many locks at the head of its order."""
+"""A filtered or grouped query examines only this many locks at the head of its order."""
 HOLDERS_MAX = 64
 """A filter examines only this many holders of a semaphore."""
 REMOTES_MAX = 8
@@ -91,11 +91,15 @@ class Queries:
     _status: StatusReporter
     _event_source: EventSource
 
-    def keys(self, prefix: bytes, after: bytes, limit: int, matches: KeyFilter = None) -> KeyListing:
-        """Start a listing in key order."""
+    def keys(
+        self, prefix: bytes, after: bytes, limit: int, matches: KeyFilter = None, *, grouped: bool = False
+    ) -> KeyListing:
+        """Start a listing in key order. With `grouped`, each key set, semaphore and shared lock has one row."""
         return KeyListing(
             self._local,
-            lambda table: table.page(after, prefix, limit, matches),
+            lambda table: table.page(
+                after, prefix, limit, _once_per_group(table, after, matches) if grouped else matches
+            ),
             lambda page: self._lock_page(list(zip(page.keys, page.result, strict=True)), page.last_key),
         )
 
@@ -112,19 +116,38 @@ class Queries:
 
         return matches_either
 
-    def first(self, order: str, prefix: bytes, limit: int, matches: KeyFilter = None) -> dict[str, Any]:
+    def first(
+        self, order: str, prefix: bytes, limit: int, matches: KeyFilter = None, *, grouped: bool = False
+    ) -> dict[str, Any]:
         """Return the first page in one of `ORDERS`. The order `queue` needs the leader."""
         assert order in ORDERS, order
-        count = FILTERED_MAX if prefix or matches else limit
         table = require_member(self._local).state.table
+        grouped = grouped and table.held.groups > 0 and order != "queue"
+        count = FILTERED_MAX if prefix or matches or grouped else limit
         if order == "queue":
             manager = require_leader(self._local, self._leadership).lock_manager
-            rows = [(queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count)]
+            rows = ((queue.key, _any_grant(table, queue.key)) for queue in manager.longest_queues(count))
         else:
             records = table.oldest(count) if order == "age" else table.least_left(count)
-            rows = [(key, held) for held in records for key in keys_of(held)]
-        rows = [row for row in rows if row[0].startswith(prefix) and (matches is None or matches(row[0]))]
-        return self._lock_page(rows[:limit], None)
+            keys = self._busiest_first if grouped else keys_of
+            rows = ((key, held) for held in records for key in keys(held))
+        found: list[tuple[bytes, LockRecord | None]] = []
+        groups: set[bytes] = set()
+        for key, held in rows:
+            group = held.keys[0] if grouped and isinstance(held, GroupRecord) else key
+            if group not in groups and key.startswith(prefix) and (matches is None or matches(key)):
+                found.append((key, held))
+                if len(found) == limit:
+                    break
+                if grouped:
+                    groups.add(group)
+        return self._lock_page(found, None)
+
+    def _busiest_first(self, held: LockRecord) -> Sequence[bytes]:
+        keys, leader = keys_of(held), self._leadership.serving
+        if leader is None or len(keys) == 1:
+            return keys
+        return sorted(keys, key=leader.lock_manager.waiting_for, reverse=True)
 
     def key(self, key: bytes, after: tuple[int, int] | None, limit: int) -> dict[str, Any]:
         """Return a key's holder, or up to `limit` of a semaphore's permits, and a page of its queue."""
@@ -280,6 +303,22 @@ class Queries:
 def _any_grant(table: LockTable, key: bytes) -> LockRecord | None:
     semaphore = table.held.semaphores.get(key)
     return table.held.get(key) if semaphore is None else next(iter(semaphore.permits.values()))
+
+
+def _once_per_group(table: LockTable, after: bytes, matches: KeyFilter) -> KeyFilter:
+    """Narrow a filter of stored keys, so that it passes only one for each key set, semaphore and shared lock."""
+    groups = {after.partition(b" ")[0]}  # The previous page may have ended with a permit.
+
+    def passes(key: bytes) -> bool:
+        held = table.held.get(key)
+        group = held.keys[0] if isinstance(held, GroupRecord) else None
+        if group in groups or (matches is not None and not matches(key)):
+            return False
+        if group is not None:
+            groups.add(group)
+        return True
+
+    return passes
 
 
 def _set_keys(keys: tuple[bytes, ...]) -> tuple[str, ...]:

@@ -63,22 +63,21 @@ class LockRoutes:
         router.add_get("/v1/hot", self._hot)
 
     async def _list(self, request: web.Request) -> web.Response:
-        query = read_query(request, "prefix", "contains", "holders", "after", "limit", "order")
+        query = read_query(request, "prefix", "contains", "holders", "grouped", "after", "limit", "order")
         limit = _limit(query)
         prefix, after = _utf8("prefix", query["prefix"]), _utf8("after", query["after"])
         order, matches = query["order"], _substring_filter(query["contains"])
-        if query["holders"] not in ("", "true", "false"):
-            raise bad_request("holders must be true or false")
-        if matches is not None and query["holders"] == "true":
+        holders, grouped = _flag(query, "holders"), _flag(query, "grouped")
+        if matches is not None and holders:
             matches = self._node.reports.or_holder(matches)
         if order and order != "key":
             if order not in LOCK_ORDERS.values():
                 raise bad_request(f"order must be one of {', '.join(LOCK_ORDERS.values())}")
             if after:
                 raise bad_request(f"after needs order=key, because order={order} has only one page")
-            return json_response(self._node.reports.first(order, prefix, limit, matches))
+            return json_response(self._node.reports.first(order, prefix, limit, matches, grouped=grouped))
         async with self._listings:
-            listing = self._node.reports.keys(prefix, after, limit, matches)
+            listing = self._node.reports.keys(prefix, after, limit, matches, grouped=grouped)
             try:
                 while not listing.step():  # noqa: ASYNC110 - this does work rather than polling
                     await asyncio.sleep(PAUSE_S)
@@ -159,6 +158,12 @@ def _substring_filter(text: str) -> Callable[[bytes], object] | None:
     if given == composed == decomposed:
         return lambda key: given in key
     return lambda key: given in key or composed in key or decomposed in key
+
+
+def _flag(query: dict[str, str], name: str) -> bool:
+    if query[name] not in ("", "true", "false"):
+        raise bad_request(f"{name} must be true or false")
+    return query[name] == "true"
 
 
 def _limit(query: dict[str, str]) -> int:

@@ -150,6 +150,12 @@ class MainScreen(DashboardScreen):
                 KeyScreen(self.state, row.key) if isinstance(row, Lock) else NodeScreen(self.state, row.name)
             )
 
+    def on_rows_nothing_chosen(self) -> None:
+        """Open the key in the filter, because a free key has no row but may have a history."""
+        key = self.state.query.contains
+        if self.is_active and key:
+            self.app.push_screen(KeyScreen(self.state, key))
+
     def _show_page(self, after: str = "", **changes: str) -> None:
         self.change_query(after=after, **changes)
         self._locks.reset_cursor()

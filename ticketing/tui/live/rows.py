@@ -47,6 +47,9 @@ class Rows(ScrollView, can_focus=True):
 
         row: Any
 
+    class NothingChosen(Message):
+        """The user tried to open a row of an empty table."""
+
     class Moved(Message):
         """The cursor moved."""
 
@@ -135,8 +138,7 @@ class Rows(ScrollView, can_focus=True):
 
     def action_choose(self) -> None:
         """Open the row under the cursor."""
-        if self.row is not None:
-            self.post_message(self.Chosen(self.row))
+        self.post_message(self.NothingChosen() if self.row is None else self.Chosen(self.row))
 
     def on_click(self, event: events.Click) -> None:
         """Select a row on a click, and open it on a double click."""

@@ -61,3 +61,19 @@ def row_line(columns: tuple[Column, ...], cells: Sequence[Cell], width: int, gly
             text = fit(cell.text, widths[column], glyphs, right=column.right, middle=column.cut_middle)
             line += [Cell(" ", Tone.HEAD if cell.tone is Tone.HEAD else Tone.PLAIN), Cell(text, cell.tone)]
     return line[1:]
+
+
+def joined_row_line(
+    columns: tuple[Column, ...], cells: Sequence[Cell], width: int, glyphs: Glyphs, joined: Sequence[Column]
+) -> Line:
+    """Return a row in which the cell of `joined[0]` spans all the adjacent columns in `joined`."""
+    widths = column_widths(columns, width)
+    span = sum(widths[column] + 1 for column in joined if column in widths) - 1
+    fixed = {
+        Column(column.title, span, cut_middle=True)
+        if column is joined[0]
+        else column._replace(min_width=widths[column], grow=0): cell
+        for column, cell in zip(columns, cells, strict=True)
+        if column is joined[0] or (column in widths and column not in joined)
+    }
+    return row_line(tuple(fixed), list(fixed.values()), width, glyphs)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.models import HotKey, Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name
-from ticketing.tui.render.columns import Column, header_line, row_line
+from ticketing.tui.render.columns import Column, header_line, joined_row_line, row_line
 from ticketing.tui.render.numbers import bar, count, duration
 from ticketing.tui.state import DashboardState
 from ticketing.tui.text import Cell, Glyphs, Line, Tone, wrap
@@ -25,8 +25,6 @@ LOCK_COLUMNS = (
     Column("WAITERS", 8, right=True),
     Column("MAX WAIT", 8, rank=2, right=True),
 )
-BLOCKED_COLUMNS = tuple(column._replace(cut_middle=True) for column in LOCK_COLUMNS)
-"""For a "blocked by" row, where the end of the blocking key matters. For a holder, the start does."""
 PERMIT_COLUMNS = (
     Column("SLOT", 6, right=True),
     *(column for column in LOCK_COLUMNS if column.title in ("HOLDER", "TOKEN", "HELD", "LEFT", "LEASE")),
@@ -68,8 +66,10 @@ def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
         *(f"{label} {text}" for label, text in filters.items() if text),
     ]
     if listed.query.page == query.page:
-        total = f" of {count(held)}" if not query.filtered and len(listed.locks) < held else ""
+        total = f" of {count(held)}" if not query.filtered and listed.grants < held else ""
         parts.append(f"{count(len(listed.rows()))}{total} shown")
+        if query.contains and not listed.locks:
+            parts.append("enter opens this key")
         if listed.searched:
             parts.append(f"only {count(listed.searched)} searched")
         if (age := state.age_ms(listed.taken_ns) or 0) > 1_500:
@@ -107,7 +107,9 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
         Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
         Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
     ]
-    return row_line(BLOCKED_COLUMNS if lock.blocked_by else LOCK_COLUMNS, cells, width, glyphs)
+    if lock.blocked_by:  # A free key has no holder or lease, so the blocking key gets their columns.
+        return joined_row_line(LOCK_COLUMNS, cells, width, glyphs, LOCK_COLUMNS[1:7])
+    return row_line(LOCK_COLUMNS, cells, width, glyphs)
 
 
 def hot_header(state: DashboardState, width: int) -> Line:
