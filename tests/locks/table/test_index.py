@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from tests.locks.table.model import FIRST_TOKEN, filled
-from ticketing.locks.commands import ChangeOwner
-from ticketing.locks.table.index import PARTS, HeldKeys
+from ticketing.locks.commands import ChangeOwner, Grant
+from ticketing.locks.table.index import PARTS, SPLIT_ABOVE, HeldKeys
 
 COUNT = 20_000
 
@@ -23,6 +23,20 @@ def test_keys_are_spread_evenly_over_the_parts() -> None:
     assert (len(sizes), sum(sizes), len(keys)) == (PARTS, COUNT, COUNT)
     assert max(sizes) < 2 * COUNT / PARTS
     assert all(keys._parts[hash(key) >> (sys.hash_info.width - 8)][key] is keys[key] for key in keys)
+
+
+@pytest.mark.parametrize("hand_over", [False, True])
+def test_every_key_survives_the_split(hand_over: bool) -> None:
+    table = filled(SPLIT_ABOVE - 3)
+    keys = table.held
+    (of_set,) = table.apply([Grant((b"a", b"b", b"c"), 0, 1, 9, 0, "")], 0)
+    assert not keys._split
+    key = b"key-000000" if hand_over else b"new"
+    (token,) = table.apply([ChangeOwner(key, FIRST_TOKEN if hand_over else 0, 2, 9)], 0)
+    assert keys._split
+    assert (keys[key].token, keys[b"c"].token) == (token, of_set)
+    assert set(table.apply([ChangeOwner(held.key, held.token) for held in keys.values()], 0)) == {0}
+    assert not any(keys._parts)
 
 
 def test_keys_of_one_part_differ_in_their_low_hash_bits() -> None:

@@ -1,7 +1,7 @@
 """The held keys of a table, indexed by key and ordered by fencing token.
 
 Python resizes a dict in one step, which takes about 170 ms for a million keys. Spreading the keys over `PARTS`
-dicts keeps each resize short.
+dicts keeps each resize short. Choosing a dict costs several times as much as the lookup, so a small index uses one.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from ticketing.protocol.fields import SHARED
 _PART_BITS = 8
 PARTS = 1 << _PART_BITS
 _SHIFT: Final = sys.hash_info.width - _PART_BITS
+SPLIT_ABOVE: Final = 2_048
+"""With more keys than this, the index is split for good. That takes less than a millisecond."""
 
 
 class HeldKeys:
@@ -35,6 +37,7 @@ class HeldKeys:
         self.cursors: list[TokenCursor] = []
         # The shift keeps the sign, and -128..127 are all valid list indexes.
         self._parts: list[dict[bytes, LockRecord]] = [{} for _ in range(PARTS)]
+        self._split = False
         self.count = 0
         """The number of records."""
         self.groups = 0
@@ -60,11 +63,11 @@ class HeldKeys:
 
     def get(self, key: bytes) -> LockRecord | None:
         """Return the record of a held key, or None."""
-        return self._parts[hash(key) >> _SHIFT].get(key)
+        return self._parts[hash(key) >> _SHIFT if self._split else 0].get(key)
 
     def find(self, key: bytes, token: int) -> LockRecord | None:
         """Return the grant with this fencing token, given its key, any key of its set, or its semaphore's name."""
-        held = self._parts[hash(key) >> _SHIFT].get(key)
+        held = self._parts[hash(key) >> _SHIFT if self._split else 0].get(key)
         if held is not None:
             return held if held.token == token else None
         return self.semaphores[key].permits.get(token) if key in self.semaphores else None
@@ -91,10 +94,10 @@ class HeldKeys:
         return not any(key in self or key in self.semaphores for key in keys)
 
     def __getitem__(self, key: bytes) -> LockRecord:
-        return self._parts[hash(key) >> _SHIFT][key]
+        return self._parts[hash(key) >> _SHIFT if self._split else 0][key]
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._parts[hash(key) >> _SHIFT]
+        return key in self._parts[hash(key) >> _SHIFT if self._split else 0]
 
     def __len__(self) -> int:
         return self.count
@@ -121,7 +124,9 @@ class HeldKeys:
         """
         self.count += 1
         key = held.key
-        self._parts[hash(key) >> _SHIFT][key] = held
+        if not self._split and self.count + self.aliases > SPLIT_ABOVE:
+            self._split_up()
+        self._parts[hash(key) >> _SHIFT if self._split else 0][key] = held
         end = self.tokens
         newest = end.older
         held.older = newest
@@ -130,11 +135,17 @@ class HeldKeys:
         if SEPARATOR in held.label:
             add_count(self.by_token_name, held.token_name, len(stored_keys(held)))
 
+    def _split_up(self) -> None:
+        whole, self._parts[0], self._split = self._parts[0], {}, True
+        for key, held in whole.items():
+            self._parts[hash(key) >> _SHIFT][key] = held
+
     def remove(self, held: LockRecord, handed_over: bool = False) -> None:
         """Remove a record. Its key becomes free unless it was handed over."""
         self.count -= 1
         if not handed_over:
-            del self._parts[hash(held.key) >> _SHIFT][held.key]
+            key = held.key
+            del self._parts[hash(key) >> _SHIFT if self._split else 0][key]
         if self.cursors:
             for cursor in self.cursors:
                 cursor.on_remove(held)
@@ -151,7 +162,7 @@ class HeldKeys:
         self.groups += 1
         self.aliases += len(held.keys) - 1
         for key in held.keys[1:]:
-            self._parts[hash(key) >> _SHIFT][key] = held
+            self._parts[hash(key) >> _SHIFT if self._split else 0][key] = held
         if held.limit:
             if held.keys[0] not in self.semaphores:
                 self.semaphores[held.keys[0]] = Semaphore()
@@ -182,7 +193,7 @@ class HeldKeys:
         self.groups -= 1
         self.aliases -= len(held.keys) - 1
         for key in held.keys[1:]:
-            del self._parts[hash(key) >> _SHIFT][key]
+            del self._parts[hash(key) >> _SHIFT if self._split else 0][key]
         if held.limit:
             self._count_holder(held, -1)
             semaphore = self.semaphores[held.keys[0]]

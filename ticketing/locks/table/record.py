@@ -86,6 +86,12 @@ class GroupRecord(LockRecord, gc=False, eq=False):
         return self.limit == SHARED
 
 
+# msgspec's setter only maintains garbage collector tracking, which records do not have. With the standard setter,
+# CPython stores straight into the slot, and a lock makes 16 such stores. This does not work inside the class body.
+LockRecord.__setattr__ = object.__setattr__  # type: ignore[method-assign]
+LockRecord.__delattr__ = object.__delattr__  # type: ignore[method-assign]
+
+
 def permit_key(name: bytes, slot: int) -> bytes:
     """Return the key under which a permit is stored. No client key contains a space."""
     return b"%b %d" % (name, slot)
