@@ -96,7 +96,7 @@ class Node:
             local, shell, clients, peers, clock, snapshots, stops, journal, records
         )
         self.shutdown = Shutdown(local, shell, peers, clients, journal, stops, leadership.transfer)
-        self._activity = Activity(shell, events, leadership.stats.key_waits)
+        self._activity = Activity(shell, events, leadership.stats)
         applier = applier_type(shell, events, self._activity, self.checksums, self._configuration_applied)
         self.iteration = iteration = iteration_type(
             local, shell, clients, peers, leadership, snapshots, applier

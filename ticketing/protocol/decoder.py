@@ -164,14 +164,12 @@ class RequestDecoder(_Decoder):
             self._tail = b""
         position = 0
         size = len(data)
-        append = requests.append
-        find = data.find
         while position < size:
             opcode = data[position]
             header = _REQUEST_SIZES[opcode]
             if header:
                 start = position + header
-                end = find(b"\n", start)
+                end = data.find(b"\n", start)
                 if not start < end <= start + KEY_BYTES_MAX:
                     break
                 key = data[start:end]
@@ -179,20 +177,20 @@ class RequestDecoder(_Decoder):
                     break
                 if header == _ACQUIRE_SIZE:
                     _, wait, lease, owner = _unpack_acquire(data, position)
-                    append((opcode, wait, lease, owner, key))
+                    requests.append((opcode, wait, lease, owner, key))
                 elif header == _ID_SIZE:
                     _, ident = _unpack_id(data, position)
                     if opcode == CANCEL and ident < OWNER_TOP_BIT:
                         break
-                    append((opcode, 0, 0, ident, key))
+                    requests.append((opcode, 0, 0, ident, key))
                 elif opcode == EXTEND:
                     _, token, lease = _unpack_extend(data, position)
                     if not 0 < lease <= LEASE_MAX:
                         break
-                    append((opcode, 0, lease, token, key))
+                    requests.append((opcode, 0, lease, token, key))
                 else:
                     _, ident, version, token = frames.INSPECT_HEADER.unpack_from(data, position)
-                    append((opcode, version, token, ident, key))
+                    requests.append((opcode, version, token, ident, key))
                 position = end + 1
             elif opcode == NEWLINE:
                 position += 1
@@ -238,14 +236,12 @@ class ReplyDecoder(_Decoder):
             self._tail = b""
         position = 0
         size = len(data)
-        append = replies.append
-        find = data.find
         while position < size:
             opcode = data[position]
             header = _REPLY_SIZES[opcode]
             if header:
                 start = position + header
-                end = find(b"\n", start)
+                end = data.find(b"\n", start)
                 if not start < end <= start + KEY_BYTES_MAX:
                     break
                 key = data[start:end]
@@ -254,12 +250,12 @@ class ReplyDecoder(_Decoder):
                 if header == _ID_SIZE:
                     _, ident = _unpack_id(data, position)
                     if opcode in _ECHOES_TOKEN:
-                        append((opcode, ident, 0, 0, key))
+                        replies.append((opcode, ident, 0, 0, key))
                     else:
-                        append((opcode, 0, ident, 0, key))
+                        replies.append((opcode, 0, ident, 0, key))
                 elif opcode == frames.CONFLICT_LIMIT:
                     _, owner, limit = frames.CONFLICT_LIMIT_HEADER.unpack_from(data, position)
-                    append((opcode, 0, owner, limit, key))
+                    replies.append((opcode, 0, owner, limit, key))
                 else:
                     waited = 0
                     if header == _GRANTED_SIZE:
@@ -269,7 +265,7 @@ class ReplyDecoder(_Decoder):
                         _, token, owner, waited = unpack(data, position)
                     if not 0 < token < TOKEN_LIMIT:
                         break
-                    append((opcode, token, owner, waited, key))
+                    replies.append((opcode, token, owner, waited, key))
                 position = end + 1
             elif opcode == NEWLINE:
                 position += 1

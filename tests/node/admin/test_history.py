@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import itertools
-from collections import deque
 
 import pytest
 
 from tests.node.fake_shell import OWNER, Cluster, formed
 from ticketing.admin.models import HISTORY_KINDS
 from ticketing.locks.commands import ChangeOwner
+from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.table import LockTable
 from ticketing.node.admin import activity
 from ticketing.node.admin.activity import Activity, KeyTotals, RecentEnds
@@ -130,7 +130,7 @@ def test_hot_keys_rank_by_grants_waits_and_timeouts_and_then_cool_down(cluster):
 def test_beyond_the_rate_releases_are_sampled_but_quiet_keys_and_totals_stay_exact(monkeypatch, flood_keys):
     monkeypatch.setattr(activity, "RELEASES_BURST", 10)
     machine, table = Cluster().machines[0], LockTable(1)
-    recent = Activity(machine, EventLog(machine.wall_ns), deque())
+    recent = Activity(machine, EventLog(machine.wall_ns), LockStats())
 
     def release(*keys):
         for key in keys:
@@ -151,8 +151,7 @@ def test_stores_stay_bounded_and_keep_the_busiest_key():
         keys = [b"%d" % number, b"%d" % (number % 7 * 3)]
         for key in keys:
             ends.add(key, number)
-        totals.current.update(keys)
-        totals.prune()
+        totals.add(keys)
     assert sum(len(each) for _, each in ends.items()) <= 2 * (100 + activity.PER_KEY + activity.TRIM)
     assert len(totals.current) <= activity.HOT_KEYS_MAX
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}

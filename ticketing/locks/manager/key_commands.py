@@ -272,7 +272,8 @@ class KeyCommands:
         waited_ns = state.batch.taken_ns - waiter.read_ns
         self._stats.waits.add(waited_ns)
         if waited_ns >= MS:
-            self._stats.key_waits.append((key, waited_ns, False))
+            by_key = self._stats.key_wait_ns
+            by_key[key] = by_key.get(key, 0) + waited_ns
         if type(held) is GroupRecord and held.limit and not held.shared:
             self._replies.permit(waiter, held, waited_ns // MS, reason)
         else:

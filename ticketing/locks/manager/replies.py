@@ -57,7 +57,8 @@ class Replies:
     def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `T`."""
         if reason in ("timeout", "not_free"):
-            self._stats.key_waits.append((key, waiter.wait * SECOND, True))
+            add_count(self._stats.key_wait_ns, key, waiter.wait * SECOND)
+            add_count(self._stats.key_timeouts, key, 1)
         self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:

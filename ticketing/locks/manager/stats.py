@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from itertools import accumulate
 from typing import Final
 
@@ -43,7 +42,6 @@ COUNTERS = (
     "sessions_timed_out",
 )
 
-KEY_WAITS_MAX: Final = 16_384
 FIRST_BOUND_NS: Final = 125_000
 BUCKETS: Final = 22
 """Each bucket's bound is twice the previous one. The last bucket has no bound."""
@@ -85,8 +83,9 @@ class LockStats:
         self.counters = dict.fromkeys(COUNTERS, 0)
         self.quota_refusals: dict[str, int] = {}
         """Acquires refused by `max_held` or `max_waiting`, by token name."""
-        self.key_waits: deque[tuple[bytes, int, bool]] = deque(maxlen=KEY_WAITS_MAX)
-        """Waits that the node has not taken yet: the key, the duration, and whether the request timed out."""
+        self.key_wait_ns: dict[bytes, int] = {}
+        self.key_timeouts: dict[bytes, int] = {}
+        """The waiting time and the timeouts of each key since the node's housekeeping last emptied them."""
         self.waits = Durations()
         """Time from reading an acquire to proposing its grant."""
         self.holds = Durations()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
+from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable, Revocation
 from ticketing.node.events import EventLog
@@ -99,8 +100,9 @@ class KeyTotals:
         self.current: Counter[bytes] = Counter()
         self._previous: Counter[bytes] = Counter()
 
-    def prune(self) -> None:
-        """Restore the bound on the number of keys."""
+    def add(self, amounts: list[bytes] | dict[bytes, int]) -> None:
+        """Add one for each key of a list, or an amount for each key of a dict."""
+        self.current.update(amounts)
         if len(self.current) > HOT_KEYS_MAX:
             floor = sorted(self.current.values())[-HOT_KEYS_MAX // 2]
             self.current = Counter({key: total for key, total in self.current.items() if total > floor})
@@ -118,10 +120,10 @@ class KeyTotals:
 class Activity:
     """Files the ended grants of the lock table and the finished waits of the lock manager."""
 
-    def __init__(self, shell: Shell, events: EventLog, waits: deque[tuple[bytes, int, bool]]) -> None:
+    def __init__(self, shell: Shell, events: EventLog, stats: LockStats) -> None:
         self._shell = shell
         self._events = events
-        self._waits = waits
+        self._stats = stats
         self.released = RecentEnds(RELEASES_MAX)
         self.expired = RecentEnds(RARE_MAX)
         self.revoked = RecentEnds(RARE_MAX)
@@ -157,10 +159,14 @@ class Activity:
         if table.ended:
             keys = self._file_ends(table.ended, now_ns)
             if leading:
-                self.grants.current.update(keys)
-                self.grants.prune()
-        if self._waits:
-            self._file_waits()
+                self.grants.add(keys)
+        for totals, sums in (
+            (self.wait_ns, self._stats.key_wait_ns),
+            (self.timeouts, self._stats.key_timeouts),
+        ):
+            if sums:
+                totals.add(sums)
+                sums.clear()
 
     def _file_ends(self, ended: deque[tuple[LockRecord, int, int, bool]], now_ns: int) -> list[bytes]:
         """Empty the table's queue, and return the key of each end."""
@@ -231,16 +237,6 @@ class Activity:
             message = "A lease expired, because its holder neither released nor extended it."
             self._shell.log("info", "lease expired", message=message, **fields)
             self._events.add("lock", what="expired", **fields)
-
-    def _file_waits(self) -> None:
-        wait_ns, timeouts = self.wait_ns.current, self.timeouts.current
-        for key, waited_ns, timed_out in self._waits:
-            wait_ns[key] = wait_ns.get(key, 0) + waited_ns
-            if timed_out:
-                timeouts[key] += 1
-        self._waits.clear()
-        self.wait_ns.prune()
-        self.timeouts.prune()
 
 
 def keys_of(held: LockRecord) -> tuple[bytes, ...]:

@@ -17,7 +17,7 @@ from ticketing.protocol.decoder import Request
 
 DEFERRED_SLICE = 1_000
 """Deferred requests dispatched per iteration."""
-_ACQUIRE_OPS = (frames.Q, frames.W, frames.ACQUIRE)
+_ACQUIRE_OPS = (frames.W, frames.Q, frames.ACQUIRE)
 _FREEING_OPS = (frames.RELEASE, frames.CANCEL)
 """Requests that free a key. They take effect even if their session has closed since."""
 
@@ -145,19 +145,15 @@ class Requests:
                 self._deny(session, denial)
                 continue
             op, wait, lease, ident, key = request
-            if op == frames.INSPECT:
-                manager.inspect(
-                    session, ident, key, wait, lease, now_ns
-                )  # The numbers are a version and a token.
-            elif lease > leases.covered_s and not leases.covers(lease):
+            if op == frames.RELEASE:
+                manager.release(session, ident, key, now_ns)
+            elif lease > leases.covered_s and op != frames.INSPECT and not leases.covers(lease):
                 if leases.growing:
                     self._wait_for_disk(session, [request, *remaining], now_ns)
                     return
                 self._refuse_uncovered(session, request)
                 if session.ended:
                     return
-            elif op == frames.RELEASE:
-                manager.release(session, ident, key, now_ns)
             elif not ident and op == frames.W:
                 _sample_clock(session, key, now_ns)
             elif op in _ACQUIRE_OPS:
@@ -166,6 +162,9 @@ class Requests:
                 manager.cancel(session, ident, key, now_ns)
             elif op == frames.EXTEND:
                 manager.extend(session, ident, lease, key, now_ns)
+            elif op == frames.INSPECT:
+                version, token = wait, lease
+                manager.inspect(session, ident, key, version, token, now_ns)
             else:
                 session.name = _display_name(key)
 
