@@ -214,8 +214,7 @@ class Node:
             )
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
-            self.leadership.transfer_if_clock_is_wrong(local.member.raft, now_ns)
-            self.leadership.transfer_if_unfit(self._disk_faults, now_ns)
+            self.leadership.transfer_if_unfit(local.member.raft, self._disk_faults, now_ns)
         self._disk_faults.tick(now_ns)
         self.event_source.poll(self.clients, self.iteration.stalls, now_ns)
         if self.leadership.leader is not None:

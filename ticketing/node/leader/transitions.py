@@ -12,6 +12,7 @@ from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.leader.state import ServingLeader
 from ticketing.node.membership.coordinator import Coordinator
+from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.stop_approval import PendingStops
 from ticketing.node.peers.links import Peers
 from ticketing.node.shell import Shell
@@ -189,52 +190,43 @@ class Leadership:
         if transfer is not None:
             self._shell.log("audit", transfer.audit, refused=self.transfer_to(transfer.target, now_ns))
 
-    def transfer_if_clock_is_wrong(self, raft: Raft, now_ns: int) -> None:
-        """Transfer leadership if this leader's wall clock disagrees with the majority."""
-        if self.serving is None or self.serving.lock_manager.gate_open or now_ns < self._next_transfer_ns:
+    def transfer_if_unfit(self, raft: Raft, disks: DiskFaults, now_ns: int) -> None:
+        """Transfer leadership if this leader has a wrong clock, outdated tokens, or cannot write to `state/`."""
+        if self.coordinator is None or now_ns < self._next_transfer_ns:
+            return
+        gate_closed = self.serving is not None and not self.serving.lock_manager.gate_open
+        tokens, disk_fault = self._clients.tokens, self._shell.disk_fault()
+        if not (gate_closed or tokens.overdue or disk_fault):
             return
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
-        configuration = raft.configuration
-        healthy = self._clock.healthier_voters(
-            now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
+        view, configuration = self.coordinator.view(), raft.configuration
+        successors, better = view.successors(now_ns), []
+        event, why = "own clock outside: giving the lead away", "has a clock that disagrees with the majority"
+        if gate_closed:
+            # This leader grants nothing, so a good clock is enough.
+            healthy = self._clock.healthier_voters(
+                now_ns, wall_ns, raft.me, configuration.voters, configuration.outgoing
+            )
+            better = [voter for voter in healthy if voter in successors]
+        if not better and (tokens.overdue or disk_fault):
+            event = "transferring leadership"
+            why = "has missed a change of tokens" if tokens.overdue else "cannot write its state directory"
+            better = [voter for voter in successors if self._is_fit(voter, view, disks, now_ns, wall_ns)]
+        if better:
+            self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
+            refused = self.transfer_to(better[0], now_ns)
+            message = f"This node {why}. Transferring leadership."
+            self._shell.log("audit", event, message=message, to=view.name_of(better[0]), refused=refused)
+
+    def _is_fit(self, voter: Member, view: ClusterView, disks: DiskFaults, now_ns: int, wall_ns: int) -> bool:
+        """Return whether a voter is fit in every respect. Any other would hand leadership back."""
+        tokens, name = self._clients.tokens, view.name_of(voter)
+        clock = self._clock.verdicts(now_ns, wall_ns).get(voter.incarnation)
+        # An older version reports no tokens, which matters only if they are the reason to transfer.
+        current = tokens.is_current(name) if tokens.overdue else not tokens.outdated_among([name])
+        return (
+            bool(clock and clock.reports_inside) and current and not disks.failed(voter.incarnation, now_ns)
         )
-        for target in healthy:
-            if self.coordinator is not None and target in self.coordinator.view().successors(now_ns):
-                self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
-                refused = self.transfer_to(target, now_ns)
-                message = "This node's clock disagrees with the majority. Transferring leadership."
-                self._shell.log(
-                    "audit", "own clock outside: giving the lead away", message=message, refused=refused
-                )
-                return
-
-    def transfer_if_unfit(self, disks: DiskFaults, now_ns: int) -> None:
-        """Transfer leadership if this node has missed a change of tokens, or cannot write to `state/`.
-
-        The successor must be fit in every respect, or it would hand leadership back.
-        """
-        tokens = self._clients.tokens
-        unfit = tokens.overdue or self._shell.disk_fault()
-        if not unfit or self.coordinator is None or now_ns < self._next_transfer_ns:
-            return
-        view = self.coordinator.view()
-        clocks = self._clock.verdicts(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
-        for target in view.successors(now_ns):
-            name, clock = view.name_of(target), clocks.get(target.incarnation)
-            inside = clock is not None and clock.reports_inside
-            # An older version reports no tokens, which matters only if they are the reason to transfer.
-            current = tokens.is_current(name) if tokens.overdue else not tokens.outdated_among([name])
-            if inside and current and not disks.failed(target.incarnation, now_ns):
-                if self.transfer_to(target, now_ns) is None:
-                    self._next_transfer_ns = now_ns + TRANSFER_RETRY_NS
-                    why = (
-                        "has missed a change of tokens"
-                        if tokens.overdue
-                        else "cannot write its state directory"
-                    )
-                    message = f"This node {why}. Transferring leadership."
-                    self._shell.log("audit", "transferring leadership", message=message, to=name)
-                return
 
     def transfer(self, now_ns: int, name: str | None = None) -> str | None:
         """Transfer leadership to the named node, or to the best successor. Return a reason code on failure."""
