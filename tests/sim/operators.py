@@ -25,7 +25,6 @@ class Operator:
         self.world = scenario.world
         self._rng = scenario.world.rng
         self._commands = 0
-        self._revoking: dict[int, None] = {}
         self.membership = Membership(scenario)
         self._forming = False
         self.formed = False

@@ -16,16 +16,6 @@ every_kind = pytest.mark.parametrize(("keys", "limit"), [(b"k", 0), (b"j k", 0),
 
 
 @pytest.fixture
-def harness():
-    return Harness()
-
-
-@pytest.fixture
-def client():
-    return clients("a")[0]
-
-
-@pytest.fixture
 def watcher():
     return clients("w")[0]
 

@@ -23,11 +23,6 @@ def named(**rights):
 
 
 @pytest.fixture
-def harness():
-    return Harness()
-
-
-@pytest.fixture
 def other():
     return Client("b")
 

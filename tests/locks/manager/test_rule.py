@@ -13,16 +13,6 @@ from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
 
 
-@pytest.fixture
-def harness():
-    return Harness()
-
-
-@pytest.fixture
-def client():
-    return clients("a")[0]
-
-
 def take(harness, client, owner, keys=b"k", **options):
     """Acquire, expect only this grant, and return its fencing token."""
     harness.want(client, owner, keys, **options)

@@ -10,16 +10,6 @@ from ticketing.locks.manager.manager import ManagerLimits
 from ticketing.protocol import frames
 
 
-@pytest.fixture
-def harness():
-    return Harness()
-
-
-@pytest.fixture
-def client():
-    return clients("a")[0]
-
-
 def replies(harness, client):
     harness.drain()
     return harness.take_replies(client)

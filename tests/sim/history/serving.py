@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from tests.locks.inspection import is_starved
 from tests.sim.world import MS, World
+from ticketing.units import NEVER_NS
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
     from ticketing.node.leader.state import ServingLeader
 
-NEVER_NS = 1 << 62
 STALL_NS = 200 * MS
 """A leader runs every 50 ms, so a longer pause than this is a stall."""
 

@@ -85,7 +85,6 @@ class SnapshotSender:
         self.member = member
         self.base = base
         self.link: Link | None = None
-        self.sent_bytes = 0
         self.sent_records = 0
         self.total_records = len(state.table.held)
         self.all_sent = False
@@ -139,7 +138,6 @@ class SnapshotSender:
     def _send(self, message: SnapshotMessage) -> None:
         assert self.link is not None
         payload = encode(message)
-        self.sent_bytes += len(payload)
         self._allowance -= len(payload)
         self._shell.send(self.link, encode_frame(PeerKind.SNAPSHOT, payload))
 

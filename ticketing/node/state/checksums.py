@@ -13,6 +13,7 @@ from typing import NamedTuple
 from ticketing.locks.table.checksum import TableChecksum
 from ticketing.node.errors import CannotError
 from ticketing.node.state.replicated import ReplicatedState
+from ticketing.raft.quorum import EVERYTHING
 from ticketing.units import MS, SECOND
 
 REQUESTS_MAX = 4
@@ -21,7 +22,6 @@ REACH_NS = 3 * SECOND
 """How long a request waits for its index."""
 SLICE = 500
 SLICE_NS = 2 * MS
-NEVER = 1 << 63
 
 
 class StateChecksum(NamedTuple):
@@ -57,7 +57,7 @@ class Checksums:
         self._running: list[_Computation] = []
         self.busy = False
         """There is work for `step` now."""
-        self.next_index = NEVER
+        self.next_index = EVERYTHING
         """Call `applied` after applying this index."""
 
     @property
@@ -96,7 +96,7 @@ class Checksums:
         """Fail all requests. Call this before the state's table is freed."""
         waiting, self._waiting = self._waiting, []
         running, self._running = self._running, []
-        self.busy, self.next_index = False, NEVER
+        self.busy, self.next_index = False, EVERYTHING
         for _, _, done in waiting:
             done(None)
         for job in running:
@@ -111,4 +111,4 @@ class Checksums:
             self._update_next_index()
 
     def _update_next_index(self) -> None:
-        self.next_index = min((index for index, _, _ in self._waiting), default=NEVER)
+        self.next_index = min((index for index, _, _ in self._waiting), default=EVERYTHING)
