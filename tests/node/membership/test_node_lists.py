@@ -233,8 +233,7 @@ def test_prepared_replacement_joins_a_later_domain_only_if_it_is_announced_again
         cluster.world.until(lambda: votes(new), 15 * SECOND)
     else:
         old.kill()
-        cluster.world.run(8 * SECOND)
-        assert not votes(new)
+        assert status_of_exit(cluster, new) == 12
 
 
 def test_operator_retires_a_destroyed_host_without_a_leader():

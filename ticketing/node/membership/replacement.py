@@ -46,6 +46,7 @@ LEARNER_SILENT_NS = 10 * SECOND
 REQUEST_VALID_NS = 3 * SECOND
 """A join request expires unless it is repeated within this time."""
 TRANSFER_AGAIN_NS = 2 * SECOND
+ANNOUNCEMENT_WAIT_NS = 5 * SECOND
 RESIZING = "the cluster is being resized; finish or undo that first"
 
 
@@ -118,12 +119,13 @@ class Replacement:
                 request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
             )
         if request.command_id != announced and self._is_from_another_domain(request, generation, view):
-            advice = (
-                f"resume it with `ticketing node replace --node {request.place}`, or delete its directory"
+            # It must exit, or it would obstruct the next bootstrap. But a new leader may yet get the announcement.
+            verdict = Verdict.UNDONE if now_ns - view.since_ns >= ANNOUNCEMENT_WAIT_NS else Verdict.DENIED
+            text = (
+                "this replacement was prepared for an earlier domain; delete its directory,"
+                f" or run `ticketing node replace --node {request.place}` and start it again"
             )
-            return _response(
-                request, Verdict.DENIED, f"this replacement was prepared for an earlier domain; {advice}"
-            )
+            return _response(request, verdict, text)
         for other in members.records:
             if other.place != request.place and not {other.client, other.peer}.isdisjoint(
                 (request.client, request.peer)
