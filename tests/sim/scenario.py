@@ -13,6 +13,7 @@ import msgspec
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.clients.client import Client
+from tests.sim.clients.inspector import INSPECT_EVERY, Inspector
 from tests.sim.clients.lock_client import LockClient
 from tests.sim.clients.scoped_client import ScopedClient
 from tests.sim.clients.session import SECRET
@@ -171,6 +172,8 @@ class Scenario:
         self.membership = self.operator.membership
         self.unhealed = Unhealed(self)
         self._progress = Progress(self)
+        if seed % INSPECT_EVERY == 6 and not swarm.tiny:  # Tiny limits leave no session to spare.
+            Inspector(self)
         world.say("world", "swarm", str(swarm))
 
     def _clock(self, *, node: bool) -> Clock:

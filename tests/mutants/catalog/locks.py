@@ -356,4 +356,12 @@ MUTANTS = (
         "a returning waiter takes a free key before older waiters can return",
         "queue order across leaders",
     ),
+    Mutant(
+        "inspection-without-barrier",
+        "ticketing/locks/manager/inspections.py",
+        "            self._barriers.add(request)\n        else:",
+        "            self._ready.append(request)\n        else:",
+        "a leader answers an inspection without checking that it still leads",
+        "a deposed leader answers no inspection",
+    ),
 )
