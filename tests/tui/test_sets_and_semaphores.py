@@ -169,7 +169,9 @@ async def test_past_grants_show_in_the_history_and_the_hottest_keys(cluster, bro
         await top.press("h")
         await top.until_shown("Hottest keys of the last")
         await top.press("enter")
-        await top.until(lambda: top.shows("key     brief") and top.shows("released: "))
+        await top.until(
+            lambda: top.shows("key     brief") and sum("released: " in line for line in top.lines()) == 10
+        )
         await top.press("escape", "s")
         await top.until_shown("WAITED▼")
         await top.press("escape")

@@ -33,8 +33,7 @@ def report(
     On a terminal each text report replaces the previous one.
     """
 
-    def once() -> T:
-        result = fetch()
+    def write(result: T) -> T:
         if as_json:
             write_json(({"time_ms": time.time_ns() // MS} if watch else {}) | msgspec.to_builtins(result))
         else:
@@ -42,21 +41,29 @@ def report(
         return result
 
     if not watch:
-        return once()
+        return write(fetch())
     clear = not as_json and use_color(sys.stdout.isatty())
-    last_error = ""
-    while True:
+
+    def begin() -> None:
+        # This follows the fetch, which takes seconds during an outage, so the screen is never blank.
         if clear:
             write_line(f"{_CLEAR}every {interval_s:g} s; press Ctrl-C to stop")
+
+    last_error = ""
+    while True:
         try:
-            once()
-            last_error = ""
+            result = fetch()
         except (AdminError, CommandFailed) as error:
             if as_failure(error).code != ExitCode.UNREACHABLE:
                 raise
+            begin()
             if clear or str(error) != last_error:
                 say(f"error: {error}")
             last_error = str(error)
+        else:
+            begin()
+            write(result)
+            last_error = ""
         time.sleep(interval_s)
         if not clear and not as_json:
             write_line()

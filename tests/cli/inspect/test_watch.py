@@ -37,7 +37,9 @@ def test_only_a_terminal_is_cleared(capsys, monkeypatch, terminal, no_color, cle
     monkeypatch.setenv("TERM", "xterm")
     with pytest.raises(KeyboardInterrupt):
         report(Mock(side_effect=["text", KeyboardInterrupt]), print, as_json=False, watch=True)
-    assert ("\x1b" in capsys.readouterr().out) is cleared
+    out = capsys.readouterr().out
+    assert ("\x1b" in out) is cleared
+    assert out.rstrip().endswith("text"), "a report stays until the next one has arrived"
 
 
 def test_interval_accepts_units():

@@ -20,6 +20,7 @@ from ticketing.tui.live.styles import panel
 from ticketing.tui.model import HotList, KeyView
 from ticketing.tui.query import rows_for
 from ticketing.tui.render.columns import header_line
+from ticketing.tui.render.layout import border_lines
 from ticketing.tui.render.locks import (
     PERMIT_COLUMNS,
     WAITER_COLUMNS,
@@ -97,7 +98,8 @@ class KeyScreen(_DetailScreen):
         """Draw the current state."""
         state, view = self.state, self._view()
         self.query_one("#health", Lines).show([health_line(state)])
-        self.query_one("#detail", Lines).show(key_lines(state, view, self.size.width - 2))
+        detail = key_lines(state, view, self.size.width - 2)
+        self.query_one("#detail", Lines).show(detail)
         permits = self.query_one("#permits", Rows)
         permits.show(view.detail.permits, partial(permit_row, self.glyphs, view.wall_ms))
         if view.detail.permits and not permits.display:
@@ -108,7 +110,10 @@ class KeyScreen(_DetailScreen):
         )
         history = self.query_one("#history", Lines)
         history.display = self.size.height >= HISTORY_HEIGHT_MIN
-        history.show(event_lines(state.key_history.events, HISTORY_LINES, self.glyphs))
+        # The history gets what the queue leaves. The health line, the queue's header and the key bar take a line each.
+        used = len(detail) + max(1, len(view.detail.waiters)) + 3 * border_lines(self.size.height) + 3
+        spare = 0 if permits.display else self.size.height - used
+        history.show(event_lines(state.key_history.events, max(HISTORY_LINES, spare), self.glyphs))
 
     def _view(self) -> KeyView:
         view = self.state.snapshot.key if self.state.snapshot else None
