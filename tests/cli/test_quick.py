@@ -21,7 +21,7 @@ def parse_with_argparse(words):
 
 def parse_with_typer(words):
     invocation, execute = Invocation.split(words), mock.Mock()
-    command = typer.main.get_command(lock_command(words[0], "KEY", None, execute))
+    command = typer.main.get_command(lock_command(words[0], None, execute))
     command.main(invocation.words[1:], standalone_mode=False, obj=invocation)
     return execute.call_args
 

@@ -105,12 +105,26 @@ print(ticketing.TicketBroker is saro_ticketing.TicketBroker)
     assert (done.returncode, done.stdout, done.stderr) == (0, "True\n", "")
 
 
-@pytest.mark.parametrize("words", [["status"], ["acquire", "--help"], ["node", "start"], ["--help"], []])
+@pytest.mark.parametrize("words", [["status"], ["node", "start"], ["--help"], []])
 def test_the_command_without_dependencies_says_what_to_install(words: list[str]) -> None:
     done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
     assert "pip install ." in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        (["--version"], 0, "ticketing 0."),
+        (["run", "--help"], 0, "--hold-at-least DURATION"),
+        (["run", "job", "--wiat", "5", "--", "true"], 2, "see `ticketing run --help`"),
+    ],
+)
+def test_the_client_explains_its_own_commands(words: list[str], code: int, text: str) -> None:
+    done = run(f"import sys; from ticketing.cli.main import main; sys.exit(main({words!r}))")
+    assert done.returncode == code
+    assert text in (done.stderr if code else done.stdout)
 
 
 def test_acquire_from_a_command_line_needs_no_more_than_the_client() -> None:

@@ -15,6 +15,7 @@ from ticketing.cli.completers import COMPLETE_VARIABLE
 from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.options import example, new_app
 from ticketing.cli.output import write_line
+from ticketing.cli.quick import version_line
 from ticketing.cli.typer_classes import lazy_group
 
 SECTIONS = {
@@ -46,10 +47,7 @@ app = new_app(
 
 def _version(value: bool) -> None:
     if value:
-        from ticketing import __version__
-        from ticketing.native import is_compiled
-
-        write_line(f"ticketing {__version__}" + " (compiled)" * is_compiled())
+        write_line(version_line())
         raise typer.Exit
 
 

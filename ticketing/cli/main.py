@@ -44,15 +44,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from ticketing.cli.arguments import Invocation
         from ticketing.cli.errors import ExitCode
         from ticketing.cli.exit import run_command
-        from ticketing.cli.quick import run_without_typer
+        from ticketing.cli.quick import explain_without_typer, run_without_typer
 
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
         quick = code is not None
         if code is None:
-            from ticketing.cli.app import run_with_typer
-
-            code = run_command(run_with_typer, invocation) or 0
+            try:
+                from ticketing.cli.app import run_with_typer
+            except ModuleNotFoundError:
+                if (code := run_command(explain_without_typer, invocation)) is None:
+                    raise
+            else:
+                code = run_command(run_with_typer, invocation) or 0
         # A job's own exit code 130 is a plain integer, and is not an interruption.
         if code is ExitCode.INTERRUPTED or (code == INTERRUPTED and invocation.command is None):
             raise KeyboardInterrupt  # noqa: TRY301

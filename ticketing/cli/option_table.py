@@ -62,6 +62,14 @@ _COMMAND = (
     Option("--fail-code", "N", "Exit with N instead of 3 to 8 if CMD cannot get the lock."),
 )
 
+ARGUMENTS = {
+    "acquire": "KEY [-- CMD...]",
+    "run": "KEY... -- CMD...",
+    "extend": "KEY TOKEN",
+    "release": "KEY TOKEN",
+}
+"""What follows the options in each command's usage line."""
+
 LOCK_COMMANDS = {
     "acquire": (
         Option(

@@ -82,7 +82,7 @@ def new_app(**settings: Any) -> typer.Typer:
 
 
 def lock_command(
-    name: str, usage: str, complete: Any, execute: Callable[[Namespace, Invocation], int], **settings: Any
+    name: str, complete: Any, execute: Callable[[Namespace, Invocation], int], **settings: Any
 ) -> typer.Typer:
     """Create the typer application of a command in `option_table.LOCK_COMMANDS`."""
 
@@ -92,7 +92,10 @@ def lock_command(
     fields: dict[str, tuple[Any, object]] = {
         "context": (typer.Context, None),
         "arguments": (
-            Annotated[list[str] | None, typer.Argument(metavar=usage, autocompletion=complete)],
+            Annotated[
+                list[str] | None,
+                typer.Argument(metavar=option_table.ARGUMENTS[name], autocompletion=complete),
+            ],
             None,
         ),
     }

@@ -1,7 +1,6 @@
 """Run the lock commands without typer, which takes longer to import than a lock takes to acquire.
 
-This also makes them work in a client-only install. Help and syntax errors are left to typer, so that there is one
-set of messages.
+This also makes them work in a client-only install. Help and syntax errors are left to typer where it is installed.
 """
 
 from __future__ import annotations
@@ -10,7 +9,9 @@ import argparse
 import importlib
 
 from ticketing.cli.arguments import Invocation
-from ticketing.cli.option_table import JSON, LOCK_COMMANDS
+from ticketing.cli.errors import ExitCode, usage_error
+from ticketing.cli.option_table import ARGUMENTS, JSON, LOCK_COMMANDS
+from ticketing.cli.output import write_line
 
 
 def run_without_typer(invocation: Invocation) -> int | None:
@@ -37,3 +38,30 @@ def run_without_typer(invocation: Invocation) -> int | None:
     options.arguments = arguments
     code: int = importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation)
     return code
+
+
+def explain_without_typer(invocation: Invocation) -> int | None:
+    """Print the version, or a lock command's help or syntax error. Return None for any other command."""
+    name, *words = invocation.words or [""]
+    if name == "--version":
+        write_line(version_line())
+        return ExitCode.DONE
+    if name not in LOCK_COMMANDS:
+        return None
+    if not {"-h", "--help"} & set(words):
+        raise usage_error("an option is unknown or lacks its value", hint=f"see `ticketing {name} --help`")
+    write_line(f"Usage: ticketing {name} [OPTIONS] {ARGUMENTS[name]}\n\nOptions:")
+    for option in (*LOCK_COMMANDS[name], JSON):
+        flags = f"{', '.join(option.flags.split())} {option.metavar or ''}".rstrip()
+        write_line(
+            f"  {flags}\n      {option.help}" + (f" Default: {option.default}." if option.default else "")
+        )
+    return ExitCode.DONE
+
+
+def version_line() -> str:
+    """Return the output of `ticketing --version`."""
+    from ticketing import __version__
+    from ticketing.native import is_compiled
+
+    return f"ticketing {__version__}" + " (compiled)" * is_compiled()

@@ -13,4 +13,4 @@ job needs --extend or `ticketing run`.
 """
 _EXAMPLE = example("ticketing acquire stock/42 --wait 5 --lease 30")
 
-app = lock_command("acquire", "KEY [-- CMD...]", complete_key, execute, help=_HELP, epilog=_EXAMPLE)
+app = lock_command("acquire", complete_key, execute, help=_HELP, epilog=_EXAMPLE)

@@ -11,4 +11,4 @@ longer holds the key.
 """
 _EXAMPLE = example("ticketing extend stock/42 1883295816089600 --lease 2m")
 
-app = lock_command("extend", "KEY TOKEN", complete_key_and_token, execute, help=_HELP, epilog=_EXAMPLE)
+app = lock_command("extend", complete_key_and_token, execute, help=_HELP, epilog=_EXAMPLE)

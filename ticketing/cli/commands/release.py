@@ -10,4 +10,4 @@ TOKEN is the fencing token that `ticketing acquire` printed. Exits with 10 if th
 """
 _EXAMPLE = example("ticketing release stock/42 1883295816089600")
 
-app = lock_command("release", "KEY TOKEN", complete_key_and_token, execute, help=_HELP, epilog=_EXAMPLE)
+app = lock_command("release", complete_key_and_token, execute, help=_HELP, epilog=_EXAMPLE)

@@ -15,4 +15,4 @@ Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was los
 """
 _EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
 
-app = lock_command("run", "KEY... -- CMD...", complete_key, execute, help=_HELP, epilog=_EXAMPLE)
+app = lock_command("run", complete_key, execute, help=_HELP, epilog=_EXAMPLE)
