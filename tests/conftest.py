@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import hypothesis
@@ -29,10 +30,11 @@ _WITHOUT_LOOPBACK = (
     "raft/",
     "sim/",
     "tui/test_app.py",
+    "workload/",
 )
 """Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
 
-_SLOW = ("chaos/", "conformance/", "field_reports/", "frameworks/", "hostile/", "mutants/")
+_SLOW = ("chaos/", "conformance/", "field_reports/", "frameworks/", "hostile/", "mutants/", "workload/")
 """Suites that belong to `make test-slow` as a whole."""
 
 _separate = pytest.StashKey[bool]()
@@ -41,6 +43,18 @@ _separate = pytest.StashKey[bool]()
 def pytest_configure(config: pytest.Config) -> None:
     """Give each xdist worker a private loopback interface, if permitted."""
     config.stash[_separate] = hasattr(config, "workerinput") and leave_shared_network()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the test modules from the garbage collector. Many tests run a full collection, which would scan them all."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -4,7 +4,6 @@
 - `plan`, `nemesis`, `faults`: the seeded schedule, its executor, and one function per kind of fault.
 - `forwarder`: slow paths. `tests.namespaces` has the network and its packet filters.
 - `machines`, `cluster`: node hosts, and the cluster as an operator sees it.
-- `workload`, `clients`, `record`: the client program, its processes and its recorded history.
-- `ledger`, `liveness`, `stalls`: the database check, the availability check and host stalls.
+- `liveness`, `stalls`: the availability check and host stalls. `tests.workload` has the clients and their checks.
 - `mutants`: deliberate bugs that a run must catch.
 """

@@ -41,7 +41,7 @@ OWN = (
     ),
     Mutant(
         "writes-without-mark",
-        "tests/chaos/ledger.py",
+        "tests/workload/ledger.py",
         "        await advance_mark_async(connection, key, token)\n",
         "",
         "clients write without fencing",

@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from tests.chaos.clients import Client
 from tests.chaos.cluster import ChaosCluster
 from tests.chaos.faults import FAULTS, Skipped
 from tests.chaos.forwarder import Paths
@@ -17,6 +16,7 @@ from tests.chaos.liveness import Timeline, majority
 from tests.chaos.machines import REMOVED, Machine
 from tests.chaos.plan import Fault, Plan, Round
 from tests.namespaces import Network
+from tests.workload.process import Client
 
 ROUND_S = 420.0
 """A round that takes longer than this has hung."""

@@ -11,22 +11,22 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.chaos import ledger
-from tests.chaos.clients import FINISH_S, Client
 from tests.chaos.cluster import OPERATOR, ChaosCluster
 from tests.chaos.forwarder import Paths
 from tests.chaos.nemesis import Nemesis
 from tests.chaos.plan import Plan
 from tests.chaos.processes import start
-from tests.chaos.record import ClientRecords, read_lines, read_records
 from tests.chaos.report import LongGap, Report, read_node_logs
 from tests.chaos.stalls import Stalls
-from tests.chaos.workload import CONNECTIONS, HOT_KEYS, POOLS, SEATS
 from tests.e2e.cluster import PROJECT, environment
 from tests.e2e.waiting import until
 from tests.fencing.postgres import Postgres, binaries
 from tests.namespaces import Network, enter, network
 from tests.sim.world import S, Violation
+from tests.workload import ledger
+from tests.workload.process import Client
+from tests.workload.record import ClientRecords, read_lines, read_records
+from tests.workload.workers import CHAOS, FINISH_S, POOLS, SEATS
 from ticketing import __version__
 
 SPARES = 1
@@ -166,7 +166,7 @@ async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) ->
             client.start()
     read_from = {client.files[-1]: client.files[-1].stat().st_size for client in clients}
     deadline = time.monotonic() + GRANTS_AGAIN_S
-    wanting = {f"hot-{number}" for number in range(HOT_KEYS)} | set(SEATS)
+    wanting = {f"hot-{number}" for number in range(CHAOS.keys)} | set(SEATS)
     wanting |= {f"{name}/{slot}" for name, limit in POOLS.items() for slot in range(limit)}
     while wanting and time.monotonic() < deadline:
         await asyncio.sleep(1)
@@ -188,7 +188,7 @@ async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) ->
 @contextlib.contextmanager
 def _database(found: Path) -> Iterator[str]:
     """Run a private PostgreSQL server."""
-    server = Postgres(found, connections=CONNECTIONS * PROGRAMS + 20)
+    server = Postgres(found, connections=ledger.CONNECTIONS * PROGRAMS + 20)
     try:
         server.start()
         dsn = ledger.access(server)

@@ -7,8 +7,8 @@ import time
 
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import OpenSession
-from tests.e2e.load import HeldLocks, Sessions
 from tests.e2e.wire import Response, WireSession
+from tests.workload.load import under_load
 
 LATE_S = 2.0
 """Tolerance for the 0.2 % safety margin, an election and a busy machine. A restarted lease would exceed it."""
@@ -58,9 +58,8 @@ async def test_leader_restored_from_a_snapshot_keeps_all_locks_and_expiry_times(
 ) -> None:
     leader = await cluster.wait_healthy()
     lease = 16
-    async with Sessions(cluster.addresses, cluster.token) as sessions:
-        kept = HeldLocks(sessions)
-        await kept.take(5_000)
+    async with under_load(cluster, workers=0) as (workload, _):
+        await workload.keep(5_000)
         session = await open_session(leader)
         sent_at = time.monotonic()
         held = await session.acquire(b"seat", 0, lease)
@@ -71,9 +70,9 @@ async def test_leader_restored_from_a_snapshot_keeps_all_locks_and_expiry_times(
         # Every node now knows the grants only from a snapshot.
         replaced_s = time.monotonic() - sent_at
         assert replaced_s < lease, "the machine is too slow for this test"
-        await kept.still_held()
+        await workload.assert_kept()
         granted = await queue_behind(await open_session(await cluster.leader()), b"seat", 60)
-        await kept.release_all()
+        await workload.release_kept()
         response = await granted
     assert response.what == "G"
     assert response.token > held.token

@@ -9,9 +9,9 @@ import pytest
 
 from tests.e2e.cluster import Cluster, NodeProcess
 from tests.e2e.conftest import OpenSession
-from tests.e2e.load import HeldLocks, Load, Sessions
 from tests.e2e.waiting import until, until_async
 from tests.e2e.wire import SessionClosedError, WireSession
+from tests.workload.load import under_load
 from ticketing.client import TicketBroker, TicketError
 
 EITHER_SURVIVOR = pytest.mark.parametrize(
@@ -48,9 +48,8 @@ async def acquire_outcome(session: WireSession, key: bytes, wait: int, *, publis
 async def test_minority_grants_nothing_and_rejects_requests(
     cluster: Cluster, open_session: OpenSession, leader_survives: bool
 ) -> None:
-    async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, wait=1) as load:
-        kept = HeldLocks(sessions)
-        await kept.take(3)
+    async with under_load(cluster, wait=1) as (workload, load):
+        await workload.keep(3)
         await load.more()
         survivor, paused = await pause_two(cluster, leader_survives=leader_survives)
         clients = [
@@ -68,20 +67,19 @@ async def test_minority_grants_nothing_and_rejects_requests(
         assert await acquire_outcome(session, b"free", 0) == "V"
         assert await acquire_outcome(session, b"free", 2) == "V"
         assert await acquire_outcome(session, b"free", 2, published=True) == "B"
-        key, token = next(iter(kept.grants.items()))
+        _, ticket = workload.kept[0]
         with pytest.raises(SessionClosedError, match=r"^(Eno_leader|M)"):
-            await session.release(token, key)
+            await session.release(ticket.token, ticket.key.encode())
         assert not [grant for grant in load.grants if grant.granted_at > alone]
 
         paused[0].resume()
         resumed = time.monotonic()
         await load.granted_since(resumed, 10)
-        await kept.still_held()
+        await workload.assert_kept()
         paused[1].resume()
         await cluster.wait_healthy()
-        await load.every_key_granted_since(resumed, load.lease + 10)
-        await kept.release_all()
-    load.check_history()
+        await load.every_key_granted_since(resumed, workload.profile.lease + 10)
+        await workload.release_kept()
 
 
 @EITHER_SURVIVOR

@@ -7,16 +7,15 @@ import time
 
 from tests.e2e.cluster import Cluster, NodeProcess, wait_status
 from tests.e2e.conftest import MakeCluster
-from tests.e2e.load import HeldLocks, Load, Sessions
 from tests.e2e.waiting import until_async
+from tests.workload.load import under_load
 
 
 async def test_rolling_restart_loses_no_lock(cluster: Cluster) -> None:
     await cluster.wait_healthy()
-    async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, workers=4) as load:
-        kept = HeldLocks(sessions)
+    async with under_load(cluster, workers=4) as (workload, load):
         for node in cluster.nodes:
-            await kept.take(3)
+            await workload.keep(3)
             await load.more()
             node.terminate()
             assert await node.ended() == 0
@@ -25,9 +24,8 @@ async def test_rolling_restart_loses_no_lock(cluster: Cluster) -> None:
         greatest = max(grant.token for grant in load.grants)
         await load.more()
         assert max(grant.token for grant in load.grants) > greatest
-        await kept.still_held()
-        await kept.release_all()
-    load.check_history()
+        await workload.assert_kept()
+        await workload.release_kept()
     node_ids = {(await wait_status(node))["node_id"] for node in cluster.nodes}
     assert node_ids.isdisjoint({"1", "2", "3"})
 
@@ -36,9 +34,8 @@ async def test_simultaneous_restart_loses_no_lock(
     cluster: Cluster,
 ) -> None:
     await cluster.wait_healthy()
-    async with Sessions(cluster.addresses, cluster.token) as sessions:
-        kept = HeldLocks(sessions)
-        await kept.take(3)
+    async with under_load(cluster, workers=0) as (workload, _):
+        await workload.keep(3)
 
         async def restart(node: NodeProcess) -> None:
             assert await node.ended(25) == 0
@@ -49,8 +46,8 @@ async def test_simultaneous_restart_loses_no_lock(
             node.terminate()
         await asyncio.gather(*map(restart, cluster.nodes))
         await cluster.wait_healthy()
-        await kept.still_held()
-        await kept.release_all()
+        await workload.assert_kept()
+        await workload.release_kept()
 
 
 async def stopped_serving(node: NodeProcess) -> bool:
@@ -75,15 +72,12 @@ async def test_needed_voter_runs_until_the_stop_timeout(
     cluster.start()
     leader = await cluster.wait_healthy()
     dead, stopping = cluster.others(leader)
-    async with Sessions(cluster.addresses, cluster.token) as sessions:
+    async with under_load(cluster, workers=2, wait=1) as (_, load):
         dead.kill()
         stopping.terminate()
         signalled_s = time.monotonic()
         await until_async(lambda: stop_refused(stopping), "the stop is refused")
-        # Grants continue because the node has not stopped.
-        async with Load(sessions, workers=2, wait=1) as load:
-            await load.more(5)
-        load.check_history()
+        await load.more(5)  # Grants continue because the node has not stopped.
     assert await stopping.ended(stop_wait_s + 5) == 0
     assert time.monotonic() - signalled_s >= stop_wait_s
     assert "ticketing status" in stopping.log_tail()

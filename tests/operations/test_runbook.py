@@ -1,14 +1,18 @@
 """Run the commands of docs/operations on hosts in network namespaces, with TLS and sshd, under load."""
 
+import asyncio
 import json
 import time
 
 import pytest
 
-from tests.operations.load import Load
-from tests.operations.machines import running_machines
+from tests.e2e.waiting import until
+from tests.operations.machines import OPERATOR, running_machines
 from tests.operations.runbook import Line, read_page, sections
 from tests.operations.sshd import SERVICE_UID
+from tests.workload.load import Progress
+from tests.workload.process import Client
+from tests.workload.workers import FINISH_S
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -69,16 +73,43 @@ def operator(tmp_path):
         yield operator
 
 
+class Load:
+    """The workload, as a process on the operator's machine."""
+
+    def __init__(self, machines, folder):
+        self.client = Client(
+            OPERATOR, folder, machines.network, machines.home / "ticketing-cluster/client.toml"
+        )
+        self.client.start()
+        self.progress = Progress(self.client.files[0])
+
+    def await_event(self, what, count=1):
+        asyncio.run(until(lambda: self.progress.count(what) >= count, f"the workload logs {what!r}", 30))
+
+    def await_grant(self):
+        asyncio.run(self.progress.granted_since(time.monotonic(), 30))
+
+    def reopen(self):
+        count = self.progress.count("reopened")
+        self.client.tell_to_reopen()
+        self.await_event("reopened", count + 1)
+
+    def finish_and_check(self):
+        self.client.tell_to_finish()
+        self.client.finished(time.monotonic() + FINISH_S)
+        assert not self.client.errors
+        assert len(self.progress.grants) > 100
+        self.progress.check()
+
+
 @pytest.fixture
 def load(operator, tmp_path):
-    load = Load(
-        operator.machines, operator.machines.home / "ticketing-cluster/client.toml", tmp_path / "load.jsonl"
-    )
+    load = Load(operator.machines, tmp_path)
     try:
-        load.await_event("held", count=10)
+        load.await_event("kept")
         yield load
     finally:
-        load.kill()
+        load.client.end()
 
 
 def test_rotations_fail_no_acquire(operator, load):
@@ -107,10 +138,8 @@ def test_rotations_fail_no_acquire(operator, load):
     operator.run("status --config ticketing-cluster/tokens/support")
     findings = operator.run("doctor")["findings"]
     assert [finding["verdict"] for finding in findings if finding["check"] == "state"] == ["ok"]
-    load.finish()
-    load.check()
-    assert load.events("not acquired") == []
-    print(f"{len(load.events('cycle'))} acquires, none failed")
+    load.finish_and_check()
+    assert load.progress.count("refused") == 0
     assert (node / "state/record.json").read_bytes() == record
     assert {path.stat().st_uid for path in node.rglob("*")} == {SERVICE_UID}
 
@@ -140,13 +169,12 @@ def test_replacement_and_restarts_lose_no_lock(operator, load):
     assert (after["domain"], after["redundancy"]) == (first["domain"], 1)
     for old, new in zip(before["nodes"], after["nodes"], strict=True):
         assert int(new["node_id"]) > int(old["node_id"])
-    load.finish()
-    load.check()
+    load.finish_and_check()
 
 
 def test_monitoring_clocks_and_quorum_loss(operator, load):
     hosts, first = operator.machines.hosts, operator.healthy()
-    load.await_event("cycle", count=101)
+    asyncio.run(load.progress.more(101))
     operator.follow("monitoring")
 
     followers = [hosts[HOSTS[node["place"]]] for node in first["nodes"] if node["place"] != first["leader"]]
@@ -159,8 +187,7 @@ def test_monitoring_clocks_and_quorum_loss(operator, load):
         host.set_clock("+0")
     operator.healthy()
     load.await_grant()
-    load.finish()
-    load.check()
+    load.finish_and_check()
 
     before = operator.fencing_token()
     for name in ("node-1", "node-2"):

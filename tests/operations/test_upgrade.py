@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import io
 import json
 import shutil
 import subprocess
-import zipfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, wait_status
+from tests.e2e.cluster import PROJECT, Cluster, NodeProcess, checkout, wait_status
 from tests.e2e.conftest import MakeCluster
-from tests.e2e.load import HeldLocks, Load, Sessions
 from tests.e2e.waiting import until_async
 from tests.operations.needs import missing
+from tests.workload.load import under_load
 from ticketing.node.peers.handshake import FORMAT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -30,19 +28,10 @@ def previous(tmp_path: Path, commit: str) -> Path:
     """The source of an older version."""
     if shutil.which("git") is None:
         missing("the upgrade test needs git")
-    archived = subprocess.run(
-        ["git", "-c", "safe.directory=*", "archive", "--format=zip", commit, "ticketing"],
-        cwd=PROJECT,
-        capture_output=True,
-        timeout=30,
-        check=False,
-    )
-    if archived.returncode != 0:
-        missing(f"the upgrade test needs the git history: {archived.stderr.decode().strip()}")
-    folder = tmp_path / "previous"
-    with zipfile.ZipFile(io.BytesIO(archived.stdout)) as archive:
-        archive.extractall(folder)
-    return folder
+    try:
+        return checkout(commit, tmp_path / "previous")
+    except subprocess.CalledProcessError:
+        missing("the upgrade test needs the git history")
 
 
 async def transfer_leadership(cluster: Cluster, node: NodeProcess) -> None:
@@ -74,12 +63,11 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
     cluster.start()
     old_leader = await cluster.wait_healthy()
     first, second = cluster.others(old_leader)
-    async with Sessions(cluster.addresses, cluster.token) as sessions, Load(sessions, workers=4) as load:
-        kept = HeldLocks(sessions)
+    async with under_load(cluster, workers=4) as (workload, load):
 
         async def restart(node: NodeProcess, program: Path) -> NodeProcess:
             """Stop a node gracefully and start it with another version."""
-            await kept.take(3)
+            await workload.keep(3)
             await load.more()
             node.terminate()
             assert await node.ended() == 0
@@ -87,7 +75,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
             node.start()
             leader = await cluster.wait_healthy()
             await load.more()
-            await kept.still_held()
+            await workload.assert_kept()
             return leader
 
         # An old leader admits an upgraded node.
@@ -106,8 +94,7 @@ async def test_nodes_are_upgraded_one_by_one_and_either_version_leads_the_other(
         # Finish the upgrade.
         await restart(second, PROJECT)
         await restart(old_leader, PROJECT)
-        await kept.release_all()
-    load.check_history()
+        await workload.release_kept()
     for node in cluster.nodes:
         formats = (await wait_status(node))["links"]["formats"]
         assert formats == {other.place: FORMAT for other in cluster.others(node)}

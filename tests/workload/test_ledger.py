@@ -5,10 +5,10 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from tests.chaos import ledger
-from tests.chaos.ledger import Contents, Write
 from tests.fencing.conftest import postgres
 from tests.fencing.postgres import Postgres
+from tests.workload import ledger
+from tests.workload.ledger import Contents, Write
 from ticketing.fencing import StaleTokenError
 
 __all__ = ["postgres"]

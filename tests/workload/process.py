@@ -1,4 +1,4 @@
-"""The client processes of a run, one per machine. Each restart gets a new name and history file."""
+"""Runs the workload as a process on one machine of a test network. Each restart gets a new name and history file."""
 
 from __future__ import annotations
 
@@ -12,15 +12,12 @@ from tests.chaos.processes import Supervised, start
 from tests.e2e.cluster import PROJECT, environment
 from tests.namespaces import Network
 
-FINISH_S = 40.0
-"""The longest wait, plus the longest lease, plus the time to close the broker."""
-
 
 class Client(Supervised):
     """The workload process of one client machine."""
 
     def __init__(
-        self, name: str, folder: Path, network: Network, client_file: Path, dsn: str, seed: int
+        self, name: str, folder: Path, network: Network, client_file: Path, dsn: str = "", seed: int = 0
     ) -> None:
         super().__init__()
         self.name = name
@@ -50,12 +47,12 @@ class Client(Supervised):
         words = [
             process_name,
             str(self._client_file),
-            self._dsn,
             str(history),
             f"{self._seed}/{process_name}",
+            self._dsn,
         ]
         with self._errors.open("ab") as errors:
-            command = [*self.network.prefix(self.name), sys.executable, "-m", "tests.chaos.workload", *words]
+            command = [*self.network.prefix(self.name), sys.executable, "-m", "tests.workload", *words]
             self._process = start(
                 command, folder=PROJECT, environment=environment(), output=errors, errors=errors
             )
@@ -80,6 +77,11 @@ class Client(Supervised):
             self._killed = True
             self._process.kill()
             self._process.wait(10)
+
+    def tell_to_reopen(self) -> None:
+        """Ask the process to read its client file again."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGHUP)
 
     def tell_to_finish(self) -> None:
         """Ask the process to release its locks and exit."""

@@ -6,7 +6,9 @@ serial number is drawn while the mark is locked, so it gives the commit order fo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -16,6 +18,8 @@ import psycopg
 from tests.fencing.postgres import DATABASE, USER, Postgres
 from ticketing.fencing import advance_mark_async, create_marks
 
+CONNECTIONS = 3
+"""Per client process."""
 _SCHEMA = """
 CREATE TABLE stock (key text COLLATE "C" PRIMARY KEY, sold bigint NOT NULL, token bigint NOT NULL);
 CREATE TABLE writes (number bigserial PRIMARY KEY, key text COLLATE "C" NOT NULL, token bigint NOT NULL,
@@ -64,6 +68,25 @@ async def sell(
                 "INSERT INTO writes (key, token, program, sold) VALUES (%s, %s, %s, %s)",
                 (key, token, program, sold),
             )
+
+
+@contextlib.asynccontextmanager
+async def seller(dsn: str, program: str) -> AsyncIterator[Callable[[Iterable[str], int], Awaitable[None]]]:
+    """Yield a function that calls `sell` with keys and a fencing token on a pooled connection."""
+    idle: asyncio.Queue[psycopg.AsyncConnection[Any]] = asyncio.Queue()
+
+    async def pooled(keys: Iterable[str], token: int) -> None:
+        connection = await idle.get()
+        try:
+            await sell(connection, keys, token, program)
+        finally:
+            idle.put_nowait(connection)
+
+    async with contextlib.AsyncExitStack() as stack:
+        for _ in range(CONNECTIONS):
+            connection = await psycopg.AsyncConnection.connect(dsn, autocommit=True)
+            idle.put_nowait(await stack.enter_async_context(connection))
+        yield pooled
 
 
 class Contents(NamedTuple):

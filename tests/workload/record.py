@@ -46,8 +46,8 @@ class Line(msgspec.Struct, omit_defaults=True):
     """One event. `n` identifies the acquire call that it belongs to."""
 
     what: str
-    """`asked`, `retried`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale` or
-    `fault`."""
+    """`asked`, `retried`, `granted`, `refused`, `releasing`, `released`, `extending`, `extended`, `wrote`, `stale`,
+    `kept`, `reopened` or `fault`."""
     at: int
     n: int = 0
     epoch: int = 0
@@ -88,13 +88,16 @@ class Recorder:
         os.close(self._descriptor)
 
 
-def read_lines(file: Path, offset: int = 0) -> list[Line]:
-    """Return the events after `offset`, ignoring a line that a kill has truncated."""
-    decoder = msgspec.json.Decoder(Line)
+def read_new_lines(file: Path, offset: int) -> tuple[list[Line], int]:
+    """Return the whole events after `offset`, and the next offset. A kill can truncate the last line."""
     with file.open("rb") as lines:
         lines.seek(offset)
-        *whole, _rest = lines.read().split(b"\n")
-    return [decoder.decode(line) for line in whole]
+        *whole, rest = lines.read().split(b"\n")
+        return list(map(msgspec.json.Decoder(Line).decode, whole)), lines.tell() - len(rest)
+
+
+def read_lines(file: Path, offset: int = 0) -> list[Line]:
+    return read_new_lines(file, offset)[0]
 
 
 class Call:

@@ -1,32 +1,25 @@
-"""The client program: `python -m tests.chaos.workload NAME CLIENT_TOML DATABASE HISTORY SEED`.
+"""Workers that use the Python client and record every call.
 
-Workers acquire, extend, release, cancel, abandon and overstay locks, shared locks, key sets and semaphore permits, and
-make fenced writes. On SIGTERM they finish their current action and exit.
+They acquire, extend, release, cancel, abandon and overstay locks, shared locks, key sets and semaphore permits, and
+make fenced writes. A `Profile` selects which of these they do.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-import signal
-import sys
 import time
-import warnings
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import psycopg
-
-from tests.chaos.ledger import sell
-from tests.chaos.record import Recorder
+from tests.workload.record import Recorder
 from ticketing.client import Event, EventKind, IndeterminateCancelledError, Ticket, TicketBroker, TicketError
 from ticketing.fencing import StaleTokenError
 from ticketing.inputs.client_file import read_client_file
 
-WORKERS = 16
-HOT_KEYS = 8
 COLD_KEYS = 300
 SEATS = tuple(f"seat-{number}" for number in range(16))
 """Keys that are taken both singly and in overlapping sets."""
@@ -34,14 +27,40 @@ READ_SEATS = 2
 """Readers use only this many seats, so that they often meet."""
 POOLS = {"pool-1": 1, "pool-3": 3}
 """Semaphore names and limits."""
-MIXED_WORKERS = 6
-"""Additional workers that use only the seats and pools."""
-HOT_SHARE = 0.45
-CONNECTIONS = 3
-PAUSE_S = 0.06
-"""The mean pause between a worker's actions."""
 WRITE_SHARE = 0.35
+KEPT_LEASE_S = 250
+FINISH_S = 40.0
+"""The longest wait, plus the longest lease, plus the time to close the broker."""
 S = 1e9
+
+
+class Profile(NamedTuple):
+    """What a workload does."""
+
+    actions: Mapping[str, int]
+    """The weight of each action."""
+    workers: int
+    keys: int
+    """The number of contended keys, `hot-0` and so on."""
+    pause_s: float
+    """The mean pause between a worker's actions."""
+    cold_share: float = 0
+    mixed_workers: int = 0
+    """Additional workers that use only the seats and pools."""
+    wait: int = 5
+    lease: int = 3
+    """Of `_cycle`. It is short, so that a grant that is lost in a failover soon frees its key."""
+
+
+STEADY = Profile({"cycle": 1}, workers=8, keys=4, pause_s=0.01)
+CHAOS = Profile(
+    {"acquire_and_release": 66, "try": 12, "cancel": 7, "extend": 6, "long": 4, "abandon": 2, "overstay": 3},
+    workers=16,
+    keys=8,
+    pause_s=0.06,
+    cold_share=0.55,
+    mixed_workers=6,
+)
 
 
 class Target(NamedTuple):
@@ -70,73 +89,123 @@ class EpochWatcher(logging.Handler):
         self._record.epoch += 1
 
 
-class Program:
-    """The broker, the database, and the workers."""
+class Workload:
+    """A broker, its workers, and locks that it keeps throughout. `sell` makes a fenced write."""
 
-    def __init__(self, name: str, client_file: Path, dsn: str, record: Recorder, seed: str) -> None:
+    def __init__(
+        self,
+        name: str,
+        client_file: Path,
+        history: Path,
+        profile: Profile,
+        seed: str = "",
+        sell: Callable[[Iterable[str], int], Awaitable[None]] | None = None,
+    ) -> None:
         self.name = name
-        self.record = record
-        self._dsn = dsn
+        self.profile = profile
+        self.record = Recorder(history)
+        self.kept: list[tuple[int, Ticket]] = []
+        self._client_file = client_file
+        self._sell = sell
         self._rng = Random(seed)
         self._number = 0
         self._readers: set[int] = set()
         """The calls that were granted a shared lock."""
-        self._over = asyncio.Event()
-        self._connections: asyncio.Queue[psycopg.AsyncConnection[Any]] = asyncio.Queue()
-        self._actions: dict[Callable[[Random, Target], Awaitable[None]], int] = {
-            self._acquire_and_release: 66,
-            self._try: 12,
-            self._cancel: 7,
-            self._extend: 6,
-            self._long: 4,
-            self._abandon: 2,
-            self._overstay: 3,
-        }
-        """The actions and their weights."""
-        watcher = EpochWatcher(record)
-        logger = logging.getLogger(f"tests.chaos.{name}")
-        logger.setLevel(logging.INFO)
-        logger.propagate = False
+        self._over = False
+        self._began = time.monotonic()
+        self._brokers = [self._open()]
+        """New calls use the last one. The others stay open for their tickets."""
+
+    def _open(self) -> TicketBroker:
+        watcher = EpochWatcher(self.record)
+        logger = logging.Logger(self.name, logging.INFO)  # noqa: LOG001 - one logger per broker
         logger.addHandler(watcher)
-        found = read_client_file(client_file)
-        self._broker = TicketBroker(
+        found = read_client_file(self._client_file)
+        return TicketBroker(
             list(found.addrs),
             token=found.token or "",
             tls=found.tls,
-            name=name,
+            name=self.name,
             logger=logger,
             on_event=watcher.on_event,
         )
 
-    async def run(self) -> None:
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._over.set)
-        opened = [
-            await psycopg.AsyncConnection.connect(self._dsn, autocommit=True) for _ in range(CONNECTIONS)
-        ]
-        for connection in opened:
-            self._connections.put_nowait(connection)
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run the workers during the block, then let them finish their actions."""
         workers = [
-            asyncio.create_task(self._work(Random(self._rng.random()), mixed=number >= WORKERS))
-            for number in range(WORKERS + MIXED_WORKERS)
+            asyncio.create_task(self._work(Random(self._rng.random()), mixed=number >= self.profile.workers))
+            for number in range(self.profile.workers + self.profile.mixed_workers)
         ]
-        await asyncio.gather(*workers)
-        await self._broker.aclose()
-        for connection in opened:
-            await connection.close()
+        try:
+            yield
+            self._over = True
+            await asyncio.wait_for(asyncio.gather(*workers), FINISH_S)
+        finally:
+            self._over = True
+            for worker in workers:
+                worker.cancel()
+            await asyncio.gather(*workers, return_exceptions=True)
+            for broker in self._brokers:
+                await broker.aclose()
+            self.record.close()
+
+    async def reopen(self) -> None:
+        """Make further calls with the current client file."""
+        fresh = self._open()
+        assert await fresh.wait_ready(20), "the new client file does not work"
+        self._brokers.append(fresh)
+        self.record.epoch += 1
+        self.record.write("reopened")
 
     async def _work(self, rng: Random, *, mixed: bool) -> None:
-        while not self._over.is_set():
-            action = rng.choices(list(self._actions), list(self._actions.values()))[0]
-            key = _hot(rng) if action in (self._cancel, self._overstay) else _key(rng)
+        profile = self.profile
+        while not self._over:
+            (action,) = rng.choices(list(profile.actions), list(profile.actions.values()))
+            cold = action not in ("cancel", "overstay") and rng.random() < profile.cold_share
+            key = f"cold-{rng.randrange(COLD_KEYS)}" if cold else f"hot-{rng.randrange(profile.keys)}"
+            target = _mixed(rng) if mixed else _plain(key)
             try:
                 # A new task holds no lock, so its requests may pass no waiter.
-                await asyncio.create_task(action(rng, _mixed(rng) if mixed else Target("acquire", (key,))))
+                await asyncio.create_task(getattr(self, f"_{action}")(rng, target))
             except Exception as error:
-                self.record.write("fault", kind=f"{action.__name__}: {error!r}")
+                self.record.write("fault", kind=f"{action}: {error!r}")
                 raise
-            await asyncio.sleep(rng.expovariate(1 / PAUSE_S))
+            await asyncio.sleep(rng.expovariate(1 / profile.pause_s))
+
+    # --- locks that must survive every injected fault
+
+    async def keep(self, count: int, within_s: float = 20) -> None:
+        """Acquire `count` more keys."""
+        keys = [f"kept-{len(self.kept) + number}" for number in range(count)]
+        assert await self._brokers[-1].wait_ready(within_s)
+        taken = await asyncio.gather(*(self._acquire(_plain(key), 10, KEPT_LEASE_S) for key in keys))
+        assert all(taken)
+        self.kept += taken
+        self.record.write("kept")
+
+    async def assert_kept(self) -> None:
+        """Assert that the leader reports each kept key as taken."""
+        broker = self._brokers[-1]
+        assert await broker.wait_ready(10)
+        tries = (broker.acquire(ticket.key, 0, 1, 0) for _, ticket in self.kept)
+        outcomes = await asyncio.gather(*tries, return_exceptions=True)
+        assert {getattr(outcome, "kind", outcome) for outcome in outcomes} == {"timeout"}
+
+    async def release_kept(self) -> None:
+        """Assert that each kept lock can be released with its original token, unless the leases have run out."""
+        kept, self.kept = self.kept, []
+        held = await asyncio.gather(*(self._release(*one) for one in kept))
+        assert all(held) or time.monotonic() > self._began + KEPT_LEASE_S, (kept, held)
 
     # --- actions
+
+    async def _cycle(self, rng: Random, target: Target) -> None:
+        """Hold a lock briefly. The cluster must answer the release within about 15 s."""
+        ticket = await self._acquire(target, self.profile.wait, self.profile.lease)
+        if ticket is not None:
+            await asyncio.sleep(rng.uniform(0, self.profile.pause_s))
+            assert await self._release(*ticket, tries=3) is not None, "no answer to a release"
 
     async def _acquire_and_release(self, rng: Random, target: Target) -> None:
         ticket = await self._acquire(target, rng.randint(2, 12), rng.choice((2, 3, 5, 10)))
@@ -228,19 +297,19 @@ class Program:
     def _call(
         self, target: Target, wait: int, lease: int, on_retry: Callable[[TicketError], None]
     ) -> Awaitable[Ticket]:
-        key = target.keys[0]
+        key, broker = target.keys[0], self._brokers[-1]
         if target.method == "acquire":
-            return self._broker.acquire(key, wait, lease, 0.05)
+            return broker.acquire(key, wait, lease, 0.05)
         options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
         if target.method == "reader":
-            return self._broker.lock(key, shared=True, on_retry=on_retry, **options).acquire()
+            return broker.lock(key, shared=True, on_retry=on_retry, **options).acquire()
         arguments = {"lock": (key,), "lock_all": (target.keys,), "semaphore": (key, POOLS.get(key))}[
             target.method
         ]
-        return getattr(self._broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
+        return getattr(broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
 
-    async def _release(self, number: int, ticket: Ticket) -> None:
-        for _ in range(2):
+    async def _release(self, number: int, ticket: Ticket, tries: int = 2) -> bool | None:
+        for _ in range(tries):
             self.record.write("releasing", n=number)
             try:
                 held = await ticket.release()
@@ -248,7 +317,8 @@ class Program:
                 self.record.write("released", n=number, held=None, kind=str(error.kind))
                 continue
             self.record.write("released", n=number, held=held)
-            return
+            return held
+        return None
 
     async def _extend_once(self, number: int, ticket: Ticket, lease: int) -> None:
         self.record.write("extending", n=number, lease=lease)
@@ -262,16 +332,13 @@ class Program:
     async def _write(self, number: int, ticket: Ticket) -> None:
         if number in self._readers:
             return
-        connection = await self._connections.get()
         try:
-            await sell(connection, _resources(ticket), ticket.token, self.name)
+            await self._sell(_resources(ticket), ticket.token)
         except StaleTokenError:
             # Sampled after the refusal, so at least this much was left at the time.
             self.record.write("stale", n=number, left=ticket.conservative_remaining())
         else:
             self.record.write("wrote", n=number)
-        finally:
-            self._connections.put_nowait(connection)
 
 
 def _end(ticket: Ticket) -> int:
@@ -294,21 +361,5 @@ def _mixed(rng: Random) -> Target:
     return Target(method, tuple(rng.sample(SEATS, size)))
 
 
-def _hot(rng: Random) -> str:
-    return f"hot-{rng.randrange(HOT_KEYS)}"
-
-
-def _key(rng: Random) -> str:
-    return _hot(rng) if rng.random() < HOT_SHARE else f"cold-{rng.randrange(COLD_KEYS)}"
-
-
-def main(arguments: list[str]) -> None:
-    name, client_file, dsn, history, seed = arguments
-    warnings.simplefilter("ignore", ResourceWarning)  # tickets are abandoned on purpose
-    record = Recorder(Path(history))
-    asyncio.run(Program(name, Path(client_file), dsn, record, seed).run())
-    record.close()
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+def _plain(key: str) -> Target:
+    return Target("acquire", (key,))

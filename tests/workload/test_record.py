@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.chaos.record import ClientRecords, Line, Recorder, read_lines, read_records
 from tests.sim.history import LOST
 from tests.sim.world import S, Violation
+from tests.workload.record import ClientRecords, Line, Recorder, read_lines, read_records
 
 
 class Events:
