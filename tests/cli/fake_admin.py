@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -43,6 +44,7 @@ class FakeAdmin:
         self.down: set[str] = set()
         self.tokens = {TOKEN}
         """The accepted admin tokens."""
+        self._threads: dict[str, threading.Thread] = {}
         self.servers = {f"node-{n}": self._server(f"node-{n}") for n in range(1, count + 1)}
 
     def address(self, place: str) -> str:
@@ -64,13 +66,14 @@ class FakeAdmin:
         """Close a node's port."""
         if place not in self.down:
             self.down.add(place)
-            self.servers[place].shutdown()
-            self.servers[place].server_close()
+            with suppress(ConnectionError):  # Wake the thread, unless another connection just did.
+                socket.create_connection(self.servers[place].server_address).close()
+            self._threads[place].join()
 
     def restart(self, place: str) -> None:
         """Start a stopped node on a new port."""
-        self.servers[place] = self._server(place)
         self.down.remove(place)
+        self.servers[place] = self._server(place)
 
     def commands(self) -> list[Request]:
         """Return the requests other than GET."""
@@ -143,9 +146,16 @@ class FakeAdmin:
             def log_message(self, *args: Any) -> None:
                 pass
 
+        def serve() -> None:
+            # Unlike `serve_forever`, this does not poll, so it stops at once.
+            with server:
+                while place not in self.down:
+                    server.handle_request()
+
         server = ThreadingTCPServer(("127.0.0.1", 0), Handler)
         server.daemon_threads = True
-        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
+        self._threads[place] = threading.Thread(target=serve, daemon=True)
+        self._threads[place].start()
         return server
 
     def close(self) -> None:

@@ -182,6 +182,8 @@ def _break_error_cycles(http: web.RequestHandler) -> None:
     """Drop the tracebacks of queued parse errors. aiohttp has no public API for this queue.
 
     Each traceback forms a reference cycle with the connection, and a node never runs a full garbage collection.
+    Overriding `handle_error`, as the gateway does, is not enough: aiohttp calls it only for the first error, and not
+    at all for one behind a request that closes the connection.
     """
     for message, _payload in getattr(http, "_messages", ()):
         error = getattr(message, "exc", None)
