@@ -140,13 +140,14 @@ class Connection:
             disconnect_descriptor(self._socket.fileno())
 
     def _dialled(self, task: asyncio.Task[Session]) -> None:
-        error = asyncio.CancelledError() if task.cancelled() else task.exception()
-        if error is None:
+        if task.cancelled():  # `asyncio.run` cancels all tasks when it ends, which is no failure to report
+            self._down(CloseReason("closed", "the attempt was cancelled"), logging.DEBUG)
+        elif (error := task.exception()) is None:
             task.result().closed.add_done_callback(lambda closed: self._down(closed.result()))
         else:
             self._down(_dial_failure(error))
 
-    def _down(self, reason: CloseReason) -> None:
+    def _down(self, reason: CloseReason, level: int = 0) -> None:
         if self._stopped:
             return
         if self.session is not None and self._settings.clock() - self.session.opened_ns >= SHORT_SESSION_NS:
@@ -165,7 +166,7 @@ class Connection:
         self.error = reason
         self.attempted = True
         pause = self._backoff.pause_s()
-        level = logging.WARNING if self.failures <= 1 else logging.INFO
+        level = level or (logging.WARNING if self.failures <= 1 else logging.INFO)
         self._settings.logger.log(level, "%s: %s; retrying in %.1f s", self.address, reason.detail, pause)
         self._pending = self._loop.call_later(pause, self.dial)
         self._on_down(self)
