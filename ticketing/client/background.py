@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
-from ticketing.client.futures import post
+from ticketing.client.futures import Inbox, post
 from ticketing.client.threads import green_library, native_lock, new_signal, start_thread
 
 T = TypeVar("T")
@@ -99,6 +99,7 @@ class BackgroundLoop:
         try:
             # Created here, because a monkey-patched selector belongs to the thread that creates it.
             loop = self.loop = asyncio.SelectorEventLoop()
+            self._inbox = Inbox(loop)
         except Exception as error:
             self._error = error
             return
@@ -120,7 +121,7 @@ class BackgroundLoop:
 
     def _start(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
         # Check after posting: everything posted before `_stopped` is set still runs.
-        if not post(self.loop, self._start_on_loop, call, work) or self._stopped:
+        if not self._inbox.post(self._start_on_loop, call, work) or self._stopped:
             raise BrokerClosed("the broker is closed")
 
     def _start_on_loop(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:

@@ -10,7 +10,6 @@ decide, because a generator may move between them.
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
@@ -25,6 +24,8 @@ _DELEGATES = frozenset(
 """The methods through which an exit stack or another context manager reaches a lock."""
 _ONE_CALL = 8
 """Two values of `f_lasti` that are at most this far apart may belong to the same call."""
+Call = tuple[FrameType, int]
+"""A frame, and the position of a call in its code."""
 
 
 class LossWatcher:
@@ -52,18 +53,24 @@ class LossWatcher:
 class Block:
     """One entered block. Only a lock's entry method may create one."""
 
-    __slots__ = ("calls", "lease", "pid", "ticket", "watcher")
+    __slots__ = ("frame", "lease", "outer", "position", "ticket", "watcher")
 
     def __init__(self, ticket: Ticket, watcher: LossWatcher | None = None) -> None:
         self.ticket = ticket
         self.lease = ticket._lease
         self.watcher = watcher
-        self.pid = os.getpid()
-        frame = _calling_frame()
-        self.calls = [(frame, frame.f_lasti)]
-        """The frames that entered, innermost first, each with the position of its call."""
-        if frame.f_code.co_name in _DELEGATES:
-            self.calls = [(each, each.f_lasti) for each in _callers(frame)]
+        frame = self.frame = _calling_frame()
+        self.position = frame.f_lasti
+        self.outer = _outer_calls(frame) if frame.f_code.co_name in _DELEGATES else ()
+
+    def calls(self) -> tuple[Call, ...]:
+        """Return the calls that entered, innermost first."""
+        return (self.frame, self.position), *self.outer
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this is a forked child's copy."""
+        return self.ticket._runtime.inherited
 
     def release_soon(self) -> None:
         """End the block without waiting. A ticket that re-entered blocks share is released by the last."""
@@ -74,7 +81,7 @@ class Block:
 
     def report_loss(self, error: BaseException | None) -> None:
         """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-        if not self.ticket.lost_while_held or self.pid != os.getpid():
+        if not self.ticket.lost_while_held or self.inherited:
             return
         text = (
             f"the lease of {self.ticket.key!r} (token {self.ticket.token}) was lost inside the block, so another "
@@ -94,6 +101,10 @@ def _callers(frame: FrameType) -> Iterator[FrameType]:
         frame = outer
 
 
+def _outer_calls(frame: FrameType) -> tuple[Call, ...]:
+    return tuple((each, each.f_lasti) for each in _callers(frame))[1:]
+
+
 def _self(frame: FrameType) -> object:
     """Return the object whose method the frame runs, or None. This is slow, so a plain `with` never calls it."""
     return frame.f_locals.get("self")
@@ -107,14 +118,14 @@ def _own_block(blocks: list[Block], frame: FrameType) -> Block | None:
     """
     for depth, caller in enumerate(_callers(frame)):
         if depth:
-            blocks = [block for block in blocks if depth < len(block.calls)]
+            blocks = [block for block in blocks if depth < len(block.calls())]
         for block in reversed(blocks):
-            entry, position = block.calls[depth]
+            entry, position = block.calls()[depth]
             if entry is caller:
                 return block if abs(caller.f_lasti - position) > _ONE_CALL else None
         if (owner := _self(caller)) is None:
             return None
-        entries = ((block, block.calls[depth][0]) for block in blocks)
+        entries = ((block, block.calls()[depth][0]) for block in blocks)
         blocks = [
             block for block, entry in entries if entry.f_code is not caller.f_code and _self(entry) is owner
         ]
@@ -155,7 +166,7 @@ class OpenBlocks(list[Block]):
         if own := _own_block(blocks, frame):
             return own
         # A forked child inherits the blocks of threads that it does not have.
-        blocks = [block for block in blocks if block.pid == os.getpid()] or blocks
+        blocks = [block for block in blocks if not block.inherited] or blocks
         if len(blocks) == 1:
             return blocks[0]
         if not blocks:

@@ -9,6 +9,7 @@ import os
 import sys
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, NoReturn
@@ -21,6 +22,7 @@ from ticketing.client.arguments import Seconds
 from ticketing.client.decorator import Keys
 from ticketing.client.domain import DomainTracker
 from ticketing.client.errors import BrokerClosed, LockTimeout, TicketError
+from ticketing.client.futures import running_loop
 from ticketing.client.holdings import callers_holdings
 from ticketing.client.key_state import KeyState
 from ticketing.client.lease import LeaseState
@@ -273,9 +275,9 @@ class TicketBroker:
             options = _lock_options(*given)
         if on_retry is not None:
             arguments.check_callback("on_retry", on_retry)
-            options = options._replace(on_retry=on_retry)
+            options = replace(options, on_retry=on_retry)
         if note != "":
-            options = options._replace(note=arguments.note_text(note))
+            options = replace(options, note=arguments.note_text(note))
         return Lock(self._get_runtime, keys, options)
 
     async def acquire(
@@ -307,14 +309,13 @@ class TicketBroker:
         request = _validate(key, wait, lease, min_work_budget)
         extend_ns = 0 if auto_extend is False else _extend_ns(auto_extend)
         loop = asyncio.get_running_loop()
-        runtime = self._runtime
-        if runtime is not None and (dispatcher := runtime.dispatcher_on(loop)):
+        runtime = self._get_runtime(loop)
+        if dispatcher := runtime.dispatcher_on(loop):
             try:  # `_acquire`, without the cost of another coroutine
                 granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
             except LockTimeout as error:
                 raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
             return note_origin(Ticket(self, runtime, granted, extend_ns))
-        runtime = self._get_runtime(loop)
         return note_origin(
             await runtime.call(partial(self._acquire, runtime, request, extend_ns), Ticket.close)
         )
@@ -437,7 +438,7 @@ class TicketBroker:
         """
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(asyncio.get_running_loop())
-        ticket = Ticket(self, runtime, await runtime.call(work), extend_ns, callers_holdings())
+        ticket = Ticket(self, runtime, await runtime.call(work), extend_ns, callers_holdings(running_loop()))
         return note_origin(ticket.__enter__())
 
     def adopt_sync(
@@ -446,7 +447,7 @@ class TicketBroker:
         """Blocking form of `adopt`."""
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
-        ticket = Ticket(self, runtime, runtime.call_sync(work), extend_ns, callers_holdings())
+        ticket = Ticket(self, runtime, runtime.call_sync(work), extend_ns, callers_holdings(running_loop()))
         return note_origin(ticket.__enter__())
 
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -19,6 +21,36 @@ def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args
     except RuntimeError:
         return False
     return True
+
+
+class Inbox:
+    """Like `post`, but callbacks that arrive together share one wake-up of the loop, which is a system call.
+
+    A callback may therefore run before one that its thread gave to `post` earlier, but never after a later one.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._callbacks: deque[tuple[Context, Callable[..., object], tuple[object, ...]]] = deque()
+        self._wake_up: list[bool] = []
+        """Not empty while the latest wake-up is scheduled and has not started."""
+
+    def post(self, callback: Callable[..., object], *args: object) -> bool:
+        """Schedule a callback from any thread or finalizer. Return False if the loop is closed."""
+        self._callbacks.append((copy_context(), callback, args))
+        if self._wake_up and not self._loop.is_closed():
+            return True
+        if not post(self._loop, self._run, wake_up := [True]):
+            self._callbacks.clear()
+            return False
+        self._wake_up = wake_up  # last, so that Ctrl-C cannot make others rely on a wake-up that never comes
+        return True
+
+    def _run(self, wake_up: list[bool]) -> None:
+        wake_up.clear()
+        for _ in range(len(self._callbacks)):
+            context, callback, args = self._callbacks.popleft()
+            context.run(callback, *args)
 
 
 def complete(future: asyncio.Future[T], value: T) -> None:

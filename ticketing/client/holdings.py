@@ -9,7 +9,6 @@ from contextvars import ContextVar
 from itertools import islice
 from threading import get_ident
 
-from ticketing.client.futures import running_loop
 from ticketing.client.lease import LeaseState
 from ticketing.protocol.fields import HOLDS_MAX
 
@@ -50,9 +49,8 @@ def _take(
 _holdings: ContextVar[dict[object, Holdings]] = ContextVar("ticketing_holdings")
 
 
-def callers_holdings() -> Holdings:
-    """Return the holdings of the current task, or else of this thread or greenlet."""
-    loop = running_loop()
+def callers_holdings(loop: asyncio.AbstractEventLoop | None) -> Holdings:
+    """Return the holdings of the current task, or else of this thread or greenlet. `loop` is the running loop."""
     task = None if loop is None else asyncio.current_task(loop)
     caller = get_ident() if task is None else weakref.ref(task)
     by_caller = _holdings.get(None)

@@ -37,7 +37,6 @@ class LeaseState:
 
     __slots__ = (
         "_domains",
-        "_granted_ns",
         "_listeners",
         "_longest_s",
         "_lost",
@@ -47,6 +46,7 @@ class LeaseState:
         "domain",
         "end_ns",
         "extend_until_ns",
+        "granted_ns",
         "key",
         "keys",
         "lease_s",
@@ -104,7 +104,7 @@ class LeaseState:
         """Set on release: the application may have worked without the lock."""
         self._settings = settings
         self._domains = domains
-        self._granted_ns = granted_ns
+        self.granted_ns = granted_ns
         self._longest_s = lease_s
         self._lost = self._release_failed = False
         self._listeners: list[Callable[[], object]] = []
@@ -168,7 +168,7 @@ class LeaseState:
 
     def report_end(self, detail: str) -> None:
         """Emit the `ended` event, once per ticket."""
-        granted_ns, self._granted_ns = self._granted_ns, 0
+        granted_ns, self.granted_ns = self.granted_ns, 0
         if granted_ns and self._settings.events is not None:
             self._settings.events.emit(EventKind.ENDED, self.key, detail, self._settings.clock() - granted_ns)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from ticketing.client import arguments
 from ticketing.client.acquire import acquire, conclude, describe_keys, give_up
@@ -27,7 +27,7 @@ from ticketing.client.errors import (
     LockTimeout,
     TicketError,
 )
-from ticketing.client.futures import post
+from ticketing.client.futures import post, running_loop
 from ticketing.client.holdings import callers_holdings, held_on, oldest_tokens
 from ticketing.client.inspection import explain_timeout
 from ticketing.client.lease import LeaseState
@@ -46,7 +46,8 @@ GetRuntime = Callable[[asyncio.AbstractEventLoop | None], Runtime]
 _WAIT_MAX_NS = WAIT_MAX * SECOND
 
 
-class LockOptions(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class LockOptions:
     """The validated arguments of `TicketBroker.lock`."""
 
     limit: int
@@ -69,6 +70,7 @@ class LockCall:
         "_claim",
         "_deadline_ns",
         "_holdings",
+        "_loop",
         "_nested",
         "_options",
         "_runtime",
@@ -97,7 +99,8 @@ class LockCall:
         self._nested = ""
         self._sent: Acquire | None = None
         """A request on the direct connection for which the loop has no coroutine yet."""
-        self._holdings = callers_holdings()
+        self._loop = loop
+        self._holdings = callers_holdings(loop or running_loop())
         if self._holdings or options.other_limits or options.note:
             # The leader lets this request pass a waiter that is waiting for one of the caller's grants.
             self._claim.options = Options(
@@ -144,35 +147,39 @@ class LockCall:
 
     async def run(self) -> Ticket:
         """Wait for the grant and start auto-extension."""
+        runtime, loop = self._runtime, self._loop
         try:
-            while isinstance(result := await self._runtime.call(self._attempt, _discard), TicketError):
+            while True:
+                dispatcher = runtime.dispatcher_on(loop)
+                result = await (
+                    self._attempt(dispatcher) if dispatcher else runtime.call(self._attempt, _discard)
+                )
+                if isinstance(result, Ticket):
+                    return result._enter(loop, result._lease.granted_ns)
                 self._report_retry(result)
         except IndeterminateCancelledError as error:
             # anyio recognizes its own cancellation by the original arguments.
             raise asyncio.CancelledError(*(error.__cause__ or error).args) from None
-        return await result.__aenter__()
 
     def run_sync(self) -> Ticket:
         """Blocking form of `run`."""
         runtime = self._runtime
         runtime.check_may_block()
-        connection = runtime.dialer.connection
+        connection = runtime.direct.borrow(self._claim)
         try:
             if connection is not None and (ticket := self._attempt_directly(connection)):
-                return ticket.__enter__()
+                return ticket._enter(None, ticket._lease.granted_ns)
             while isinstance(result := runtime.call_sync(self._attempt_and_offer, _discard), TicketError):
                 self._report_retry(result)
         except BaseException as error:
             if self._sent is not None:
                 post(runtime.shared.loop, self._abandon, connection, error)
             raise
-        return result.__enter__()
+        return result._enter(None, result._lease.granted_ns)
 
     def _attempt_directly(self, connection: DirectConnection) -> Ticket | None:
         """Send the first request from this thread. Return None if the call must continue on the loop."""
         dispatcher = self._runtime.shared
-        if not connection.borrow(self._claim):
-            return None
         request = self._sent = self._next_request(dispatcher.clock())
         assert request is not None
         if dispatcher.settings.events is not None:
@@ -197,7 +204,7 @@ class LockCall:
         try:
             return await self._attempt(dispatcher)
         finally:
-            self._runtime.dialer.offer()
+            self._runtime.direct.offer()
 
     def _report_retry(self, error: TicketError) -> None:
         assert self._options.on_retry is not None
@@ -210,7 +217,7 @@ class LockCall:
         left_ns = self._deadline_ns - now
         if left_ns <= 0 and options.wait_ns:
             return None
-        wait_ns = min(left_ns, _WAIT_MAX_NS) if options.wait_ns else 0
+        wait_ns = left_ns if 0 <= left_ns < _WAIT_MAX_NS else _WAIT_MAX_NS if options.wait_ns else 0
         return Acquire(self._claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, self._claim)
 
     def _ticket(self, lease: LeaseState) -> Ticket:

@@ -3,7 +3,7 @@
 Invariants, each tested in tests/client/lifecycle or tests/frameworks:
 
 1. No caller depends on another caller's loop or thread. The background thread serves everyone. One application loop
-   at a time may also have a `FastPath`, and one blocking caller at a time a `DirectConnection`. Both only save
+   at a time may also have a `FastPath`, and a few blocking callers a `DirectConnection` each. Both only save
    thread switches: the background thread takes over whatever they leave unfinished.
 2. A ticket belongs to the process, not to a loop. Its `LeaseState` can be used from anywhere.
 3. Leaving a block stops extension and queues the release before anything is awaited, so cancellation cannot skip it.
@@ -31,7 +31,7 @@ from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.fast_path import FastPath
 from ticketing.client.futures import post, running_loop
 from ticketing.client.lease import LeaseState
-from ticketing.client.net.direct import DirectDialer
+from ticketing.client.net.direct import DirectPool
 from ticketing.client.net.dispatcher import DRAIN_S, Dispatcher
 from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
@@ -63,7 +63,7 @@ class Runtime:
         self.shared = Dispatcher(self._background.loop, settings, domains)
         """The background thread's dispatcher. It connects when it first has a request."""
         self.extender = AutoExtender(self.shared)
-        self.dialer = DirectDialer(self.shared)
+        self.direct = DirectPool(self.shared)
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
         self._shutdown: asyncio.Task[None] | None = None
         domains.listeners.add(self._domain_replaced)
@@ -92,10 +92,10 @@ class Runtime:
 
     def call(self, work: Work[T], discard: Callable[[T], None] | None = None) -> Awaitable[T]:
         """Run `work` on a dispatcher's loop. `discard` receives a result whose caller has left."""
+        self.check_process()
         loop = asyncio.get_running_loop()
         if dispatcher := self.dispatcher_on(loop):
             return work(dispatcher)
-        self.check_process()
         if self.fast_path is None:
             calls = self._calls[loop] = self._calls.get(loop, 0) + 1
             if calls >= FAST_PATH_CALLS:
@@ -114,14 +114,15 @@ class Runtime:
 
     def rescue_release(self, request: Retryable) -> None:
         """On the background loop: send a release whose caller was interrupted while it was starting it."""
-        if request.session is None and request.outcome is None and (connection := self.dialer.connection):
-            connection.close("a call was interrupted")
+        for connection in self.direct.connections:
+            if request in connection.releases():
+                connection.close("a call was interrupted")
         if request.session is None and request.outcome is None and not self.shared.retries.add(request):
             request.resolve(UNANSWERED)
 
     def check_process(self) -> None:
         """Refuse to use a parent's ticket in a forked child."""
-        if self.inherited:
+        if self.pid != os.getpid():
             raise BrokerClosed(
                 "this ticket belongs to the parent process; acquire the key again after the fork"
             )
@@ -135,14 +136,10 @@ class Runtime:
             text = "a blocking call would stall the event loop that uses this broker; use `await` or `async with`"
             raise TicketError(TicketErrorKind.INVALID_INPUT, text)
 
-    def start_extending(self, lease: LeaseState, limit_ns: int) -> None:
-        """Extend a lease automatically for at most `limit_ns`."""
-        fast, now = self.fast_path, self.settings.clock()
-        lease.extend_until_ns = now + limit_ns
-        if fast is not None and self.dispatcher_on(running_loop()):
-            fast.extender.add(lease, now)
-        elif self.pid == os.getpid():
-            self.extender.add(lease, now)
+    def start_extending(self, lease: LeaseState, loop: asyncio.AbstractEventLoop | None, now: int) -> None:
+        """Extend a lease automatically. `loop` is the running loop."""
+        fast = self.fast_path
+        (fast.extender if fast is not None and self.dispatcher_on(loop) else self.extender).add(lease, now)
 
     def stop_extending(self, lease: LeaseState) -> None:
         """Stop extending a lease."""
@@ -154,7 +151,7 @@ class Runtime:
         """Implement `TicketBroker.settled` across both dispatchers."""
         queues = [dispatcher.retries for dispatcher in self.dispatchers()]
         requests = [request for queue in queues for request in list(queue.open)]
-        if connection := self.dialer.connection:
+        for connection in self.direct.connections:
             requests = connection.releases() + requests
         if any(self.settings.clock() < queue.unsettled_until_ns for queue in queues):
             return False
@@ -218,7 +215,7 @@ class Runtime:
         deadline = shared.loop.time() + DRAIN_S
         try:
             shared.refuse_acquires()
-            if connection := self.dialer.connection:
+            for connection in self.direct.connections:
                 connection.close("the client closed the connection")
             with _attaching.held:
                 fast = self.fast_path
@@ -250,7 +247,7 @@ class Runtime:
         if not process.inherit(self):
             return
         self.domains.listeners.clear()
-        if connection := self.dialer.connection:
+        for connection in self.direct.connections:
             connection.transport.drop_socket()
         for dispatcher in self.dispatchers():
             dispatcher.closing = dispatcher.retries.stopped = True

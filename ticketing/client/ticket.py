@@ -171,6 +171,7 @@ class Ticket:
         """
         if self._lease.released is not None:
             return self._lease.released
+        self._runtime.check_process()
         loop = asyncio.get_running_loop()
         request = self._start_release(loop)
         try:
@@ -226,8 +227,6 @@ class Ticket:
         """Queue a release, or return the one in progress. Finalizers `defer`, as they may interrupt the dispatcher."""
         lease, runtime = self._lease, self._runtime
         local = None if blocking else runtime.dispatcher_on(loop)
-        if local is None and not blocking:
-            runtime.check_process()
         now = runtime.settings.clock()
         request = lease.new_release(now)
         # No call separates the check from the assignment, so another thread cannot run between them.
@@ -240,8 +239,7 @@ class Ticket:
                 runtime.stop_extending(lease)
             if self._holdings is not None:
                 self._holdings.pop(lease, None)
-            connection = runtime.dialer.connection
-            if blocking and connection and connection.session.domain == lease.domain and connection.borrow():
+            if blocking and (connection := runtime.direct.borrow(None, lease.domain)):
                 connection.release(request)
                 return request
             if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
@@ -302,10 +300,18 @@ class Ticket:
         request = lease.new_extension(lease_s, dispatcher.clock() + RETRY_NS)
         return await dispatcher.retries.extend(request) and not lease.is_lost()
 
-    def __enter__(self) -> Ticket:
-        if self._extend_ns and not self._lease.extend_until_ns:
-            self._runtime.start_extending(self._lease, self._extend_ns)
+    def _enter(self, loop: asyncio.AbstractEventLoop | None, now: int) -> Ticket:
+        """Start the block. `loop` is the running loop, and `now` a recent clock reading."""
+        self._block_loop = loop
+        lease = self._lease
+        if self._extend_ns and not lease.extend_until_ns:
+            lease.extend_until_ns = now + self._extend_ns
+            self._runtime.start_extending(lease, loop, now)
         return self
+
+    def __enter__(self) -> Ticket:
+        extends = self._extend_ns and not self._runtime.inherited
+        return self._enter(running_loop(), self._runtime.settings.clock()) if extends else self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -24,6 +24,7 @@ from ticketing.protocol import frames
 def timing(monkeypatch):
     """Dial at once, and let nothing depend on the machine's speed."""
     monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 1)
+    monkeypatch.setattr(direct, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(direct, "SECOND", 0)
     monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
     monkeypatch.setattr(direct, "TICK_S", 60)
@@ -46,13 +47,16 @@ def pair(broker, key="key", **options):
         return ticket.token
 
 
+def newest(broker):
+    return broker._runtime.direct._newest
+
+
 def lent(threaded, broker):
     """Lock until the next call will use the direct connection. Return the server's end of it."""
 
     def is_free():
         pair(broker, "warm-up")
-        connection = broker._runtime.dialer.connection
-        return connection is not None and connection._free and not broker._runtime.shared.retries.open
+        return broker._runtime.direct._free and not broker._runtime.shared.retries.open
 
     threaded.wait_until(is_free)
     pair(broker, "warm-up")
@@ -109,7 +113,41 @@ def test_occasional_calls_open_no_connection(threaded, broker, monkeypatch):
     monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 2)
     for _ in range(5):
         pair(broker)
-    assert broker._runtime.dialer.connection is None
+    assert newest(broker) is None
+
+
+def test_threads_get_a_connection_each_up_to_the_limit(threaded, broker, pool, monkeypatch):
+    monkeypatch.setattr(direct, "CONNECTIONS_MAX", 2)
+    first, respond = lent(threaded, broker), threaded.server.answer
+    seen = intercept(threaded, frames.Q)
+    calls = [pool.submit(pair, broker, "one")]
+    threaded.wait_until(lambda: seen)
+    assert lent(threaded, broker) is not first
+    seen_later = intercept(threaded, frames.Q)
+    calls.append(pool.submit(pair, broker, "two"))
+    threaded.wait_until(lambda: seen_later)
+    for _ in range(5):
+        pair(broker)
+    assert len(broker._runtime.direct.connections) == 2
+    assert broker.settled_sync(5)
+    with background_blocked(broker):
+        for request in seen + seen_later:
+            on_server(threaded, respond, request)
+        assert all(call.result(10) for call in calls)
+
+
+def test_crowd_of_releases_sends_callers_to_the_loop_for_a_while(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "CROWD_SKIPS", 4)
+    session = lent(threaded, broker)
+    tickets = [broker.acquire_sync(f"key-{number}", 5, 30, 0) for number in range(direct.CROWD)]
+    with background_blocked(broker):
+        for ticket in tickets:
+            ticket.close()
+        assert broker._runtime.direct.borrow(None) is None
+    assert broker.settled_sync(5)
+    for _ in range(3):
+        pair(broker)
+    assert [request.session is session for request in threaded.server.log[-6:]] == [False] * 4 + [True] * 2
 
 
 def test_refused_dial_is_not_repeated_at_every_call(threaded, broker, monkeypatch):
@@ -117,7 +155,7 @@ def test_refused_dial_is_not_repeated_at_every_call(threaded, broker, monkeypatc
     assert broker.wait_ready_sync(5)
     threaded.wait_until(lambda: len(threaded.server.open_sessions) == 2)
     threaded.server.refuse_connections = True
-    threaded.wait_until(lambda: pair(broker) and broker._runtime.dialer.connection.session.closed.done())
+    threaded.wait_until(lambda: pair(broker) and newest(broker).session.closed.done())
     for _ in range(5):
         pair(broker)
     assert threaded.server.connections == 3
@@ -128,7 +166,7 @@ def test_long_wait_moves_to_the_loop_without_a_new_request(threaded, broker, poo
     session = lent(threaded, broker)
     monkeypatch.setattr(direct, "PATIENCE_MS", 0)
     waiter = pool.submit(pair, broker)
-    threaded.wait_until(broker._runtime.dialer.connection.session.acquires)
+    threaded.wait_until(newest(broker).session.acquires)
     ticket.release_sync()
     assert waiter.result() > ticket.token
     assert [each.session for each in threaded.server.log if each.key == b"key"][1] is session
@@ -139,7 +177,7 @@ def test_long_wait_moves_to_the_loop_without_a_new_request(threaded, broker, poo
 
 def test_try_acquire_is_not_sent_on_a_closed_connection(threaded, broker):
     on_server(threaded, lent(threaded, broker).end)
-    threaded.wait_until(lambda: broker._runtime.dialer.connection.transport.poll(0))
+    threaded.wait_until(lambda: newest(broker).transport.poll(0))
     assert pair(broker, wait=0)
 
 
@@ -283,7 +321,7 @@ def test_ctrl_c_at_any_point_frees_the_key(threaded, broker, monkeypatch, patien
         threaded.wait_until(lambda: threaded.locks.holder(b"key") is None or gc.collect(0) < 0)
         assert broker.settled_sync(5), chosen
         assert threaded.locks.holder(b"key") is None, chosen
-        connection = broker._runtime.dialer.connection
+        connection = newest(broker)
         if connection._lent and not connection._free:
             post(broker._runtime.shared.loop, connection.close, "as the next ticks would")
     assert chosen > 50

@@ -55,3 +55,29 @@ def test_child_reconnects_and_leaves_the_parents_tickets_alone(threaded, first_u
         assert from_parent == request.key.startswith(b"parent"), request
     released = [request.key for request in log if request.opcode == frames.RELEASE]
     assert released == [b"child", b"child", b"parent", b"parent-dropped"]
+
+
+WITHOUT_HOOKS = """
+import asyncio, ctypes, os, sys
+from ticketing import TicketBroker
+
+async def use(key):
+    async with broker.lock(key) if sys.argv[2] == "lock" else await broker.acquire(key, 5, 30, 0):
+        pass
+
+sys.setswitchinterval(60)  # without the hooks, a child would wait for a thread that had asked to run
+broker, loop = TicketBroker([sys.argv[1]]), asyncio.new_event_loop()
+loop.run_until_complete(use("parent"))
+if ctypes.PyDLL(None).fork() == 0:
+    loop.run_until_complete(use("child"))
+    os._exit(0)
+os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+@pytest.mark.parametrize("method", ["lock", "acquire"])
+def test_child_that_reuses_the_loop_after_a_fork_from_c_opens_its_own_session(threaded, method):
+    """uWSGI forks like this."""
+    subprocess.run([sys.executable, "-c", WITHOUT_HOOKS, threaded.address, method], timeout=30, check=True)
+    sessions = {request.key: request.session for request in threaded.server.log}
+    assert sessions[b"child"] is not sessions[b"parent"]

@@ -1,12 +1,12 @@
-"""A second connection to the leader that blocking callers use themselves, which saves two thread switches per request.
+"""Extra connections to the leader that blocking callers use themselves, which saves two thread switches per request.
 
-A caller borrows the connection, sends one request and reads the expected response. On anything else (another
+A caller borrows a connection, sends one request and reads the expected response. On anything else (another
 response, a wait, a failure) it hands the connection and the request to the background loop, where they are an
 ordinary `Session` and an ordinary request. Retries, cancels, deadlines and leader changes therefore exist only there.
 
 Invariants:
 
-1. One thread at a time uses the socket: the caller that popped `_free`, or else the loop while `_lent` is false.
+1. One thread at a time uses a socket: the caller that popped it from `_free`, or else the loop while `_lent` is false.
 2. Whoever pops a request from `_in_flight` completes it. A request is there before its first byte is sent.
 3. Nothing waits for a borrower. Closing the session takes its request away, and the loop cancels or repeats it.
 """
@@ -36,18 +36,24 @@ TICK_S = 0.5
 IDLE_TICKS = 120
 DIAL_AFTER_CALLS = 16
 """Only this many blocking calls within a second are worth a connection."""
+CONNECTIONS_MAX = 8
+"""Each is a session on the leader. Further threads share the background loop."""
+CROWD = 5
+"""This many releases at once show so many busy threads that they do better by sharing the loop's writes."""
+CROWD_SKIPS = 256
+"""After a crowd was seen, this many requests use the loop."""
 
 
 class DirectConnection:
     """One session beside the pool's session to the leader. Implements `SessionListener`."""
 
-    def __init__(self, dispatcher: Dispatcher, leader: Session) -> None:
+    def __init__(self, dispatcher: Dispatcher, leader: Session, free: list[DirectConnection]) -> None:
         """Start connecting to the node that `leader` reached, or raise OSError."""
         self.session = dispatcher.new_session(leader.address, leader.token, self)
         self._dispatcher = dispatcher
         self._leader = leader
         self._lent = False
-        self._free: list[bool] = []
+        self._free = free
         self._in_flight: list[Acquire | Retryable] = []
         self._decoder = ReplyDecoder()
         self._uses = self._uses_seen = self._quiet_ticks = 0
@@ -59,26 +65,17 @@ class DirectConnection:
 
     # --- On the caller's thread
 
-    def borrow(self, claim: Claim | None = None) -> bool:
-        """Reserve the connection, if it is free, for one acquire of `claim` or else for one release."""
+    def check_out(self, claim: Claim | None) -> bool:
+        """Return whether the connection suits its new borrower. If not, the loop takes it back."""
         dispatcher = self._dispatcher
-        # An acquire must not overtake a background release or cancel of its key.
-        if (
-            dispatcher.pool.leader_session is not self._leader
-            or dispatcher.retries.open
-            or dispatcher.closing
-        ):
-            return False
-        try:
-            self._free.pop()
-        except IndexError:
-            return False
         self._uses += 1
         # Read first: an acquire would be indeterminate on a connection that has already closed.
-        if claim is not None and (self.transport.poll(0) or not self.session.supports(claim)):
-            post(dispatcher.loop, self._take_back, b"")
-            return False
-        return True
+        if dispatcher.pool.leader_session is self._leader and (
+            claim is None or (not self.transport.poll(0) and self.session.supports(claim))
+        ):
+            return True
+        post(dispatcher.loop, self._take_back, b"")
+        return False
 
     def acquire(self, request: Acquire) -> bool:
         """Send a request. Return True if it is granted, or False if the loop has taken it over."""
@@ -97,7 +94,7 @@ class DirectConnection:
                 and self._pop_request()
             ):
                 request.outcome, request.state = opcode, FINISHED
-                self._free.append(True)
+                self._free.append(self)
                 return True
         post(self._dispatcher.loop, self._take_back, data)
         return False
@@ -110,7 +107,7 @@ class DirectConnection:
         data = self.transport.exchange(frame, PATIENCE_MS)
         if data == frame and self._pop_request():  # "released" echoes the request
             request.resolve(RELEASED)
-            self._free.append(True)
+            self._free.append(self)
         elif not post(self._dispatcher.loop, self._take_back, data):
             request.resolve(UNANSWERED)
 
@@ -133,7 +130,7 @@ class DirectConnection:
             self._dispatcher.other_sessions.remove(self.session)
             self.session.suspend()
             self.transport.pause_reading()
-            self._free.append(True)
+            self._free.append(self)
 
     def close(self, detail: str) -> None:
         """Close the session, whatever its borrower is doing."""
@@ -153,8 +150,8 @@ class DirectConnection:
     def _recall(self) -> bool:
         """Take the connection back if no caller has it."""
         try:
-            self._free.pop()
-        except IndexError:
+            self._free.remove(self)
+        except ValueError:
             return False
         self._take_back(b"")
         return True
@@ -217,30 +214,60 @@ class DirectConnection:
         return True
 
 
-class DirectDialer:
-    """Decides when a process has a direct connection. It has at most one, because each is a session on the leader."""
+class DirectPool:
+    """A process's direct connections. It adds one whenever many blocking calls have found none."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self.connection: DirectConnection | None = None
+        self.connections: tuple[DirectConnection, ...] = ()
+        self._free: list[DirectConnection] = []
+        self._newest: DirectConnection | None = None
         self._dispatcher = dispatcher
-        self._calls = self._count_until_ns = self._next_dial_ns = self._failures = 0
+        self._calls = self._count_until_ns = self._next_dial_ns = self._failures = self._skips = 0
+
+    def borrow(self, claim: Claim | None, domain: str | None = None) -> DirectConnection | None:
+        """On any thread: reserve a free connection for one acquire of `claim`, or else for a release in `domain`."""
+        dispatcher = self._dispatcher
+        # An acquire must not overtake a background release or cancel of its key.
+        if dispatcher.retries.open or self._skips > 0:
+            self._skips = CROWD_SKIPS if len(dispatcher.retries.open) >= CROWD else self._skips - 1
+            return None
+        leader = dispatcher.pool.leader_session
+        if leader is None or dispatcher.closing or (claim is None and domain != leader.domain):
+            return None
+        try:
+            connection = self._free.pop()
+        except IndexError:
+            return None
+        return connection if connection.check_out(claim) else None
 
     def offer(self) -> None:
         """On the loop, after it has served a blocking call: let the next call do without it."""
-        dispatcher, connection = self._dispatcher, self.connection
-        if connection is not None and not connection.session.closed.done():
-            connection.lend()
+        if self._skips > 0:
+            return
+        dispatcher = self._dispatcher
+        self.connections = tuple(each for each in self.connections if not each.session.closed.done())
+        for connection in self.connections:
+            if not self._free:  # one at a time, so that spare connections become idle and close
+                connection.lend()
+        if self._free or len(self.connections) >= CONNECTIONS_MAX:
             return
         now = dispatcher.clock()
         if now >= self._count_until_ns:
             self._calls, self._count_until_ns = 0, now + SECOND
         self._calls += 1
-        leader = dispatcher.pool.leader_session
-        if self._calls < DIAL_AFTER_CALLS or now < self._next_dial_ns or leader is None or dispatcher.closing:
+        leader, newest = dispatcher.pool.leader_session, self._newest
+        failed = newest is None or not newest.accepted
+        if (
+            self._calls < DIAL_AFTER_CALLS
+            or (failed and now < self._next_dial_ns)
+            or leader is None
+            or dispatcher.closing
+        ):
             return
         # Back off while dials fail: at a session limit, after a rotation, or behind a load balancer.
-        self._failures = 0 if connection is not None and connection.accepted else min(self._failures + 1, 6)
-        self._next_dial_ns, self.connection = now + (SECOND << self._failures), None
+        self._failures = min(self._failures + 1, 6) if failed else 0
+        self._calls, self._next_dial_ns, self._newest = 0, now + (SECOND << self._failures), None
         if hasattr(select, "poll") and not green_library():  # a greenlet must not block its thread
             with contextlib.suppress(OSError):  # the pool's connections still work
-                self.connection = DirectConnection(dispatcher, leader)
+                self._newest = DirectConnection(dispatcher, leader, self._free)
+                self.connections += (self._newest,)

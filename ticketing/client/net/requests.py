@@ -204,8 +204,11 @@ class Retryable:
             self.opcode, self.ident, self.key, self.domain, deadline_ns, self.expired_by_ns, on_done
         )
 
-    def resolve(self, outcome: int) -> None:
-        """Report the outcome to the callback and then to the waiters. The first outcome wins."""
+    def resolve(self, outcome: int, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """Report the outcome to the callback and then to the waiters. The first outcome wins.
+
+        `loop` is the running loop, if the caller knows it. Asking for it is a system call in Python 3.11.
+        """
         if self.outcome is not None:
             return
         if self._on_done is not None:
@@ -214,8 +217,10 @@ class Retryable:
         for waiter in self._waiters:
             if callable(waiter):
                 waiter()
-            else:
+            elif waiter.get_loop() is not loop:
                 complete(waiter, outcome)
+            elif not waiter.done():
+                waiter.set_result(outcome)
 
     def subscribe(self, callback: Callable[[], None]) -> None:
         """Call back when there is an outcome. A concurrent `resolve` can cause a second call."""

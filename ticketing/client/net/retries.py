@@ -12,13 +12,13 @@ from ticketing.client.errors import (
     TicketError,
     TicketErrorKind,
 )
-from ticketing.client.futures import post
+from ticketing.client.futures import Inbox
 from ticketing.client.net.pool import ConnectionPool
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension, Retryable
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol.fields import escaped
-from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE
+from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import NEVER_NS, SECOND
 
 RETRY_NS = 5 * SECOND
@@ -49,6 +49,7 @@ class RetryQueue:
         self.unsettled_until_ns = 0
         """Until then a grant may exist whose background cancel or release was never answered."""
         self._loop = loop
+        self._inbox = Inbox(loop)
         self._access = settings.access
         self._domains = domains
         self._resumed_in = domains.current
@@ -96,14 +97,15 @@ class RetryQueue:
         """Like `add`, for other threads and finalizers."""
         # Insert before checking `stopped`, so that whoever stops the queue sees every accepted request.
         self.open[request] = None
-        if len(self.open) > OPEN_MAX or self.stopped or not post(self._loop, self._start, request):
+        if len(self.open) > OPEN_MAX or self.stopped or not self._inbox.post(self._start, request):
             self.open.pop(request, None)
             return False
         return True
 
     def _start(self, request: Retryable) -> None:
         self._timer.wake_by(request.deadline_ns)
-        self.send(request)
+        if request.session is None:  # else its caller was interrupted, and it has been rescued
+            self.send(request)
 
     def mark_unsettled(self, until_ns: int) -> None:
         """Record that a grant unknown to the application may exist until then."""
@@ -160,7 +162,8 @@ class RetryQueue:
         self.open.pop(request, None)
         if self._without_session:
             self._without_session.pop(request, None)
-        request.resolve(outcome)
+        # A response is read on the loop. Other outcomes may come from a thread that cleans up after it.
+        request.resolve(outcome, self._loop if outcome == RELEASED else None)
 
     def _expire(self, now: int) -> None:
         earliest = NEVER_NS
