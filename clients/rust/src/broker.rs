@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::panic::Location;
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -154,9 +155,10 @@ impl TicketBroker {
     /// # Errors
     ///
     /// `LeaseLost` if `token` no longer holds `key`, and those of [`inspect`](Self::inspect) and [`Ticket::extend`].
-    pub async fn adopt(&self, key: impl AsRef<str>, token: u64) -> Result<Ticket, TicketError> {
-        let key = Key::from(arguments::key(key.as_ref())?);
-        inspect::adopt(&self.handle, key, arguments::fencing_token(token)?).await
+    #[track_caller]
+    pub fn adopt(&self, key: impl AsRef<str>, token: u64) -> impl Future<Output = Result<Ticket, TicketError>> {
+        let (key, site) = (arguments::key(key.as_ref()).map(Key::from), Location::caller());
+        async move { inspect::adopt(&self.handle, key?, arguments::fencing_token(token)?, site).await }
     }
 
     /// Releases a lock by key and fencing token, like [`Ticket::release`].

@@ -1,4 +1,4 @@
-//! The tickets that each task has received from a [`Lock`](crate::Lock) and still holds.
+//! The tickets that each task has received from a [`Lock`](crate::Lock) or adopted, and still holds.
 //!
 //! A ticket can move to another task unnoticed, so this knowledge must never decide whether a lock is held.
 

@@ -13,9 +13,11 @@ use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::core::RETRY_TIMEOUT;
 use crate::core::inspections::Answer;
 use crate::core::lease::LeaseState;
+use crate::core::requests::Claim;
 use crate::core::types::Key;
 use crate::error::TicketError;
-use crate::protocol::fields::{WATCH_MAX, escaped};
+use crate::holdings::Site;
+use crate::protocol::fields::{PERMITS_MAX, SHARED, WATCH_MAX, escaped};
 use crate::protocol::frames::AT_ONCE;
 use crate::protocol::key_state::KeyState;
 use crate::shared::Handle;
@@ -145,7 +147,7 @@ async fn ask_leader(handle: &Handle, key: &Key, version: u64, token: u64) -> Res
     }
 }
 
-pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64) -> Result<Ticket, TicketError> {
+pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64, site: Site) -> Result<Ticket, TicketError> {
     let lost = || TicketError::LeaseLost {
         detail: format!(
             "cannot adopt '{}': token {token} does not hold it, because its lease expired or it was released or \
@@ -159,8 +161,13 @@ pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64) -> Result<
     let state = LeaseState::new(key.clone(), token, domain, arguments::lease(holder.lease)?, NEVER);
     let others = holder.keys.iter().map(String::as_str).filter(|other| **other != *key);
     let keys = std::iter::once(&*key).chain(others).collect::<Vec<_>>().join(" ");
-    let ticket = Ticket::new(handle.clone(), state, keys.into(), holder.slot, holder.shared);
-    ticket.take_over().await?.ok_or_else(lost)
+    // A grant does not tell its semaphore's limit. The largest never causes a false warning about a nested lock.
+    let limit = if holder.shared { SHARED } else { holder.slot.map_or(0, |_| PERMITS_MAX) };
+    let claim = Claim { keys: keys.into(), limit, ..Claim::from(&*key) };
+    let ticket = Ticket::new(handle.clone(), state, claim.keys.clone(), holder.slot, holder.shared);
+    let mut ticket = ticket.take_over().await?.ok_or_else(lost)?;
+    ticket.add_to_holdings(claim, site);
+    Ok(ticket)
 }
 
 /// Adds the holder or the blocking key to a timeout, if the leader names it at once.

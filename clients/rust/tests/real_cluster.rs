@@ -215,6 +215,8 @@ async fn a_detached_lock_is_watched_and_adopted_through_a_leader_crash() {
     assert_eq!(worker.inspect("job").await.expect("a state").holders[0].note, held.note);
     let ticket = worker.adopt("job", token).await.expect("it is still held");
     assert!((SECOND..100 * SECOND).contains(&ticket.conservative_remaining()) && !next.is_finished());
+    let nested = worker.lock("job").wait(Duration::ZERO).await.expect_err("it is held").to_string();
+    assert!(nested.contains(&format!("already holds 'job', which it locked at {}", file!())), "{nested}");
     drop(ticket);
     assert_eq!(next.await.expect("no panic").expect("a change").holders, []);
     assert_eq!(worker.adopt("job", token).await.expect_err("it was released").kind(), TicketErrorKind::LeaseLost);
