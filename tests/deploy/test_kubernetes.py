@@ -11,6 +11,7 @@ from tests.deploy.containers import Pod
 from tests.deploy.generate import deploy, init, pod_hosts
 from tests.e2e.waiting import until
 from ticketing.cli.credentials.named import store
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.load import load_node
 from ticketing.config.models import NamedToken
@@ -29,6 +30,7 @@ def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
     directory = init(tmp_path, pod_hosts(count, "locks.shop.svc"))
     billing = NamedToken(name="billing", kind="client", prefixes=("b/",), max_held=5, secrets=("s" * 16,))
     store(ClusterDirectory(directory), billing)
+    record_revision(ClusterDirectory(directory))
     scraper = (deploy(directory, "monitoring") / "read-only-token").read_text()
     objects = manifests(directory)
     for item in objects.values():
@@ -44,6 +46,7 @@ def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
         load_node(path).settings for path in (tmp_path / "node-1.toml", directory / "node-1")
     )
     assert (mounted.node, mounted.admin_tokens) == (original.node, original.admin_tokens)
+    assert (mounted.node.token_revision > 0) == (count > 1)
     assert mounted.node.named_tokens == (("s" * 16, Rights("billing", (b"b/",), 5)),)
     assert mounted.read_only_tokens == ((scraper, Rights("prometheus")),)
 

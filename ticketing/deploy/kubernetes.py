@@ -11,11 +11,12 @@ import tomli_w
 
 from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
+from ticketing.config.revision import read_revision, with_revision
 from ticketing.deploy.cluster import DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
-from ticketing.inputs.files import read_bytes
+from ticketing.inputs.files import read_bytes, read_text
 from ticketing.inputs.layout import TOKENS_SUFFIX
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
@@ -110,7 +111,8 @@ def _node_files(name: str, node: LoadedNode, ports: dict[str, int]) -> dict[str,
         files[f"{name}.{PERMIT}"] = permit.read_bytes()
     if (named := tokens_content(node.file)) is not None:
         files[name + TOKENS_SUFFIX] = named
-    return files | {f"{name}.toml": tomli_w.dumps(config).encode()}
+    text, revision = tomli_w.dumps(config), read_revision(read_text(node.file))
+    return files | {f"{name}.toml": (with_revision(text, *revision) if revision[0] else text).encode()}
 
 
 def _client_files(cluster: DeployedCluster) -> dict[str, bytes]:
