@@ -152,7 +152,7 @@ def test_watchers_are_answered_after_the_grant_and_at_a_limited_rate(harness, cl
 
 
 def test_open_requests_are_bounded_and_watches_leave_room(harness, monkeypatch):
-    for name, value in {"SESSION_MAX": 2, "WATCHES_MAX": 3, "OPEN_MAX": 4}.items():
+    for name, value in {"SESSION_WATCHES_MAX": 2, "WATCHES_MAX": 3, "OPEN_MAX": 4}.items():
         monkeypatch.setattr(inspections, name, value)
     a, b, c = clients("abc")
     for session in (a, a, a, b, b):
@@ -160,6 +160,16 @@ def test_open_requests_are_bounded_and_watches_leave_room(harness, monkeypatch):
     ask(harness, c)
     ask(harness, c)
     assert [harness.take_replies(session) for session in (a, b, c)] == [["B1"]] * 3
+
+
+def test_a_sessions_watches_leave_room_for_its_inspections(harness, watcher, monkeypatch):
+    monkeypatch.setattr(inspections, "SESSION_WATCHES_MAX", 1)
+    monkeypatch.setattr(inspections, "SESSION_MAX", 2)
+    ask(harness, watcher, version=0)
+    ask(harness, watcher)
+    assert harness.take_replies(watcher) == []
+    ask(harness, watcher)
+    assert harness.take_replies(watcher) == ["B1"]
 
 
 def test_step_down_refuses_every_open_request_and_keeps_the_session(harness, watcher):

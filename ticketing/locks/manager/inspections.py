@@ -21,7 +21,9 @@ from ticketing.units import MS, NEVER_NS, SECOND
 OPEN_MAX = 12_000
 WATCHES_MAX = 10_000
 """A watch is refused once this many requests are open, so watchers cannot keep plain inspections out."""
-SESSION_MAX = 5_000
+SESSION_MAX = 6_000
+SESSION_WATCHES_MAX = 5_000
+"""The same for one session, which a gateway shares among all callers with one client token."""
 REST_NS: Final = 20 * MS
 """A watch waits this long before it is looked at, so that one watcher of a busy key cannot spin."""
 WATCH_COST_NS: Final = SECOND // 2_000
@@ -72,8 +74,10 @@ class Inspections:
 
     def add(self, request: Inspection) -> None:
         """Take a new request, or refuse it at a limit."""
-        full = len(self.open) >= (OPEN_MAX if request.at_once else WATCHES_MAX)
-        if full or self._by_session.get(request.session, 0) >= SESSION_MAX:
+        open_max, session_max = (
+            (OPEN_MAX, SESSION_MAX) if request.at_once else (WATCHES_MAX, SESSION_WATCHES_MAX)
+        )
+        if len(self.open) >= open_max or self._by_session.get(request.session, 0) >= session_max:
             self._replies.send(
                 request.session, frames.encode_busy(request.ident, request.key), "busy_inspections"
             )
