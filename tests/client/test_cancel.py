@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from collections.abc import Callable
 
 import pytest
 
@@ -11,8 +10,6 @@ from tests.client.support.lock_table import FakeLockTable
 from tests.client.support.steps import acquiring, dispatcher_of
 from ticketing.client import IndeterminateCancelledError, Ticket, TicketError
 from ticketing.protocol import frames
-
-MakeLocks = Callable[..., FakeLockTable]
 
 
 async def test_cancel_before_sending_is_plain(new_server, new_broker):

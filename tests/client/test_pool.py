@@ -8,7 +8,7 @@ import pytest
 
 from tests.client.support.fake_server import DOMAIN, FIRST_TOKEN, Server, run_pending, until
 from tests.client.support.steps import acquiring, failure, held, two_nodes
-from ticketing.client import TicketError
+from ticketing.client import TicketBroker, TicketError
 from ticketing.client.net import connection
 from ticketing.client.net.connection import Backoff
 from ticketing.protocol import frames
@@ -62,6 +62,16 @@ def test_backoff_doubles_to_a_cap_with_jitter():
         backoff.pause_s()
     backoff.reset()
     assert backoff.pause_s() <= 0.1
+
+
+def test_loop_that_ends_during_a_dial_logs_no_warning(threaded, caplog, monkeypatch):
+    async def main():
+        assert not await broker.wait_ready(0.01)
+
+    monkeypatch.setattr(connection.Connection, "_connect_any", lambda _: asyncio.Event().wait())
+    with TicketBroker([threaded.address]) as broker:
+        asyncio.run(main())
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
 async def test_requests_follow_the_latest_hint(new_server, new_broker):
