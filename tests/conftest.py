@@ -34,8 +34,23 @@ _WITHOUT_LOOPBACK = (
 )
 """Tests that cannot clash over a port: they use no sockets, only port 0, or their own namespaces."""
 
-_SLOW = ("chaos/", "conformance/", "field_reports/", "frameworks/", "hostile/", "mutants/", "workload/")
-"""Suites that belong to `make test-slow` as a whole."""
+_SLOW = (
+    "access/test_wire.py",
+    "chaos/",
+    "cli/credentials/",
+    "cli/inspect/test_exit_codes.py",
+    "cli/locking/test_connection.py",
+    "client/lifecycle/test_loops.py",
+    "conformance/",
+    "field_reports/",
+    "frameworks/",
+    "hostile/",
+    "mutants/",
+    "server/admin/test_routes.py",
+    "tui/test_app.py",
+    "workload/",
+)
+"""Suites and files that belong to `make test-slow` as a whole, so that `make test` takes about three minutes."""
 
 _separate = pytest.StashKey[bool]()
 

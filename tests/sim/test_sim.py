@@ -11,8 +11,8 @@ import pytest
 from tests.sim.campaign import Campaign
 from tests.sim.run import run_seed
 
-QUICK = range(200)
-CAMPAIGN = range(200, 1_200)
+QUICK = range(50)
+CAMPAIGN = range(50, 1_200)
 
 
 @pytest.mark.parametrize("seeds", [QUICK, pytest.param(CAMPAIGN, marks=pytest.mark.slow)], ids=str)
