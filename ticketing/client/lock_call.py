@@ -217,7 +217,7 @@ class LockCall:
         left_ns = self._deadline_ns - now
         if left_ns <= 0 and options.wait_ns:
             return None
-        wait_ns = left_ns if 0 <= left_ns < _WAIT_MAX_NS else _WAIT_MAX_NS if options.wait_ns else 0
+        wait_ns = min(left_ns, _WAIT_MAX_NS) if options.wait_ns else 0
         return Acquire(self._claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, self._claim)
 
     def _ticket(self, lease: LeaseState) -> Ticket:
