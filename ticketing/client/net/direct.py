@@ -39,9 +39,9 @@ DIAL_AFTER_CALLS = 16
 CONNECTIONS_MAX = 8
 """Each is a session on the leader. Further threads share the background loop."""
 CROWD = 5
-"""This many releases at once show so many busy threads that they do better by sharing the loop's writes."""
+"""With this many releases open on the loop, callers skip direct connections: its batched writes are faster."""
 CROWD_SKIPS = 256
-"""After a crowd was seen, this many requests use the loop."""
+"""How many further requests then use the loop, so that callers do not switch back and forth."""
 
 
 class DirectConnection:
