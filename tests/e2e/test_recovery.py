@@ -10,6 +10,9 @@ from tests.e2e.cluster import PROJECT, wait_status
 from tests.e2e.waiting import until, until_async
 from tests.operations import test_upgrade
 from ticketing import TicketBroker
+from ticketing.clock import elapsed_ns
+from ticketing.server.state_dir import LeaseFile
+from ticketing.units import SECOND
 
 previous = test_upgrade.previous
 
@@ -46,11 +49,21 @@ async def start_and_form(cluster):
     return await wait_status(first)
 
 
+async def bounds_are_stored(cluster, below_s):
+    """Wait for the writes that follow a domain's start. A node that is killed before them costs the full wait."""
+
+    def stored(node):
+        bound = LeaseFile(node.folder / "state").read(elapsed_ns())
+        return bound is not None and bound.remaining_ns < below_s * SECOND
+
+    await until(lambda: all(map(stored, cluster.nodes)), "every node has stored its lease bound")
+
+
 @pytest.mark.parametrize("size", [1, 3])
 async def test_restart_waits_only_for_live_leases(make_cluster, open_session, size):
     cluster = make_cluster(size)
     cluster.start()
-    session = await open_session(await cluster.leader())
+    session = await open_session(await cluster.wait_healthy())
     released = await session.acquire(b"seat", 5, 200)
     assert (await session.release(released.token, b"seat")).what == "R"
     await stop_all(cluster, clean=True)
@@ -61,6 +74,7 @@ async def test_restart_waits_only_for_live_leases(make_cluster, open_session, si
     held = await session.acquire(b"seat", 5, 200)
     assert held.token > released.token
     for clean in (False, True):
+        await bounds_are_stored(cluster, 206)
         await stop_all(cluster, clean=clean)
         status = await start_and_form(cluster)
         assert expiry_s - time.monotonic() <= status["serves_in_s"] < 206
