@@ -128,6 +128,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The high-water mark of fencing tokens in `state/`, or 0 if an earlier release wrote the files."""
     reported_token: int = 0
     """The next fencing token in such a release's `leases.json`, or 0."""
+    earlier_formed_ms: int = 0
+    """When the newest domain recorded in `state/` formed, Unix milliseconds. 0 if the node joined it later."""
     earlier_domain: str = ""
     """The id of the newest domain recorded in `state/`, or ""."""
     lease_bound: LeaseBound | None = None

@@ -72,6 +72,7 @@ class StoredState(NamedTuple):
     token_mark: int = 0
     reported_token: int = 0
     stored_nodes: NodeList | None = None
+    earlier_formed_ms: int = 0
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -89,6 +90,7 @@ _FirstToken = Annotated[int, msgspec.Meta(ge=0, le=TOKEN_LIMIT - 1)]
 class _Record(msgspec.Struct):
     domain: str
     first_token: _FirstToken
+    formed_ms: int = 0
 
 
 class _Floor(msgspec.Struct):
@@ -121,6 +123,7 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
         floor.mark if floor is not None else 0,
         leases.reported_token(),
         _read(folder / NODES, NodeList),
+        record.formed_ms if record is not None else 0,
     )
 
 

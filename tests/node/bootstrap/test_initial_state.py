@@ -41,10 +41,13 @@ def test_a_first_token_is_the_greatest_of_three_and_waits_for_a_clock_that_is_cl
         ({"earlier_first_token": OF_TIME - 9, "reported_token": OF_TIME - 5}, OF_TIME - 5),
         ({"earlier_first_token": OF_TIME + 1, "reported_token": OF_TIME + 5}, OF_TIME + 5 + 2**32),
         ({"earlier_first_token": OF_TIME + 1, "reported_token": 5}, OF_TIME + 1 + 2**40),
+        ({"earlier_first_token": OF_TIME - 9, "earlier_formed_ms": WALL_MS}, OF_TIME - 9),
+        ({"earlier_first_token": OF_TIME - 9, "earlier_formed_ms": WALL_MS - 1}, OF_TIME - 9 + 2**40),
+        ({"earlier_first_token": OF_TIME + 1, "earlier_formed_ms": WALL_MS + 1}, OF_TIME + 1 + 2**40),
         ({"earlier_first_token": OF_TIME + 1, "standalone": True}, OF_TIME + 1),
     ],
 )
-def test_files_without_a_mark_need_a_step_only_if_they_are_ahead_of_the_clock(found, mark):
+def test_files_without_a_mark_need_a_step_only_if_they_may_be_ahead_of_the_clock(found, mark):
     assert stored_mark(NodeSettings(place="a", places=(), **found), WALL_MS) == mark
 
 

@@ -18,7 +18,7 @@ from tests.node.bootstrap.test_recovery import acquire, form, kill, stop
 from tests.server.file_times import wait_for_a_new_file_time
 from ticketing.client.domain import AHEAD_MAX_S
 from ticketing.node.state.initial import TOKENS_PER_S, clock_token
-from ticketing.node.state_files import FLOOR, LEASES, PERMIT
+from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD
 from ticketing.server import state_dir
 from ticketing.units import MS, SECOND
 
@@ -159,14 +159,38 @@ class History:
         (host.folder / LEASES).write_bytes(b'{"crc32":%d,"content":%s}' % (zlib.crc32(content), content))
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 14))]
-)
-def test_tokens_rise_and_clients_are_served_whatever_happens_to_the_state(seed, tmp_path, monkeypatch):
+@pytest.fixture(autouse=True)
+def _hosts_with_files(monkeypatch):
     monkeypatch.setattr(fake_shell, "Machine", Host)
     monkeypatch.setattr(state_dir, "boot_identity", None)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 14))]
+)
+def test_tokens_rise_and_clients_are_served_whatever_happens_to_the_state(seed, tmp_path):
     history = History(Random(seed), tmp_path)
     for _ in range(STEPS):
         history.step()
+    history.grant()
+
+
+@pytest.mark.parametrize(("lead_s", "grants"), [(0, 1_000), (2**20, 10**9)])
+def test_tokens_of_the_first_release_rise_when_the_clock_has_just_passed_their_start(
+    tmp_path, lead_s, grants
+):
+    """That release stored only the first token, and dated its second domain 12 days ahead."""
+    history = History(Random(0), tmp_path)
+    first_token = history.right_clock_token() - 5 * TOKENS_PER_S
+    formed_ms = (first_token // TOKENS_PER_S + 1 - lead_s) * 1000
+    for host in history.hosts:
+        kill(host)
+        (host.folder / LEASES).unlink()
+        record = {"domain": "0" * 16, "first_token": str(first_token), "formed_ms": formed_ms}
+        (host.folder / RECORD).write_text(json.dumps(record))
+        (host.folder / FLOOR).write_text(json.dumps({"first_token": str(first_token)}))
+    history.token, history.may_be_ahead = first_token + grants, lead_s > 0
+    history.recover("upgrade")
+    assert len(history.hosts) == 3
     history.grant()

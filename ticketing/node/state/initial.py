@@ -104,11 +104,14 @@ def estimated_mark(earlier_first_token: int, reported: int) -> int:
 
 def stored_mark(settings: NodeSettings, wall_ms: int) -> int:
     """Return the mark in `state/`. For the files of an earlier release, estimate one unless the clock is enough."""
-    known = max(settings.token_mark, settings.earlier_first_token, settings.reported_token)
+    first, reported = settings.earlier_first_token, settings.reported_token
+    known = max(settings.token_mark, first, reported)
     # A standalone node has always kept `earlier_first_token` within the margin of its tokens.
-    if settings.token_mark or settings.standalone or known < clock_token(wall_ms):
+    if settings.token_mark or settings.standalone:
         return known
-    return estimated_mark(settings.earlier_first_token, settings.reported_token)
+    # Tokens never overtake the clock. A first token that was dated ahead does not tell how far they have come.
+    seen_ms = wall_ms if reported >= first else min(wall_ms, settings.earlier_formed_ms)
+    return known if known <= clock_token(seen_ms) else estimated_mark(first, reported)
 
 
 def permit_is_fresh(made_ms: int, wall_ms: int) -> bool:
