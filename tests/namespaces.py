@@ -11,7 +11,7 @@ import contextlib
 import os
 import shutil
 import subprocess
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count
 from pathlib import Path
@@ -37,12 +37,13 @@ def lost(percent: int) -> str:
 
 
 class Network:
-    """Namespaces on one bridge."""
+    """Namespaces on one bridge. Rules and slow paths need IPv4."""
 
-    def __init__(self, machines: Sequence[str]) -> None:
+    def __init__(self, *, ipv6: bool = False) -> None:
         self._run = f"{os.getpid()}.{next(_numbers)}"
-        self._addresses = {name: f"10.91.7.{number}" for number, name in enumerate(machines, start=1)}
-        self._rules: dict[str, Counter[tuple[str, str]]] = {name: Counter() for name in machines}
+        self._ipv6 = ipv6
+        self._addresses: dict[str, str] = {}
+        self._rules: defaultdict[str, Counter[tuple[str, str]]] = defaultdict(Counter)
         """By target machine: a reference count for each (source, action) rule."""
         self._slow: Counter[tuple[str, str]] = Counter()
 
@@ -80,24 +81,32 @@ class Network:
     def make(self) -> None:
         remove_left_over()
         _ip("netns", "add", self.namespace(SWITCH))
-        self._in(SWITCH, "link", "add", "wire", "type", "bridge", "forward_delay", "0")
-        self._in(SWITCH, "link", "set", "wire", "up")
-        names = "".join(f"{address} {machine}\n" for machine, address in self._addresses.items())
-        for number, (machine, address) in enumerate(self._addresses.items(), start=1):
-            _ip("netns", "add", self.namespace(machine))
-            self.etc(machine).mkdir(parents=True)
-            (self.etc(machine) / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
-            self._in(machine, "link", "set", "lo", "up")
-            port = f"port{number}"
-            peer = self.namespace(SWITCH)
-            self._in(machine, "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", peer)
-            self._in(SWITCH, "link", "set", port, "master", "wire", "up")
-            self._in(machine, "addr", "add", f"{address}/24", "dev", "eth0")
-            self._in(machine, "link", "set", "eth0", "up")
-            # Slow paths make routes asymmetric, which reverse-path filtering would drop.
-            with self.inside(machine):
-                for where in ("all", "default"):
-                    Path(f"/proc/sys/net/ipv4/conf/{where}/rp_filter").write_text("0")
+        self._in(
+            SWITCH, "link", "add", "wire", "up", "type", "bridge", "forward_delay", "0", "mcast_snooping", "0"
+        )
+
+    def add(self, machine: str) -> None:
+        """Connect a new machine, whose name all machines then resolve."""
+        number = len(self._addresses) + 1
+        self._addresses[machine] = address = f"fd00::{number}" if self._ipv6 else f"10.91.7.{number}"
+        _ip("netns", "add", self.namespace(machine))
+        self.etc(machine).mkdir(parents=True)
+        names = "".join(f"{each} {name}\n" for name, each in self._addresses.items())
+        for name in self._addresses:
+            (self.etc(name) / "hosts").write_text(
+                f"{'::1' if self._ipv6 else '127.0.0.1'} localhost\n{names}"
+            )
+        self._in(machine, "link", "set", "lo", "up")
+        port, switch = f"port{number}", self.namespace(SWITCH)
+        self._in(machine, "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", switch)
+        self._in(SWITCH, "link", "set", port, "master", "wire", "up")
+        subnet = (f"{address}/64", "nodad") if self._ipv6 else (f"{address}/24",)
+        self._in(machine, "addr", "add", *subnet, "dev", "eth0")
+        self._in(machine, "link", "set", "eth0", "up")
+        # Slow paths make routes asymmetric, which reverse-path filtering would drop.
+        with self.inside(machine):
+            for where in ("all", "default"):
+                Path(f"/proc/sys/net/ipv4/conf/{where}/rp_filter").write_text("0")
 
     def remove(self) -> None:
         """Delete the namespaces that exist. Their processes must have exited."""
@@ -207,11 +216,13 @@ def enter(namespace: str) -> None:
 
 
 @contextlib.contextmanager
-def network(machines: Sequence[str]) -> Iterator[Network]:
+def network(machines: Sequence[str] = (), *, ipv6: bool = False) -> Iterator[Network]:
     """Create a network and always remove it afterwards."""
-    made = Network(machines)
+    made = Network(ipv6=ipv6)
     try:
         made.make()
+        for machine in machines:
+            made.add(machine)
         yield made
     finally:
         made.remove()

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.deploy.containers import Network
+from tests.deploy.containers import Engine
 from tests.e2e.conftest import make_cluster, open_session
 from tests.operations.needs import missing
 
@@ -13,8 +13,8 @@ __all__ = ["make_cluster", "open_session"]
 
 
 @pytest.fixture
-def network(tmp_path):
+def engine(tmp_path):
     if os.geteuid() != 0 or not all(map(shutil.which, ("ip", "unshare", "setpriv"))):
         missing("containers are emulated with namespaces, which need root, iproute2 and util-linux")
-    with Network(tmp_path / "containers") as network:
-        yield network
+    with Engine(tmp_path / "containers") as engine:
+        yield engine

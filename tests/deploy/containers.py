@@ -15,49 +15,27 @@ import sys
 from pathlib import Path
 
 from tests.e2e.cluster import PROJECT
+from tests.namespaces import network
 
 
-class Network(contextlib.ExitStack):
-    """An isolated IPv6-only bridge. Closing it stops its containers."""
+class Engine(contextlib.ExitStack):
+    """The files and the IPv6-only network of some containers. Closing it stops them."""
 
     def __init__(self, directory):
         super().__init__()
         self.directory = directory
         directory.mkdir()
-        self.hosts = directory / "hosts"
-        self.hosts.write_text("::1 localhost\n")
-        self._count = 0
-        self._switch = self._namespace()
-        _ip(f"-n {self._switch} link add br0 up type bridge mcast_snooping 0")
-
-    def _namespace(self):
-        name = f"ticketing-{secrets.token_hex(4)}"
-        _ip(f"netns add {name}")
-        self.callback(_ip, f"netns delete {name}")
-        return name
-
-    def add_host(self, host):
-        """Return a new network namespace that other containers reach as `host`."""
-        self._count += 1
-        namespace, address = self._namespace(), f"fd00::{self._count}"
-        _ip(f"-n {self._switch} link add v{self._count} up master br0 type veth peer eth0 netns {namespace}")
-        for command in ("link set lo up", f"address add {address}/64 dev eth0 nodad", "link set eth0 up"):
-            _ip(f"-n {namespace} {command}")
-        with self.hosts.open("a") as hosts:
-            hosts.write(f"{address} {host}\n")
-        return namespace
-
-
-def _ip(command):
-    subprocess.run(["ip", *command.split()], check=True)
+        self.network = self.enter_context(network(ipv6=True))
 
 
 class Container:
     """`mounts` holds (source, target, read-only). The script at `enter` runs its arguments in the container."""
 
-    def __init__(self, network, namespace, name, *, user, mounts, workdir="/", env=()):
-        self._network = network
-        root = network.directory / name
+    def __init__(self, engine, host, name, *, user, mounts, workdir="/", env=()):
+        self._engine = engine
+        if host not in engine.network.machines:
+            engine.network.add(host)
+        root = engine.directory / name
         (root / "opt/bin").mkdir(parents=True, exist_ok=True)
         write_script(root / "opt/bin/ticketing", f'exec {shlex.quote(sys.executable)} -m ticketing "$@"')
         image = {
@@ -75,7 +53,7 @@ class Container:
             (path, path, True) for path in sorted(image) if path.startswith("/") and Path(path).is_dir()
         ] + mounts
         mounts += [
-            (network.hosts, "/etc/hosts", True),
+            (engine.network.etc(host) / "hosts", "/etc/hosts", True),
             ("/dev/null", "/dev/null", False),
             ("/proc", "/proc", True),
         ]
@@ -100,10 +78,9 @@ class Container:
         environment = ["PATH=/opt/bin:/usr/sbin:/usr/bin:/bin", f"PYTHONPATH={PROJECT}", *env]
         lines.append(["exec", "chroot", root, *drop, "env", "-i", "-C", workdir, *environment])
         setup = "\n".join(shlex.join(map(str, line)) for line in lines) + ' "$@"'
-        self.enter = network.directory / f"{name}.sh"
-        write_script(
-            self.enter, f'exec ip netns exec {namespace} unshare -m sh -ec {shlex.quote(setup)} sh "$@"'
-        )
+        self.enter = engine.directory / f"{name}.sh"
+        prefix = shlex.join(engine.network.prefix(host))
+        write_script(self.enter, f'exec {prefix} unshare -m sh -ec {shlex.quote(setup)} sh "$@"')
         self.process = None
 
     def run(self, *command):
@@ -115,10 +92,10 @@ class Container:
         return result.stdout
 
     def start(self, *command):
-        self.process = self._network.enter_context(
+        self.process = self._engine.enter_context(
             subprocess.Popen([self.enter, *command], stdin=subprocess.DEVNULL)
         )
-        self._network.callback(self.process.kill)
+        self._engine.callback(self.process.kill)
 
     def is_healthy(self):
         return self.run("ticketing", "status", "--check").returncode == 0
@@ -132,20 +109,19 @@ def write_script(path, text):
 class Pod:
     """Does the kubelet's work for one pod of the generated StatefulSet."""
 
-    def __init__(self, network, host, spec, secret):
+    def __init__(self, engine, host, spec, secret):
         self.name = host.partition(".")[0]
         self._spec = spec
         security = spec["securityContext"]
         self._group = security["fsGroup"]
-        self.volumes = {name: network.directory / f"{self.name}-volume-{name}" for name in ("node", "config")}
+        self.volumes = {name: engine.directory / f"{self.name}-volume-{name}" for name in ("node", "config")}
         for volume in self.volumes.values():
             volume.mkdir()
         self.project(secret)
-        namespace = network.add_host(host)
         self._init, self.main = (
             Container(
-                network,
-                namespace,
+                engine,
+                host,
                 f"{self.name}-{container['name']}",
                 user=f"{security['runAsUser']}:{security['runAsGroup']}",
                 mounts=[

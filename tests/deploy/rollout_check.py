@@ -17,7 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.deploy.containers import Network, Pod, write_script
+from tests.deploy.containers import Engine, Pod, write_script
 from tests.deploy.generate import deploy, init, pod_hosts
 from tests.own_network import leave_shared_network
 from tests.server.certificates import make_authority
@@ -38,13 +38,13 @@ def wait(condition):
         time.sleep(1)
 
 
-def start_control_plane(programs, work, network):
+def start_control_plane(programs, work, engine):
     tls = make_authority(work / "ca").issue("api", "127.0.0.1")
     (work / "tokens").write_text("test,admin,admin,system:masters\n")
     os.environ.update(KUBECONFIG=f"{work}/kubeconfig", HOME=str(work), PATH=f"{work}:{os.environ['PATH']}")
     write_script(
         work / "kubectl",
-        f'if [ "$3" = exec ]; then pod=$4; shift 5; exec {network.directory}/$pod-ticketing.sh "$@"; fi\n'
+        f'if [ "$3" = exec ]; then pod=$4; shift 5; exec {engine.directory}/$pod-ticketing.sh "$@"; fi\n'
         f'exec {programs}/kubectl "$@"',
     )
     kubectl(
@@ -61,10 +61,10 @@ def start_control_plane(programs, work, network):
     def start(command):
         name, *options = command.split()
         with (work / f"{name}.log").open("w") as log:
-            process = network.enter_context(
+            process = engine.enter_context(
                 subprocess.Popen([programs / name, *options], cwd=work, stderr=log)
             )
-        network.callback(process.kill)
+        engine.callback(process.kill)
         return process
 
     start("etcd --unsafe-no-fsync")
@@ -152,14 +152,14 @@ def main(programs):
     assert leave_shared_network(), "run this check as root"
     with (
         tempfile.TemporaryDirectory() as name,
-        Network(Path(name, "containers")) as network,
+        Engine(Path(name, "containers")) as engine,
         ThreadPoolExecutor(1) as pool,
     ):
-        start_control_plane(programs, Path(name), network)
+        start_control_plane(programs, Path(name), engine)
         directory = init(Path(name), pod_hosts())
         print(kubectl("apply", "-f", deploy(directory, "kubernetes", "--image", "ticketing:1")))
         spec, secret = get("statefulset/node")["spec"]["template"]["spec"], get("secret/ticketing-nodes")
-        pods = {pod.name: pod for pod in (Pod(network, host, spec, secret) for host in pod_hosts())}
+        pods = {pod.name: pod for pod in (Pod(engine, host, spec, secret) for host in pod_hosts())}
         broken, stopped = set(), threading.Event()
         kubelet = pool.submit(run_kubelet, pods, broken, stopped)
         try:

@@ -59,7 +59,7 @@ def test_entrypoint_forwards_reload_and_stop(run_entrypoint):
 
 
 @pytest.mark.process
-async def test_services_form_a_cluster_that_the_cli_service_reaches(tmp_path, network):
+async def test_services_form_a_cluster_that_the_cli_service_reaches(tmp_path, engine):
     directory = init(tmp_path, ("a.locks", "b.locks", "c.locks"))
     for path in (directory, *directory.rglob("*")):
         os.chown(path, 12345, 12345)
@@ -70,8 +70,8 @@ async def test_services_form_a_cluster_that_the_cli_service_reaches(tmp_path, ne
         (host,) = service["networks"]["default"]["aliases"] if name != "cli" else [name]
         mounts = [(volume["source"], volume["target"], False) for volume in service["volumes"]]
         containers[name] = Container(
-            network,
-            network.add_host(host),
+            engine,
+            host,
             name,
             user=service["user"],
             mounts=mounts,
@@ -80,6 +80,6 @@ async def test_services_form_a_cluster_that_the_cli_service_reaches(tmp_path, ne
     cli = containers.pop("cli")
     for name, container in containers.items():
         container.start(*start_command(services[name]))
-        network.callback(stop, container.process)
+        engine.callback(stop, container.process)
     await until(cli.is_healthy, "the cluster is healthy", 60)
     cli.check("ticketing", "acquire", "seat")

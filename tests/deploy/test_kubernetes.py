@@ -87,11 +87,11 @@ def test_volume_fits_xfs_and_keeps_the_size_of_an_installed_manifest(tmp_path):
 
 
 @pytest.mark.process
-async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, network):
+async def test_pods_bootstrap_restart_and_load_a_rotated_secret(tmp_path, engine):
     directory = init(tmp_path, pod_hosts())
     objects = manifests(directory)
     spec = objects["StatefulSet"]["spec"]["template"]["spec"]
-    pods = [Pod(network, host, spec, objects["ticketing-nodes"]) for host in pod_hosts()]
+    pods = [Pod(engine, host, spec, objects["ticketing-nodes"]) for host in pod_hosts()]
     for pod in pods:
         pod.initialise()  # The init container may run again before the node has ever started.
         pod.start()

@@ -48,7 +48,7 @@ def test_systemd_accepts_the_unit_and_would_report_a_typo(directory, key):
 
 
 @pytest.mark.slow
-def test_install_creates_the_user_enables_the_unit_and_keeps_installed_state(directory, tmp_path, network):
+def test_install_creates_the_user_enables_the_unit_and_keeps_installed_state(directory, tmp_path, engine):
     if shutil.which("systemctl") is None:
         missing("this test needs systemctl (Debian: apt-get install systemd)")
     deploy(directory, "systemd", "--program", "/opt/bin/ticketing")
@@ -59,8 +59,8 @@ def test_install_creates_the_user_enables_the_unit_and_keeps_installed_state(dir
         (etc / name).touch()
     mounts = [(etc, "/etc", False), (var, "/var/lib", False), (directory, "/cluster", True)]
     host = Container(
-        network,
-        network.add_host("a.example"),
+        engine,
+        "a.example",
         "host",
         user="0:0",
         mounts=mounts,
