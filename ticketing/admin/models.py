@@ -19,6 +19,7 @@ LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "ke
 """The `order` parameter of `/v1/locks` for each value of `--sort`."""
 
 HISTORY_KINDS = ("granted", "released", "expired", "revoked")
+HISTORY_AGO_MAX_S = 365 * 86_400
 HOT_ORDERS = ("grants", "wait", "timeouts")
 
 NAMED_CREDENTIALS = ("named_tokens", "read_only_tokens")

@@ -294,6 +294,14 @@ def test_history_comes_from_the_node_that_has_run_longest(fake_admin: FakeAdmin,
     )
 
 
+def test_history_goes_back_in_time_for_one_key(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+    fake_admin.on("GET", "/v1/history", {"events": [], "since_ms": 1_000})
+    assert run_cli("locks", "history", "k", "--ago", "10m")[0] == 0
+    code, _, message = run_cli("locks", "history", "--ago", "10m")
+    assert (code, "--ago needs a KEY" in message) == (2, True)
+    assert {request.query["ago_s"] for request in fake_admin.requests} == {"600"}
+
+
 def test_history_includes_what_the_oldest_node_missed(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     def history(since_ms, *tokens):
         events = [

@@ -37,8 +37,8 @@ def cycle(cluster, client, key):
     return token
 
 
-def history(machine, key=b"", *, prefix=b"", kinds=HISTORY_KINDS, limit=100):
-    return machine.up.history.events(key, prefix, kinds, limit)["events"]
+def history(machine, key=b"", *, prefix=b"", kinds=HISTORY_KINDS, limit=100, ago_s=0):
+    return machine.up.history.events(key, prefix, kinds, limit, ago_s)["events"]
 
 
 def test_history_tells_each_end_apart_and_survives_the_leader(cluster):
@@ -73,6 +73,23 @@ def test_history_tells_each_end_apart_and_survives_the_leader(cluster):
     assert {event["key"] for event in history(cluster.followers[0], prefix=b"o")} == {"other"}
 
 
+def test_a_busy_key_shows_what_happened_a_while_ago(cluster):
+    client = cluster.connect(cluster.leader)
+    ended = cycle(cluster, client, b"k")
+    running = acquire(cluster, client, b"k")
+    cluster.world.run(10 * SECOND)
+    cluster.request(client, frames.encode_release(running, b"k"), b"R")
+    for _ in range(100):
+        cycle(cluster, client, b"k")
+    acquire(cluster, client, b"k")
+    events = history(cluster.leader, b"k", limit=3, ago_s=8)
+    assert [(event["what"], int(event["token"])) for event in events] == [
+        ("granted", running),
+        ("released", ended),
+        ("granted", ended),
+    ]
+
+
 def test_busy_keys_push_out_neither_expiries_nor_quiet_keys(monkeypatch):
     monkeypatch.setattr(activity, "RELEASES_MAX", 40)
     cluster = formed()
@@ -83,7 +100,7 @@ def test_busy_keys_push_out_neither_expiries_nor_quiet_keys(monkeypatch):
     tokens = [cycle(cluster, client, b"busy") for _ in range(100)]
     assert len(history(cluster.leader, b"quiet")) == 2
     kept = [int(event["token"]) for event in history(cluster.leader, b"busy", kinds=("released",))]
-    assert 16 <= len(kept) <= 24
+    assert 16 <= len(kept) < 40
     assert kept == tokens[::-1][: len(kept)]
     for number in range(100):
         cycle(cluster, client, b"unique/%d" % number)
@@ -145,6 +162,15 @@ def test_beyond_the_rate_releases_are_sampled_but_quiet_keys_and_totals_stay_exa
     assert recent.grants.totals().total() == 303
 
 
+def test_busy_keys_share_the_spare_room():
+    ends = RecentEnds(1_000)
+    ends.add(b"quiet", 0)
+    for number in range(30_000):
+        ends.add(b"%d" % (number % 3), number)
+    assert ends.of(b"quiet") == [0]
+    assert all(125 <= len(ends.of(key)) <= 333 for key in (b"0", b"1", b"2"))
+
+
 def test_stores_stay_bounded_and_keep_the_busiest_key():
     ends, totals = RecentEnds(100), KeyTotals()
     for number in range(20_000):
@@ -152,6 +178,6 @@ def test_stores_stay_bounded_and_keep_the_busiest_key():
         for key in keys:
             ends.add(key, number)
         totals.add(keys)
-    assert sum(len(each) for _, each in ends.items()) <= 2 * (100 + activity.PER_KEY + activity.TRIM)
+    assert sum(len(each) for _, each in ends.items()) <= 2 * (100 + activity.PER_KEY_MIN)
     assert len(totals.current) <= activity.HOT_KEYS_MAX
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}

@@ -159,6 +159,8 @@ def test_list_pages_prefixes_and_orders(on_loop: Run, tmp_path: Path) -> None:
         "/v1/history?kinds=granted,lost",
         "/v1/history?key=a%20b",
         "/v1/history?key=a&prefix=a",
+        "/v1/history?ago_s=600",
+        "/v1/history?key=a&ago_s=-1",
         "/v1/hot?order=age",
         "/v1/events?kinds=none",
         "/v1/events?after=-1",
@@ -502,6 +504,7 @@ def test_history_and_hot_keys(on_loop: Run, tmp_path: Path) -> None:
                 ("granted", None),
             ]
             assert (await server.get("/v1/history?kinds=expired"))["events"] == []
+            assert (await server.get("/v1/history?key=k&ago_s=600"))["events"] == []
             assert [(row["key"], row["grants"]) for row in (await server.get("/v1/hot"))["keys"]] == [
                 ("k", 1)
             ]

@@ -19,6 +19,7 @@ from ticketing.admin.errors import AdminError
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.models import (
+    HISTORY_AGO_MAX_S,
     HISTORY_KINDS,
     HOT_ORDERS,
     LOCK_ORDERS,
@@ -32,6 +33,7 @@ from ticketing.admin.models import (
     parse,
 )
 from ticketing.cli.arguments import client_access, fencing_token, parse_key, wants_json, whole_number
+from ticketing.cli.arguments import seconds as duration
 from ticketing.cli.cells import cell, seconds, text
 from ticketing.cli.completers import choices, complete_key, complete_key_and_token
 from ticketing.cli.confirm import confirm
@@ -220,6 +222,9 @@ def history(
     limit: Annotated[
         str, typer.Option(metavar="N", help=f"List the newest N events, at most {PAGE_MAX}.")
     ] = "50",
+    ago: Annotated[
+        str, typer.Option(metavar="DURATION", help="End the list of one KEY this long ago, such as 10m.")
+    ] = "0",
     watch: Watch = False,
     every: Interval = "2",
     config: Config = None,
@@ -238,10 +243,14 @@ def history(
     name = "" if key is None and key_option is None else parse_key(key, key_option)
     if name and prefix:
         raise usage_error("give either KEY or --prefix")
+    ago_s = round(duration(ago, "--ago", 0, HISTORY_AGO_MAX_S))
+    if ago_s and not name:
+        raise usage_error("--ago needs a KEY", hint="for example: ticketing locks history stock/42 --ago 10m")
     for kind in kinds.split(",") if kinds else ():
         _check_choice("--kind", kind, HISTORY_KINDS)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))
-    target = with_query("/v1/history", {"key": name, "prefix": prefix, "kinds": kinds, "limit": count})
+    query = {"key": name, "prefix": prefix, "kinds": kinds, "limit": count, "ago_s": ago_s or None}
+    target = with_query("/v1/history", query)
 
     def fetch() -> dict[str, Any]:
         replies = call_all(access, target)
@@ -483,10 +492,10 @@ def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
             ],
         )
     if len(recorded.events) >= limit:
-        say("older events may exist; raise --limit, or choose a KEY or --kind")
+        say("older events may exist; raise --limit, or choose a KEY, --kind or --ago")
     elif not recorded.events:
         say(
-            f"no events found; the history begins at {_utc(recorded.since_ms or 0)} UTC and drops its oldest keys"
+            f"no events found; the history begins at {_utc(recorded.since_ms or 0)} UTC and drops its oldest events"
         )
 
 

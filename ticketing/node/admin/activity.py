@@ -18,9 +18,8 @@ from ticketing.node.events import EventLog
 from ticketing.node.shell import Shell
 from ticketing.units import MS, SECOND
 
-PER_KEY = 16
-"""A key keeps at least this many ends, and at most `TRIM` more. A busy key therefore pushes out only its own."""
-TRIM = 8
+PER_KEY_MIN = 16
+"""A full store shortens the busiest keys to no fewer than this many ends, and only then evicts keys."""
 RELEASES_PER_S = 1_000
 RELEASES_BURST = 5_000
 """Filing a release costs several percent of a lock, so beyond this rate and burst only a sample is filed."""
@@ -53,7 +52,8 @@ class Revoked(NamedTuple):
 class RecentEnds:
     """The last ends of the most recently used keys.
 
-    Keys live in a young and an old half. A full young half replaces the old one, which evicts keys in bulk.
+    Keys live in a young and an old half. A young half that is full of short lists replaces the old one, which evicts
+    keys in bulk. A busy key therefore uses the spare room, but pushes out only its own ends.
     """
 
     def __init__(self, half: int) -> None:
@@ -65,16 +65,25 @@ class RecentEnds:
     def add(self, key: bytes, end: End) -> None:
         """Record an end as the key's newest."""
         if self._size >= self._half:
-            self._young, self._old, self._size = {}, self._young, 0
+            self._make_room()
         ends = self._young.get(key)
         if ends is None:
             ends = self._young[key] = self._old.pop(key, [])
             self._size += len(ends)
         ends.append(end)
         self._size += 1
-        if len(ends) > PER_KEY + TRIM:
-            del ends[:TRIM]
-            self._size -= TRIM
+
+    def _make_room(self) -> None:
+        """Free at least a quarter of the young half, so that this is rare."""
+        target, keep = self._half * 3 // 4, self._half
+        busy = [ends for ends in self._young.values() if len(ends) > PER_KEY_MIN]
+        while self._size > target and keep > PER_KEY_MIN:
+            keep = max(keep // 2, PER_KEY_MIN)
+            for ends in busy:
+                self._size -= max(len(ends) - keep, 0)
+                del ends[:-keep]
+        if self._size > target:
+            self._young, self._old, self._size = {}, self._young, 0
 
     def known(self, keys: AbstractSet[bytes]) -> set[bytes]:
         """Return those of these keys that have an end here."""

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 from ticketing.admin import models
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.activity import Activity, End, Revoked, keys_of
+from ticketing.node.admin.activity import Activity, End, RecentEnds, Revoked, keys_of
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
-from ticketing.units import MS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 HELD_EXAMINED_MAX = 2_000
 """A history of several keys looks for running grants only among this many of the newest."""
@@ -43,35 +43,33 @@ class HistoryQueries:
     _leadership: Leadership
     _activity: Activity
 
-    def events(self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int) -> dict[str, Any]:
-        """Return the newest events of one key, or else of all keys with a prefix."""
-        table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
-        self._activity.collect(table, now_ns, leading=self._leadership.leader is not None)
-        items = list(self._ended(key, prefix, kinds, limit))
-        if "granted" in kinds:
-            items += (_grant(name, held) for name, held in _running(table, key, prefix, limit))
-        offset_ns = self._shell.wall_ns() - now_ns
-        newest = nlargest(limit, items, key=lambda item: item.order)
-        events = tuple(_render(item, offset_ns) for item in newest)
-        return as_json(models.History(events, (self._activity.since_ns + offset_ns) // MS))
+    def events(
+        self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int, ago_s: int = 0
+    ) -> dict[str, Any]:
+        """Return the newest events of one key, or else of all keys with a prefix.
 
-    def _ended(self, key: bytes, prefix: bytes, kinds: Collection[str], limit: int) -> Iterator[_Item]:
+        `ago_s` omits the events of that many seconds before now. It applies only to one key.
+        """
+        table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
         activity = self._activity
+        activity.collect(table, now_ns, leading=self._leadership.leader is not None)
+        offset_ns = self._shell.wall_ns() - now_ns
+        until_ns = now_ns - ago_s * SECOND if ago_s else NEVER_NS
+        until_ms = (until_ns + offset_ns) // MS
+        items: list[_Item] = []
         stores = {"released": activity.released, "expired": activity.expired, "revoked": activity.revoked}
         for what, store in stores.items():
-            if what not in kinds and "granted" not in kinds:
-                continue
-            found = [(key, store.of(key))]
-            if not key:
-                # Only the keys with the newest ends can have any of the newest ends.
-                matching = (pair for pair in store.items() if pair[0].startswith(prefix))
-                found = nlargest(limit, matching, key=lambda pair: pair[1][-1][1])
-            ends = nlargest(limit, ((name, end) for name, each in found for end in each), key=_end_order)
-            for name, end in ends:
-                if what in kinds:
-                    yield _Item(_end_order((name, end)), what, name, end[0], end)
-                if "granted" in kinds:
-                    yield _grant(name, end[0])
+            if what in kinds:
+                ends = _newest(store, key, prefix, limit, lambda end: end[1] <= until_ns)
+                items += (_Item(_end_order((name, end)), what, name, end[0], end) for name, end in ends)
+            if "granted" in kinds:
+                ends = _newest(store, key, prefix, limit, lambda end: end[0].granted_wall_ms <= until_ms)
+                items += (_grant(name, end[0]) for name, end in ends)
+        if "granted" in kinds:
+            items += (_grant(name, held) for name, held in _running(table, key, prefix, limit, until_ms))
+        newest = nlargest(limit, items, key=lambda item: item.order)
+        events = tuple(_render(item, offset_ns) for item in newest)
+        return as_json(models.History(events, (activity.since_ns + offset_ns) // MS))
 
     def hot(
         self, order: str, prefix: bytes, limit: int, matches: Callable[[bytes], object] | None
@@ -99,6 +97,18 @@ class HistoryQueries:
         return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
 
 
+def _newest(
+    store: RecentEnds, key: bytes, prefix: bytes, limit: int, wanted: Callable[[End], bool]
+) -> list[tuple[bytes, End]]:
+    """Return the newest ends of one key that `wanted` accepts, or else the newest of all keys with a prefix."""
+    if key:
+        return [(key, end) for end in islice(filter(wanted, reversed(store.of(key))), limit)]
+    # Only the keys with the newest ends can have any of the newest ends.
+    matching = (pair for pair in store.items() if pair[0].startswith(prefix))
+    found = nlargest(limit, matching, key=lambda pair: pair[1][-1][1])
+    return nlargest(limit, ((name, end) for name, ends in found for end in ends[-limit:]), key=_end_order)
+
+
 def _end_order(pair: tuple[bytes, End]) -> tuple[int, int, int]:
     _, (_, stamp_ns, next_token, _) = pair
     return next_token, 0, stamp_ns
@@ -108,12 +118,15 @@ def _grant(key: bytes, held: LockRecord) -> _Item:
     return _Item((held.token, 1, 0), "granted", key, held, None)
 
 
-def _running(table: LockTable, key: bytes, prefix: bytes, limit: int) -> Iterator[tuple[bytes, LockRecord]]:
+def _running(
+    table: LockTable, key: bytes, prefix: bytes, limit: int, until_ms: int
+) -> Iterator[tuple[bytes, LockRecord]]:
     """Yield the newest grants that have not ended, with their keys."""
     index = table.held
     if key in index.semaphores:
-        yield from ((key, held) for held in islice(reversed(index.semaphores[key].permits.values()), limit))
-    elif key and (found := index.get(key)) is not None:
+        permits = reversed(index.semaphores[key].permits.values())
+        yield from islice(((key, held) for held in permits if held.granted_wall_ms <= until_ms), limit)
+    elif key and (found := index.get(key)) is not None and found.granted_wall_ms <= until_ms:
         yield key, found
     elif not key:
         held = index.tokens.older

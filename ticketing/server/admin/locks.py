@@ -10,7 +10,7 @@ from functools import partial
 
 from aiohttp import web
 
-from ticketing.admin.models import HISTORY_KINDS, HOT_ORDERS, LOCK_ORDERS, PAGE_MAX
+from ticketing.admin.models import HISTORY_AGO_MAX_S, HISTORY_KINDS, HOT_ORDERS, LOCK_ORDERS, PAGE_MAX
 from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
 from ticketing.server.admin.commands import (
     CommandBody,
@@ -98,14 +98,17 @@ class LockRoutes:
         return json_response(self._node.reports.key(key, after, _limit(query)))
 
     async def _history(self, request: web.Request) -> web.Response:
-        query = read_query(request, "key", "prefix", "kinds", "limit")
+        query = read_query(request, "key", "prefix", "kinds", "limit", "ago_s")
         key, prefix = _utf8("key", query["key"]), _utf8("prefix", query["prefix"])
         if key and (problem := "give either key or prefix" if prefix else key_problem(key)):
             raise bad_request(problem)
         kinds = query["kinds"].split(",") if query["kinds"] else HISTORY_KINDS
         if not set(kinds) <= set(HISTORY_KINDS):
             raise bad_request(f"kinds must be among {', '.join(HISTORY_KINDS)}")
-        return json_response(self._node.history.events(key, prefix, kinds, _limit(query)))
+        ago_s = parse_number("ago_s", query["ago_s"] or 0, HISTORY_AGO_MAX_S + 1)
+        if ago_s and not key:
+            raise bad_request("ago_s needs a key")
+        return json_response(self._node.history.events(key, prefix, kinds, _limit(query), ago_s))
 
     async def _hot(self, request: web.Request) -> web.Response:
         query = read_query(request, "order", "prefix", "contains", "limit")
