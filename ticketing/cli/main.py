@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import sys
@@ -63,6 +64,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if quick and arguments is None:
             # All output is flushed and all connections are closed. Interpreter shutdown would double the run time.
             os._exit(code)
+        if arguments is None:
+            gc.freeze()  # The collections at shutdown would take a tenth of a command's time.
     except KeyboardInterrupt:
         if arguments is None:
             from ticketing.cli.process_control import exit_by_signal
