@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import os
 import signal
+import ssl
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -88,11 +90,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.fixture(autouse=True, scope="session")
-def _bytecode_for_children() -> Iterator[None]:
-    """Installed programs have their bytecode; without it every process that a test starts takes twice as long."""
+def _quick_start_for_children() -> Iterator[None]:
+    """The tests start thousands of processes, so their start-up decides how long the suite takes."""
     with pytest.MonkeyPatch.context() as patch:
+        # Installed programs have their bytecode. Without it a process takes twice as long.
         patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
         patch.setenv("PYTHONPYCACHEPREFIX", str(Path(tempfile.gettempdir()) / "ticketing-tests-bytecode"))
+        # Importing aiohttp parses the system's CA bundle. OpenSSL reads the CA directory only when it needs a root.
+        if (roots := ssl.get_default_verify_paths().capath) and any(Path(roots).glob("*.0")):
+            patch.setenv("SSL_CERT_FILE", os.devnull)
         yield
 
 

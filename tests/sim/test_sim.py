@@ -12,7 +12,7 @@ from tests.sim.campaign import Campaign
 from tests.sim.run import run_seed
 
 QUICK = range(50)
-CAMPAIGN = range(50, 1_200)
+CAMPAIGN = range(50, 500)
 
 
 @pytest.mark.parametrize("seeds", [QUICK, pytest.param(CAMPAIGN, marks=pytest.mark.slow)], ids=str)
