@@ -46,3 +46,21 @@ def test_task_adopts_a_lock_from_a_process_that_has_exited(apps, rival):
     wait_for((apps.folder / "export/1-SUCCESS").exists)
     wait_for((apps.folder / "export/2-FAILURE").exists)
     assert rival.extend_sync("export/1", kept.token, 1) is None
+
+
+def test_task_that_is_delivered_twice_runs_once(apps, rival):
+    (apps.folder / "queue").mkdir()
+    (apps.folder / "export").mkdir()
+    work = 'return f"exported {key}"'
+    tasks = "\n".join(examples("frameworks.md", "Celery"))
+    assert work in tasks
+    apps.write(tasks=tasks.replace(work, "locks.lock('gate').acquire_sync().release_sync()"), worker=WORKER)
+    apps.python("-c", "import worker, tasks; tasks.start_export(1)")
+    token = rival.inspect_sync("export/1").holders[0].token
+    apps.python("-c", f"import worker, tasks; tasks.export.delay('export/1', {token})")
+    with rival.lock("gate"):
+        apps.start(sys.executable, "-m", "celery", "-A", "worker", "worker", "--pool=prefork", "-c", "2")
+        wait_for((apps.folder / "export/1-FAILURE").exists)
+        wait_for(lambda: rival.inspect_sync("gate").waiting == 1)
+        assert rival.inspect_sync("export/1").holders[0].token == token
+    wait_for((apps.folder / "export/1-SUCCESS").exists)
