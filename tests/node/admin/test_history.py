@@ -168,7 +168,7 @@ def test_busy_keys_share_the_spare_room():
     for number in range(30_000):
         ends.add(b"%d" % (number % 3), number)
     assert ends.of(b"quiet") == [0]
-    assert all(125 <= len(ends.of(key)) <= 333 for key in (b"0", b"1", b"2"))
+    assert all(250 <= len(ends.of(key)) <= 333 for key in (b"0", b"1", b"2"))
 
 
 def test_stores_stay_bounded_and_keep_the_busiest_key():

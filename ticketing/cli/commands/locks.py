@@ -494,9 +494,8 @@ def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
     if len(recorded.events) >= limit:
         say("older events may exist; raise --limit, or choose a KEY, --kind or --ago")
     elif not recorded.events:
-        say(
-            f"no events found; the history begins at {_utc(recorded.since_ms or 0)} UTC and drops its oldest events"
-        )
+        since = _utc(recorded.since_ms or 0)
+        say(f"no events found since {since} UTC; nodes drop old releases, of busy keys first")
 
 
 def _utc(wall_ms: float) -> str:

@@ -74,11 +74,11 @@ class RecentEnds:
         self._size += 1
 
     def _make_room(self) -> None:
-        """Free at least a quarter of the young half, so that this is rare."""
-        target, keep = self._half * 3 // 4, self._half
+        """Free at least an eighth of the young half, so that this is rare."""
         busy = [ends for ends in self._young.values() if len(ends) > PER_KEY_MIN]
+        target, keep = self._half * 7 // 8, max(map(len, busy), default=0)
         while self._size > target and keep > PER_KEY_MIN:
-            keep = max(keep // 2, PER_KEY_MIN)
+            keep = max(keep * 7 // 8, PER_KEY_MIN)
             for ends in busy:
                 self._size -= max(len(ends) - keep, 0)
                 del ends[:-keep]
