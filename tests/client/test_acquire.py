@@ -1,6 +1,7 @@
 """Acquire requests and their responses."""
 
 import asyncio
+import socket
 from datetime import timedelta
 
 import pytest
@@ -111,6 +112,27 @@ async def test_durations_are_rounded_up_to_seconds(new_server, new_broker):
     request.timeout()
     with pytest.raises(TicketError):
         await call
+
+
+async def test_many_tasks_are_sent_in_order_and_before_the_last_has_run(new_server, new_broker):
+    server = await new_server()
+    broker = new_broker(server)
+    call = asyncio.ensure_future(acquiring(broker))
+    first = await server.next(frames.Q)
+    keys = [f"k{number:02}" for number in range(40)]
+
+    async def block_the_loop_until_input_arrives():
+        with first.session._transport.get_extra_info("socket").dup() as peer:
+            peer.settimeout(5)
+            return peer.recv(4096, socket.MSG_PEEK)
+
+    calls = [call, *(asyncio.ensure_future(broker.acquire(key, 5, 30, 0)) for key in keys)]
+    assert b"k00\n" in await asyncio.ensure_future(block_the_loop_until_input_arrives())
+    requests = [await server.next(frames.Q) for _ in keys]
+    assert [request.key.decode() for request in requests] == keys
+    for request in (first, *requests):
+        request.busy()
+    assert {error.kind for error in await asyncio.gather(*calls, return_exceptions=True)} == {"busy"}
 
 
 async def test_wait_expires_while_the_write_buffer_is_full(new_server, new_broker, clock):

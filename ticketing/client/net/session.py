@@ -76,6 +76,8 @@ FLUSH_S = 1.0
 WRITE_BUFFER = 256 * 1024
 READ_BUFFER = 64 * 1024
 """Reused for every read. asyncio's default maps and unmaps 256 KiB each time."""
+WRITE_EARLY = 16
+"""This many requests are written before the iteration ends, so that the leader works while the other tasks run."""
 BATCH = 1024
 """Limit on requests per write, so that the transport can apply back-pressure between writes."""
 # The protocol's encoders repeat the checks in `arguments`, so the hot path packs frames directly.
@@ -320,6 +322,8 @@ class Session(asyncio.BufferedProtocol):
             if not self._flush_due:
                 self.iteration_ns = now
                 self._schedule_flush()
+            elif len(self._queue) >= WRITE_EARLY:
+                self._write_queue()
 
     def _schedule_flush(self) -> None:
         if not self._flush_due and self._queue:
@@ -330,6 +334,9 @@ class Session(asyncio.BufferedProtocol):
         """Write queued requests until the write buffer is full."""
         self._flush_due = False
         self.iteration_ns = 0
+        self._write_queue()
+
+    def _write_queue(self) -> None:
         while self._queue and not self.paused and self.open:
             batch = self._queue
             if len(batch) > BATCH:
