@@ -78,8 +78,8 @@ async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluste
     assert (await client.acquire(b"delivered", 5, 200)).what == "G"
     before = (await wait_status(leader))["raft"]["last_index"]
 
-    async def has_the_grants(node):
-        return int((await wait_status(node))["raft"]["last_index"]) > int(before)
+    async def has_the_grants(*nodes):
+        return any([int((await wait_status(node))["raft"]["last_index"]) > int(before) for node in nodes])
 
     for follower in followers:
         await follower.pause()
@@ -89,7 +89,8 @@ async def test_leader_sees_the_commit_and_the_reset_in_one_iteration(make_cluste
     await leader.pause()
     for follower in followers:
         follower.resume()
-    await until_async(lambda: has_the_grants(followers[0]), "a follower acknowledges the grants")
+    # The leader may have been paused before it sent the slower follower's batch.
+    await until_async(lambda: has_the_grants(*followers), "a follower acknowledges the grants")
     await reset(client)
     leader.resume()
     await assert_only_the_delivered_grant_is_held(await open_session(leader))
