@@ -48,7 +48,7 @@ class HistoryQueries:
     ) -> dict[str, Any]:
         """Return the newest events of one key, or else of all keys with a prefix.
 
-        `ago_s` omits the events of that many seconds before now. It applies only to one key.
+        With a key, `ago_s` keeps only the events that are at least that many seconds old.
         """
         table, now_ns = require_member(self._local).state.table, self._shell.elapsed_ns()
         activity = self._activity
@@ -59,11 +59,14 @@ class HistoryQueries:
         items: list[_Item] = []
         stores = {"released": activity.released, "expired": activity.expired, "revoked": activity.revoked}
         for what, store in stores.items():
+            if what not in kinds and "granted" not in kinds:
+                continue
+            found = [(key, store.of(key))] if key else _latest_keys(store, prefix, limit)
             if what in kinds:
-                ends = _newest(store, key, prefix, limit, lambda end: end[1] <= until_ns)
+                ends = _newest(found, limit, lambda end: end[1] <= until_ns)
                 items += (_Item(_end_order((name, end)), what, name, end[0], end) for name, end in ends)
             if "granted" in kinds:
-                ends = _newest(store, key, prefix, limit, lambda end: end[0].granted_wall_ms <= until_ms)
+                ends = _newest(found, limit, lambda end: end[0].granted_wall_ms <= until_ms)
                 items += (_grant(name, end[0]) for name, end in ends)
         if "granted" in kinds:
             items += (_grant(name, held) for name, held in _running(table, key, prefix, limit, until_ms))
@@ -97,16 +100,18 @@ class HistoryQueries:
         return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
 
 
-def _newest(
-    store: RecentEnds, key: bytes, prefix: bytes, limit: int, wanted: Callable[[End], bool]
-) -> list[tuple[bytes, End]]:
-    """Return the newest ends of one key that `wanted` accepts, or else the newest of all keys with a prefix."""
-    if key:
-        return [(key, end) for end in islice(filter(wanted, reversed(store.of(key))), limit)]
-    # Only the keys with the newest ends can have any of the newest ends.
+def _latest_keys(store: RecentEnds, prefix: bytes, limit: int) -> list[tuple[bytes, list[End]]]:
+    """Scan the store for the keys that ended last. Only they can have any of the newest ends."""
     matching = (pair for pair in store.items() if pair[0].startswith(prefix))
-    found = nlargest(limit, matching, key=lambda pair: pair[1][-1][1])
-    return nlargest(limit, ((name, end) for name, ends in found for end in ends[-limit:]), key=_end_order)
+    return nlargest(limit, matching, key=lambda pair: pair[1][-1][1])
+
+
+def _newest(
+    found: list[tuple[bytes, list[End]]], limit: int, wanted: Callable[[End], bool]
+) -> list[tuple[bytes, End]]:
+    """Return the newest of these keys' ends that `wanted` accepts."""
+    pairs = ((key, end) for key, ends in found for end in islice(filter(wanted, reversed(ends)), limit))
+    return nlargest(limit, pairs, key=_end_order)
 
 
 def _end_order(pair: tuple[bytes, End]) -> tuple[int, int, int]:
