@@ -223,7 +223,8 @@ def history(
         str, typer.Option(metavar="N", help=f"List the newest N events, at most {PAGE_MAX}.")
     ] = "50",
     ago: Annotated[
-        str, typer.Option(metavar="DURATION", help="End the list of one KEY this long ago, such as 10m.")
+        str,
+        typer.Option(metavar="DURATION", help="List only events at least this old, such as 10m. Needs KEY."),
     ] = "0",
     watch: Watch = False,
     every: Interval = "2",
@@ -495,7 +496,7 @@ def _show_history(found: dict[str, Any], *, limit: int, with_key: bool) -> None:
         say("older events may exist; raise --limit, or choose a KEY, --kind or --ago")
     elif not recorded.events:
         since = _utc(recorded.since_ms or 0)
-        say(f"no events found since {since} UTC; nodes drop old releases, of busy keys first")
+        say(f"no events found; recording began at {since} UTC, and busy keys lose old releases first")
 
 
 def _utc(wall_ms: float) -> str:

@@ -109,7 +109,8 @@ def stored_mark(settings: NodeSettings, wall_ms: int) -> int:
     # A standalone node has always kept `earlier_first_token` within the margin of its tokens.
     if settings.token_mark or settings.standalone:
         return known
-    # Tokens never overtake the clock. A first token that was dated ahead does not tell how far they have come.
+    # Tokens that were once behind the clock stay behind it. Without a reported token, only the first one is known,
+    # so compare it with the time at which the domain formed.
     seen_ms = wall_ms if reported >= first else min(wall_ms, settings.earlier_formed_ms)
     return known if known <= clock_token(seen_ms) else estimated_mark(first, reported)
 
