@@ -101,3 +101,6 @@ async def run_dashboard(cluster, *, size=(120, 40), frozen=False, status_wait_s=
         await top.until(lambda: app.state.snapshot, refresh=False)
         await top.settle()
         yield top
+        # As in a terminal, stop the message loop first. `run_test` alone removes the screens under a running app.
+        app.exit()
+        await app._task

@@ -465,6 +465,22 @@ async def test_quit_keys(key: str) -> None:
         assert not top.app.is_running or top.app._exit
 
 
+async def test_no_worker_is_running_when_the_connections_close(monkeypatch) -> None:
+    """A worker that outlived them would fail in aiohttp, or open a connection that nobody closes."""
+    running = []
+    async with FakeCluster() as cluster, run_dashboard(cluster) as top:
+        close = top.app.reader.aclose
+
+        async def record_and_close():
+            running.append([worker.description for worker in top.app.workers if not worker.is_finished])
+            await close()
+
+        monkeypatch.setattr(top.app.reader, "aclose", record_and_close)
+        assert len(top.app.workers) == 2
+        await top.app.on_unmount()
+        assert running == [[]]
+
+
 async def test_ctrl_c_quits_from_the_filter() -> None:
     async with FakeCluster() as cluster, run_dashboard(cluster) as top:
         await top.press("slash", "a", "ctrl+c")

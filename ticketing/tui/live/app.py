@@ -101,7 +101,9 @@ class TopApp(App[None]):
         self.set_interval(TICK_S, self._tick)
 
     async def on_unmount(self) -> None:
-        """Close the connections."""
+        """Stop the workers, then close the connections that they use."""
+        stopping = [worker.wait() for worker in self.workers.cancel_node(self)]
+        await asyncio.gather(*stopping, return_exceptions=True)
         await self.reader.aclose()
 
     def on_query_changed(self) -> None:
