@@ -232,15 +232,18 @@ QUICK = ("typer", "pydantic", "msgspec", "http.client", "json", "ticketing.cli.a
         ("release", FORBIDDEN + QUICK),
         ("status", FORBIDDEN),
         ("locks", FORBIDDEN),
+        ("node start --config", ("typer", "pydantic", "rich")),
     ],
 )
-def test_quick_commands_import_nothing_heavy(command: str, forbidden: tuple[str, ...]) -> None:
+def test_quick_commands_import_nothing_heavy(command, forbidden, tmp_path):
+    (tmp_path / "k").touch()
     program = (
         "import sys; from ticketing.cli.main import main; main(sys.argv[1:]);"
         f"print([name for name in {forbidden} if name in sys.modules])"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program, command, "k"],
+        [sys.executable, "-c", program, *command.split(), "k"],
+        cwd=tmp_path,
         capture_output=True,
         text=True,
         timeout=20,

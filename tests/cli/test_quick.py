@@ -1,4 +1,4 @@
-"""argparse and typer read a lock command in the same way."""
+"""argparse and typer read a command line in the same way."""
 
 from unittest import mock
 
@@ -7,10 +7,11 @@ import typer
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ticketing.cli.app import run_with_typer
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.option_table import LOCK_COMMANDS
 from ticketing.cli.options import lock_command
-from ticketing.cli.quick import run_without_typer
+from ticketing.cli.quick import node_to_start, run_without_typer
 
 
 def parse_with_argparse(words):
@@ -55,3 +56,23 @@ def test_ordinary_command_lines_do_not_need_typer(line):
 @pytest.mark.parametrize("line", ["acquire --help", "acquire k --wait", "release -x"])
 def test_help_and_syntax_errors_are_left_to_typer(line):
     assert parse_with_argparse(line.split()) is None
+
+
+@pytest.mark.parametrize("name", ["node.toml", "pod-0.toml", "-x"])
+def test_typer_starts_the_same_node(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / name).touch()
+    invocation = Invocation.split(["node", "start", "--config", name])
+    with mock.patch("ticketing.cli.local.in_process.run_in_process", return_value=0) as run:
+        run_with_typer(invocation)
+    assert run.call_args == mock.call(node_to_start(invocation), rejoin=True, log_format=None, ready_fd=None)
+
+
+@pytest.mark.parametrize(
+    "rest", [".", "missing.toml", "client.toml", "admin.toml", "node.toml --help", "node.toml --no-rejoin"]
+)
+def test_any_choice_of_a_node_is_left_to_typer(rest, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("node.toml", "client.toml", "admin.toml"):
+        (tmp_path / name).touch()
+    assert node_to_start(Invocation.split(["node", "start", "--config", *rest.split()])) is None

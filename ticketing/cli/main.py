@@ -45,11 +45,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from ticketing.cli.arguments import Invocation
         from ticketing.cli.errors import ExitCode
         from ticketing.cli.exit import run_command
-        from ticketing.cli.quick import explain_without_typer, run_without_typer
+        from ticketing.cli.quick import explain_without_typer, node_to_start, run_without_typer
 
         invocation = Invocation.split(words)
         code = run_command(run_without_typer, invocation)
         quick = code is not None
+        if file := node_to_start(invocation):
+            from ticketing.cli.local.in_process import run_in_process
+
+            code = run_command(lambda _: run_in_process(file), invocation)
         if code is None:
             try:
                 from ticketing.cli.app import run_with_typer

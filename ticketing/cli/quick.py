@@ -1,17 +1,21 @@
-"""Run the lock commands without typer, which takes longer to import than a lock takes to acquire.
+"""Run the lock commands and a node without typer, which takes longer to import than a lock takes to acquire.
 
-This also makes them work in a client-only install. Help and syntax errors are left to typer where it is installed.
+This also makes the lock commands work in a client-only install. Help and syntax errors are left to typer where it is
+installed.
 """
 
 from __future__ import annotations
 
 import argparse
 import importlib
+import os
+from pathlib import Path
 
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.errors import ExitCode, usage_error
 from ticketing.cli.option_table import ARGUMENTS, JSON, LOCK_COMMANDS
 from ticketing.cli.output import write_line
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
 
 
 def run_without_typer(invocation: Invocation) -> int | None:
@@ -38,6 +42,15 @@ def run_without_typer(invocation: Invocation) -> int | None:
     options.arguments = arguments
     code: int = importlib.import_module(f"ticketing.cli.locking.{name}").execute(options, invocation)
     return code
+
+
+def node_to_start(invocation: Invocation) -> Path | None:
+    """Return the node's file if the command is just `node start --config FILE`, as in a service unit."""
+    match invocation.words:
+        case ["node", "start", "--config", name] if os.path.isfile(name):  # noqa: PTH113 - never raises
+            file = Path(name)
+            return None if file.name in (CLIENT_FILE, ADMIN_FILE) else file
+    return None
 
 
 def explain_without_typer(invocation: Invocation) -> int | None:

@@ -8,15 +8,13 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 import typer
 
 from ticketing.cli.arguments import seconds, wants_json
 from ticketing.cli.completers import choices
-from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error, warn
+from ticketing.cli.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.cli.local.foreground import run_in_foreground
 from ticketing.cli.local.nodes import LocalNodes
-from ticketing.cli.local.owner import node_owner
 from ticketing.cli.local.startup import WAIT_S, Startup
 from ticketing.cli.options import Node, Output, example, new_app
 from ticketing.cli.output import write_json, write_line
@@ -105,7 +103,9 @@ def start(
                 and in_terminal_foreground()
             ):
                 return run_in_foreground(*siblings)
-            return _run_node(chosen.file.absolute(), rejoin=rejoin, log_format=log_format, ready_fd=ready_fd)
+            from ticketing.cli.local.in_process import run_in_process
+
+            return run_in_process(chosen.file, rejoin=rejoin, log_format=log_format, ready_fd=ready_fd)
         local = LocalNodes(cluster or chosen.file.parent, [load_node(chosen.file)], *options)
     return _detach(local, wait_s, as_json=as_json) if detach else run_in_foreground(local)
 
@@ -156,21 +156,3 @@ def _detach(local: LocalNodes, wait_s: float, *, as_json: bool) -> int:
     else:
         write_line(f"The cluster is serving, and {leader.place} is the leader.")
     return ExitCode.DONE
-
-
-def _run_node(file: Path, *, rejoin: bool, log_format: str | None, ready_fd: int | None) -> int:
-    from ticketing.server.run import run_node
-
-    if owner := node_owner(file):
-        say(f"Running as {owner.name}, who owns the node's files.")
-        owner.become()
-    loaded = load_node(file, rejoin=None if rejoin else False)
-    for problem in loaded.warnings:
-        if problem.key != "tls":  # The node logs this warning itself, for each listener.
-            warn(str(problem))
-    overrides = {"log_format": log_format} if log_format else {}
-    return run_node(
-        msgspec.structs.replace(loaded.settings, **overrides),
-        ready_fd=ready_fd,
-        load=lambda: msgspec.structs.replace(load_node(file).settings, **overrides),
-    )
