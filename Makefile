@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-bounds test-rust check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
+.PHONY: demo test test-slow test-bounds build-rust test-rust check format docs screenshots sim bench bench-peers compiled test-compiled mutants chaos clean
 
 demo: $(STAMP)
 	$(BIN)/ticketing demo
@@ -26,6 +26,10 @@ NEWEST_PYTHON ?= python3.15
 test-bounds: $(STAMP)
 	TESTS_LOWEST_BOUNDS=1 $(BIN)/pytest -q tests/docs/test_first_steps.py
 	TESTS_PYTHON=$(NEWEST_PYTHON) $(BIN)/pytest -q tests/docs/test_first_steps.py
+
+# Compiles what test-rust runs.
+build-rust:
+	cd clients/rust && cargo test --locked --quiet --no-run
 
 # Needs Cargo. CONFORMANCE=no leaves the conformance scenarios to `make test-slow`.
 CONFORMANCE ?= yes
