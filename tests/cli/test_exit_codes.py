@@ -40,7 +40,7 @@ def _(s):
         raise CommandFailed("127.0.0.1:5225 is in use")
 
     write_cluster(plan_cluster(nodes=1, now_ms=1), s.folder / "one")
-    s.patch.setattr("ticketing.server.run.run_node", refuses)
+    s.patch.setattr("ticketing.cli.local.in_process.run_node", refuses)
     return ["--config", str(s.folder / "one")]
 
 

@@ -23,7 +23,7 @@ def test_start_leaves_the_tls_warning_to_the_node(
 ) -> None:
     cluster = plan_cluster(nodes=3, hosts=("10.0.0.1", "10.0.0.2", "10.0.0.3"), tls=False, now_ms=1)
     write_cluster(cluster, tmp_path / "c")
-    monkeypatch.setattr("ticketing.server.run.run_node", lambda *_, **__: 0)
+    monkeypatch.setattr("ticketing.cli.local.in_process.run_node", lambda *_, **__: 0)
     assert run_cli("node", "start", "--config", str(tmp_path / "c/node-1")) == (0, "", "")
 
 
