@@ -17,8 +17,9 @@ from tests.field_reports.queueing import until_waiting
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import digest, parse_banner
 
-KEYS = 20_000
 BATCH = 500
+WARM_UP, MEASURED = range(40), range(40, 120)
+HISTORY_ENTRY_BYTES = 800
 
 
 def resident_bytes(pid: int) -> int:
@@ -30,20 +31,26 @@ async def test_released_keys_use_no_memory(node: NodeProcess, open_session: Open
     """Reported in https://github.com/perrich/Hangfire.MemoryStorage/pull/21"""
     session = await open_session()
 
-    async def pairs(number: int) -> None:
-        """Acquire and release `number` new keys."""
-        for first in range(0, number, BATCH):
-            names = [os.urandom(20).hex().encode() for _ in range(first, first + BATCH)]
+    async def pairs(batches: range) -> None:
+        """Acquire and release new keys."""
+        for batch in batches:
+            names = [f"{batch}/{os.urandom(20).hex()}".encode() for _ in range(BATCH)]
             granted = await asyncio.gather(*(session.acquire(name, 0, 30) for name in names))
             assert {answer.what for answer in granted} == {"G"}
             ended = await asyncio.gather(*(session.release(answer.token, answer.key) for answer in granted))
             assert {answer.what for answer in ended} == {"R"}
 
-    await pairs(KEYS)  # Let the buffers and the log reach their steady size.
+    await pairs(WARM_UP)  # Let the buffers and the log reach their steady size.
     before = resident_bytes(node.pid)
-    await pairs(2 * KEYS)
+    await pairs(MEASURED)
+    growth = resident_bytes(node.pid) - before
+    # The bounded history takes a number of releases per second, so it holds more of them on a slow machine.
+    remembered = 0
+    for batch in MEASURED:
+        history = await node.admin_request("GET", f"/v1/history?prefix={batch}/&kinds=released&limit={BATCH}")
+        remembered += len(history["events"])
     # A leak of 200 bytes per key would add 8 MB.
-    assert resident_bytes(node.pid) - before < 4 * 1024 * 1024
+    assert growth - remembered * HISTORY_ENTRY_BYTES < 3 * 1024 * 1024
     status = await node.admin_request("GET", "/v1/status")
     assert status["locks"]["held"] == 0
 
