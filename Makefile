@@ -9,17 +9,18 @@ STAMP := $(VENV)/.installed
 demo: $(STAMP)
 	$(BIN)/ticketing demo
 
-# Two processes, because most tests wait for others. tests/conftest.py says how they share the work.
-PYTEST := $(BIN)/pytest -q --numprocesses 2 --dist loadgroup --no-loadscope-reorder
+# tests/conftest.py says how the processes share the work.
+PYTEST := $(BIN)/pytest -q --dist loadgroup --no-loadscope-reorder
 QUICK := smoke or not (slow or process)
 
 # Needs no root, system packages or git history.
 test: $(STAMP)
-	$(PYTEST) -m '$(QUICK)'
+	$(PYTEST) --numprocesses 2 -m '$(QUICK)'
 
 # All other tests. Those that need root or a missing program are skipped and say so; .ci/run installs the programs.
+# These tests often wait for leases and elections, so it takes three processes to keep two cores busy.
 test-slow: $(STAMP)
-	$(PYTEST) -m 'not ($(QUICK))'
+	$(PYTEST) --numprocesses 3 -m 'not ($(QUICK))'
 
 # Installs the project and follows the README twice: with the lowest allowed dependencies, and on the newest Python.
 NEWEST_PYTHON ?= python3.15
