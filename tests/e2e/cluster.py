@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import ctypes
 import io
+import itertools
 import json
 import os
 import secrets
@@ -307,10 +308,14 @@ class Cluster:
         return "\n".join(f"--- {node.place} ({node.folder})\n{node.log_tail()}" for node in self.nodes)
 
 
+_BASE_PORTS = [block + step for block in range(10_000, 31_000, 3000) for step in range(0, 1000, 10)]
+_next_base_port = itertools.cycle(secrets.SystemRandom().sample(_BASE_PORTS, len(_BASE_PORTS)))
+"""The ranges are disjoint, because the ports of a node that is stopped or not yet started look free."""
+
+
 def free_client_port(nodes: int) -> int:
     """Return a base port with free client, peer (+1000) and admin (+2000) ports below the ephemeral range."""
-    for _ in range(1000):
-        port = 10_000 + secrets.randbelow(20_000)
+    for port in itertools.islice(_next_base_port, len(_BASE_PORTS)):
         wanted = [port + offset + number for offset in (0, 1000, 2000) for number in range(nodes)]
         if all(map(port_is_free, wanted)):
             return port

@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -174,11 +174,14 @@ fn leader_hint(address: &str, token: &str) -> Option<String> {
 }
 
 /// Finds a base port with free client, peer (+1000) and admin (+2000) ports for every node.
+///
+/// Tests run in parallel and nodes bind their ports later, so each call takes the next of 700 disjoint ranges.
 fn free_client_port(nodes: usize) -> u16 {
-    for _ in 0..1_000 {
-        let mut drawn = [0; 2];
-        getrandom::fill(&mut drawn).expect("randomness");
-        let port = 10_000 + u16::from_ne_bytes(drawn) % 20_000;
+    const RANGES: u64 = 700;
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(u64::from(std::process::id()) * 101));
+    for _ in 0..RANGES {
+        let range = (NEXT.fetch_add(1, Ordering::Relaxed) % RANGES) as u16;
+        let port = 10_000 + range / 100 * 3_000 + range % 100 * 10;
         let mut wanted =
             [0, 1_000, 2_000].into_iter().flat_map(|more| (0..nodes as u16).map(move |n| port + more + n));
         if wanted.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
