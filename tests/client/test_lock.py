@@ -49,6 +49,20 @@ async def test_block_is_extended_and_released(server, broker, locks, clock):
     assert locks.holder(b"key") is None
 
 
+@pytest.mark.parametrize("method", ["lock", "acquire"])
+async def test_wait_counts_from_the_call_after_a_task_blocked_the_loop(server, broker, locks, clock, method):
+    async def late():
+        clock.time_ns += 2 * 10**9
+        if method == "lock":
+            return await broker.lock("late", wait=5).acquire()
+        return await broker.acquire("late", 5, 30, 1)
+
+    assert await broker.wait_ready(5)
+    for ticket in await asyncio.gather(*(broker.lock(key).acquire() for key in "ab"), late()):
+        await ticket.release()
+    assert [request.wait for request in sent(server, frames.Q) if request.key == b"late"] == [5]
+
+
 @pytest.mark.parametrize("outage_s", [0, 12])
 async def test_lost_request_is_replaced_only_after_its_cancel_is_confirmed(server, broker, clock, outage_s):
     retried = []

@@ -312,7 +312,7 @@ class TicketBroker:
         runtime = self._get_runtime(loop)
         if dispatcher := runtime.dispatcher_on(loop):
             try:  # `_acquire`, without the cost of another coroutine
-                granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+                granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()))
             except LockTimeout as error:
                 raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
             return note_origin(Ticket(self, runtime, granted, extend_ns))
@@ -340,7 +340,7 @@ class TicketBroker:
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
         try:
-            granted = await acquire(dispatcher, Acquire(*request, dispatcher.recent_ns()))
+            granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()))
         except LockTimeout as error:
             raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
         return Ticket(self, runtime, granted, extend_ns)

@@ -231,7 +231,7 @@ class LockCall:
             if request is None and claim.cancel is not None:
                 await self._confirm(dispatcher, claim.cancel)
                 claim.cancel = None
-            request = request or self._next_request(dispatcher.recent_ns())
+            request = request or self._next_request(dispatcher.clock())
             if request is None:
                 break
             try:

@@ -57,11 +57,6 @@ class Dispatcher:
         """Create a session for the pool, or for another `listener`."""
         return Session(self.loop, self.settings, address, token, listener or self.pool, self, self.retries)
 
-    def recent_ns(self) -> int:
-        """Return a clock reading from this loop iteration, which is cheaper than a new one."""
-        session = self.pool.leader_session
-        return (session.iteration_ns if session is not None else 0) or self.clock()
-
     def submit(self, request: Acquire, now: int = 0) -> None:
         """Send an acquire, hold it until a session is available, or fail it."""
         pool = self.pool

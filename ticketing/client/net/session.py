@@ -162,8 +162,6 @@ class Session(asyncio.BufferedProtocol):
         self.disconnected: asyncio.Future[None] | None = None
         """Completes after `closed`, when the transport has closed. None if there never was a transport."""
         self.opened_ns = NEVER_NS
-        self.iteration_ns = 0
-        """A clock reading from this loop iteration while a flush is scheduled, otherwise 0."""
         self._listener = listener
         self._dispatcher = dispatcher
         self._retries = retries
@@ -320,7 +318,6 @@ class Session(asyncio.BufferedProtocol):
             if self.paused and isinstance(item, Acquire):
                 self._timer.wake_by(item.wait_end_ns or self._resume_by_ns)
             if not self._flush_due:
-                self.iteration_ns = now
                 self._schedule_flush()
             elif len(self._queue) >= WRITE_EARLY:
                 self._write_queue()
@@ -333,7 +330,6 @@ class Session(asyncio.BufferedProtocol):
     def flush(self) -> None:
         """Write queued requests until the write buffer is full."""
         self._flush_due = False
-        self.iteration_ns = 0
         self._write_queue()
 
     def _write_queue(self) -> None:
