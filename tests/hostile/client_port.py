@@ -155,6 +155,10 @@ async def wrong_tokens(target: Target, seconds: float) -> str:
         finally:
             connection.close()
 
+    # On a slow machine, every TLS handshake of the flood can time out before it sends a token.
+    with contextlib.suppress(OSError):
+        await once(0)
+    began, answered = time.monotonic(), 0
     tries = await for_seconds(seconds, 4 * REFUSALS_MAX, once)
     # Allow two batches: a preempted node may read some attempts after responding to the first batch.
     assert answered <= 2 * REFUSALS_MAX
