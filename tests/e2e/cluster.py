@@ -310,7 +310,7 @@ class Cluster:
 
 _BASE_PORTS = [block + step for block in range(10_000, 31_000, 3000) for step in range(0, 1000, 10)]
 _next_base_port = itertools.cycle(secrets.SystemRandom().sample(_BASE_PORTS, len(_BASE_PORTS)))
-"""The ranges are disjoint, because the ports of a node that is stopped or not yet started look free."""
+"""Each cluster gets its own range. Probing is not enough: the ports of a node that is not running look free."""
 
 
 def free_client_port(nodes: int) -> int:

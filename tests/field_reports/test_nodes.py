@@ -20,6 +20,7 @@ from ticketing.protocol.handshake import digest, parse_banner
 BATCH = 500
 WARM_UP, MEASURED = range(40), range(40, 120)
 HISTORY_ENTRY_BYTES = 800
+"""The most that the node was measured to grow for each release in its history."""
 
 
 def resident_bytes(pid: int) -> int:

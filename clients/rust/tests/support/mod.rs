@@ -178,6 +178,7 @@ fn leader_hint(address: &str, token: &str) -> Option<String> {
 /// Tests run in parallel and nodes bind their ports later, so each call takes the next of 700 disjoint ranges.
 fn free_client_port(nodes: usize) -> u16 {
     const RANGES: u64 = 700;
+    // The factor makes processes with consecutive ids start far apart.
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(u64::from(std::process::id()) * 101));
     for _ in 0..RANGES {
         let range = (NEXT.fetch_add(1, Ordering::Relaxed) % RANGES) as u16;
