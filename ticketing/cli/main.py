@@ -39,8 +39,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # A key that the locale cannot encode must not crash the command.
         sys.stdout.reconfigure(errors="backslashreplace")
-    if arguments is None and [word for word in words if word != "--debug"][:2] == ["node", "start"]:
-        _block_sighup()
+    if arguments is None:
+        _handle_early_signals(words)
     try:
         from ticketing.cli.arguments import Invocation
         from ticketing.cli.errors import ExitCode
@@ -105,8 +105,13 @@ def _fill_closed_streams() -> None:
             setattr(sys, name, stream)
 
 
-def _block_sighup() -> None:
-    """Block SIGHUP until the node has installed its reload handler. Until then it would terminate the process."""
+def _handle_early_signals(words: Sequence[str]) -> None:
+    """Cover the time until the command installs its own handlers."""
     import signal
 
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+    if [word for word in words if word != "--debug"][:2] == ["node", "start"]:
+        # SIGHUP asks for a reload, and must not terminate a starting node.
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+    if os.getpid() == 1:
+        # Linux drops a signal that a container's first process does not handle.
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
