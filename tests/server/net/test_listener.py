@@ -73,17 +73,15 @@ def test_malformed_listen_address_is_a_configuration_error(address: str) -> None
     assert "\n" not in str(caught.value)
 
 
-@pytest.mark.parametrize(("code", "permanent"), [(socket.EAI_NONAME, True), (socket.EAI_AGAIN, False)])
-def test_only_a_permanent_resolver_error_is_a_configuration_error(
-    monkeypatch: pytest.MonkeyPatch, code: int, permanent: bool
-) -> None:
+@pytest.mark.parametrize("code", [socket.EAI_NONAME, socket.EAI_AGAIN])
+def test_any_resolver_error_may_pass(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     def look_up(*_what: object, **_how: object) -> None:
         raise socket.gaierror(code, "failed")
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     with pytest.raises(ListenError, match=r"client address node\.example:1: failed") as caught:
         bind_all("client", "node.example:1")
-    assert caught.value.configuration is permanent
+    assert not caught.value.configuration
 
 
 def test_port_can_be_rebound_during_time_wait() -> None:

@@ -21,8 +21,6 @@ PAUSE_S = 0.1
 """How long accepting pauses when the process has no capacity for another connection."""
 
 _OUT_OF_DESCRIPTORS = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
-_NO_SUCH_NAME = frozenset((socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)))
-"""Permanent resolver errors. The others may be temporary."""
 
 Accepted = Callable[[socket.socket, str, str], None]
 """Receives a new connection's socket, source IP address and `host:port`."""
@@ -72,8 +70,10 @@ def bind_all(purpose: str, address: str) -> list[socket.socket]:
     except ValueError as error:
         raise ListenError(f"{purpose} address {address!r}: {error}", configuration=True) from None
     except socket.gaierror as error:
-        permanent = error.errno in _NO_SUCH_NAME
-        raise ListenError(f"{purpose} address {address}: {error.strerror}", configuration=permanent) from None
+        # Even "no such name" can pass: a booting host's name may appear only with its DHCP lease or its VPN.
+        raise ListenError(
+            f"{purpose} address {address}: {error.strerror}; check the host name and DNS", configuration=False
+        ) from None
     sockets: list[socket.socket] = []
     try:
         for family, kind, protocol, _name, target in dict.fromkeys(found):
