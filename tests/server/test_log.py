@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import threading
 from collections.abc import Callable
 
@@ -162,3 +163,17 @@ def test_blocked_stream_drops_and_counts_lines_without_blocking_the_caller(monke
     lines = [json.loads(line) for line in written(log, stream)]
     assert len(lines) <= 7
     assert len(lines) + sum(line.get("dropped_lines", 0) for line in lines) == 51
+
+
+def test_only_the_journal_gets_priorities(tmp_path, monkeypatch) -> None:
+    with (tmp_path / "journal").open("w") as journal, (tmp_path / "file").open("w") as file:
+        found = os.fstat(journal.fileno())
+        monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino}")
+        for stream in (journal, file):
+            log = Log(stream, level="debug")
+            for level in ("error", "warning", "audit", "info", "debug"):
+                log(level, "event")
+            log.close()
+    marked, plain = ((tmp_path / name).read_text().splitlines() for name in ("journal", "file"))
+    assert [line[:4] for line in marked] == ["<3>{", "<4>{", "<5>{", "<6>{", "<7>{"]
+    assert [line[0] for line in plain] == ["{"] * 5

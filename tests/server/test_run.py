@@ -49,6 +49,8 @@ class Node(ScriptedNode):
             self.shell.stop(0, "forced")
 
     def session_data(self, session, data):
+        if data == b"restart\\n":
+            self.shell.stop(13, "restart requested")
         assert data != b"break\\n", "a broken invariant"
 
 settings = settings_for(pathlib.Path(sys.argv[1]), log_format="json")
@@ -102,6 +104,13 @@ def test_first_signal_is_graceful_and_second_forces(process: Process) -> None:
     process.wait_for("stopping at once")
     assert process.wait_for("stopped")["reason"] == "forced"
     assert process.child.wait(timeout=5) == 0
+
+
+def test_requested_restart_is_not_logged_as_an_error(process: Process) -> None:
+    with socket.create_connection(split_address(process.ready["client"]), timeout=5) as client:
+        client.sendall(b"restart\n")
+        stopped = process.wait_for("stopped")
+    assert (stopped["status"], stopped["level"]) == (13, "info")
 
 
 def test_sighup_reloads(process: Process) -> None:

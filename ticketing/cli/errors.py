@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from ticketing.admin.errors import AdminError
 from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.syslog import is_journal, with_priority
 
 
 class ExitCode(IntEnum):
@@ -64,8 +65,10 @@ def usage_error(message: str, *, hint: str = "") -> CommandFailed:
     return CommandFailed(message, ExitCode.USAGE, hint=hint)
 
 
-def say(text: str) -> None:
+def say(text: str, level: str = "info") -> None:
     """Print a message on standard error. A failure to print it does not stop the command."""
+    if level != "info" and is_journal(sys.stderr):
+        text = with_priority(level, text)
     with contextlib.suppress(OSError, ValueError):
         sys.stderr.write(text + "\n")  # One write, so that lines from several threads do not mix.
         sys.stderr.flush()
@@ -73,7 +76,7 @@ def say(text: str) -> None:
 
 def warn(text: str) -> None:
     """Print a warning on standard error."""
-    say(f"warning: {text}")
+    say(f"warning: {text}", "warning")
 
 
 def admin_failure(error: AdminError) -> CommandFailed:
@@ -108,9 +111,9 @@ def report_error(error: BaseException) -> int:
     if failure.quiet:
         return failure.code
     for problem in error.problems if isinstance(error, ConfigError) else [failure]:
-        say(f"error: {problem}")
+        say(f"error: {problem}", "error")
     if failure.hint:
-        say(f"hint: {failure.hint}")
+        say(f"hint: {failure.hint}", "error")
     return failure.code
 
 

@@ -18,6 +18,8 @@ from typing import TextIO
 
 import msgspec
 
+from ticketing.inputs.syslog import is_journal, with_priority
+
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "audit": 50}
 BURST = 20
 """Lines of one event that may be logged at once. After that, the limit is one per second."""
@@ -151,12 +153,14 @@ class _BackgroundHandler(QueueHandler):
         self._lines: queue.Queue[str | None] = queue.Queue()
         super().__init__(self._lines)
         self._dropped = 0
+        self._to_journal = is_journal(stream)
         threading.Thread(target=self._write, args=(stream,), name="log", daemon=True).start()
 
     def prepare(self, record: logging.LogRecord) -> str:
         if self._dropped:
             vars(record)["fields"]["dropped_lines"], self._dropped = self._dropped, 0
-        return self.format(record) + "\n"
+        line = self.format(record)
+        return (with_priority(record.levelname, line) if self._to_journal else line) + "\n"
 
     def emit(self, record: logging.LogRecord) -> None:
         if self._lines.qsize() < BACKLOG_MAX:

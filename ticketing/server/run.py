@@ -24,6 +24,7 @@ from ticketing.admin.diagnosis import ClusterState, diagnose
 from ticketing.admin.models import NodeStatus, parse
 from ticketing.inputs.addresses import is_loopback
 from ticketing.native import is_compiled
+from ticketing.node.membership.rejoin import START_AGAIN
 from ticketing.node.node import Node
 from ticketing.protocol.fields import split_address
 from ticketing.server.exception_handler import ExceptionHandler
@@ -131,7 +132,7 @@ async def _main(make_service: Callable[[], Service], ready_fd: int | None) -> in
         diagnosing.cancel()
         # uvloop cannot close while the node keeps ticking.
         await service.close()
-    service.log("info" if status == 0 else "error", "stopped", status=status, reason=reason)
+    service.log("info" if status in (0, START_AGAIN) else "error", "stopped", status=status, reason=reason)
     return status
 
 

@@ -83,6 +83,15 @@ def test_stopping_leader_transfers_gets_approval_and_exits_0() -> None:
     assert cluster.serving() != []
 
 
+def test_blocked_leader_logs_each_obstacle_once_and_a_stable_event_at_its_timeout() -> None:
+    cluster = formed()
+    leader = cluster.leader
+    send_sigterm(cluster, leader, *cluster.followers)
+    cluster.world.until(lambda: all(map(exited, cluster.machines)), 60 * SECOND)
+    assert 1 <= max(machine.logged("giving the lead away") for machine in cluster.machines) <= 3
+    assert any(machine.logged("stopped without approval") for machine in cluster.machines)
+
+
 def test_stopping_node_accepts_no_session() -> None:
     cluster = formed()
     follower = cluster.followers[0]

@@ -51,6 +51,8 @@ class Shutdown:
         self._callbacks: list[Callable[[bool, str], None]] = []
         self._exiting = False
         self._restart = False
+        self._transfers_logged: set[str | None] = set()
+        """The outcomes that this stop has logged, because a blocked leader tries again every second."""
 
     @property
     def stopping(self) -> bool:
@@ -87,6 +89,7 @@ class Shutdown:
     def _start(self, attempt: StopAttempt, now_ns: int) -> None:
         self._stops.own = attempt
         self._clients.stopping = True
+        self._transfers_logged.clear()
         self.step(now_ns)
 
     def step(self, now_ns: int) -> None:
@@ -111,9 +114,10 @@ class Shutdown:
             case TransferLeadership():
                 self._broadcast_request(raft)
                 refused = self._transfer_leadership(now_ns)
-                self._shell.log(
-                    "info", "giving the lead away", message="Transferring leadership.", refused=refused
-                )
+                if refused not in self._transfers_logged:
+                    self._transfers_logged.add(refused)
+                    message = "Cannot transfer leadership yet." if refused else "Transferring leadership."
+                    self._shell.log("info", "giving the lead away", message=message, refused=refused)
             case RequestApproval():
                 self._broadcast_request(raft)
             case KeepRunning(reason):
@@ -124,7 +128,7 @@ class Shutdown:
                 self._notify(reason, approved=False)
             case StopNow(reason, warning):
                 if warning:
-                    self._shell.log("error", reason)
+                    self._shell.log("error", "stopped without approval", message=reason)
                 self._notify(reason, approved=not warning)
                 self.exit(0, reason)
 
