@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from tests.conformance.clusters import Clusters
 from tests.conformance.library import Call, CallError, Driver, Library
 from tests.conformance.server import NEXT_S, PROBE, Request, Server
+from tests.conformance.wire import ACQUIRE
 from tests.e2e.cluster import Cluster
 from tests.server.certificates import Authority, make_authority
 
@@ -115,14 +116,20 @@ class Broker:
         )
         return Acquire(self.driver, call)
 
+    def attempt(self, key: str = "key", wait: float = 60) -> Acquire:
+        """Start a call that reports a lost request. In a library without `acquire`, only a try-lock does."""
+        return self.acquire(key, wait if self.driver.library.first_release else 0)
+
     async def ticket(
         self, key: str = "key", wait: float = 60, lease: float = 30, budget: float = 0
     ) -> Ticket:
         return await self.acquire(key, wait, lease, budget).ticket()
 
-    def lock(self, *keys: str, limit: int | None = None, wait: float = 60, **options: Any) -> Acquire:
+    def lock(
+        self, *keys: str, limit: int | None = None, wait: float = 60, lease: float = 120, **options: Any
+    ) -> Acquire:
         """Start `lock`, `lock_all` or, with a limit, `semaphore`. `options` are optional fields of the call."""
-        times = {"wait_ms": milliseconds(wait), "lease_ms": 120_000, "budget_ms": 0}
+        times = {"wait_ms": milliseconds(wait), "lease_ms": milliseconds(lease), "budget_ms": 0}
         return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times, **options))
 
     def adopt(self, key: str, token: int) -> Acquire:
@@ -200,6 +207,13 @@ class Context:
         self._brokers.append(broker)
         return broker
 
+    async def configured_broker(self, config: Path) -> Broker:
+        """Create a broker from a `client.toml`."""
+        call = self._driver.begin("connect", config=str(config), name="")
+        await call.answer()
+        self._brokers.append(Broker(self._driver, call.number))
+        return self._brokers[-1]
+
     async def ready_broker(self, *servers: Server, **options: Any) -> Broker:
         """Create a broker and wait for its sessions to open."""
         broker = await self.broker(*servers, **options)
@@ -213,7 +227,7 @@ class Context:
     ) -> Ticket:
         """Acquire a key and have the server grant it."""
         acquire = broker.acquire(key, lease=lease)
-        request = await server.next("Q")
+        request = await server.next(ACQUIRE)
         request.grant(token)
         return await acquire.ticket()
 

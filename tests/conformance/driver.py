@@ -155,7 +155,10 @@ class Driver:
         raise UnknownCallError(f"no such call: {call['do']!r}")
 
     async def _connect(self, call: Call) -> dict[str, Any]:
-        broker = TicketBroker(call["addrs"], token=call["token"], tls=call["tls"], name=call["name"])
+        if "config" in call:
+            broker = TicketBroker.from_config(call["config"])
+        else:
+            broker = TicketBroker(call["addrs"], token=call["token"], tls=call["tls"], name=call["name"])
         self._brokers[call["id"]] = broker
         if call.get("blocking"):
             self._blocking.add(call["id"])
@@ -180,6 +183,7 @@ class Driver:
         broker, keys = self._broker(call), call["keys"]
         wait, lease, budget = (seconds(call[name]) for name in ("wait_ms", "lease_ms", "budget_ms"))
         options = {"wait": wait, "lease": lease, "min_work_budget": budget, "auto_extend": False}
+        options |= {name: call[name] for name in ("auto_extend", "confirm_release") if name in call}
         options |= {name: call[name] for name in ("shared", "allow_other_limits", "note") if call.get(name)}
         if call.get("limit") is not None:
             lock = broker.semaphore(keys[0], call["limit"], **options)

@@ -27,10 +27,14 @@ class Library(NamedTuple):
     """Why there is no command."""
     blocking: bool = False
     """Whether the library also has blocking calls."""
+    first_release: bool = False
+    """Whether the library keeps what its first release had: `acquire`, and support for servers before 0.2.0."""
 
 
 def python_library() -> Library:
-    return Library("python", (sys.executable, "-m", "tests.conformance.driver"), blocking=True)
+    return Library(
+        "python", (sys.executable, "-m", "tests.conformance.driver"), blocking=True, first_release=True
+    )
 
 
 def rust_library() -> Library:
@@ -38,9 +42,9 @@ def rust_library() -> Library:
     target = PROJECT / "clients" / "rust" / "target"
     candidates = [Path(named)] if named else target.glob("*/examples/conformance_driver")
     if built := [path for path in candidates if path.is_file()]:
-        return Library("rust", (str(max(built, key=os.path.getmtime)),))
+        return Library("rust", (str(max(built, key=os.path.getmtime)),), first_release=True)
     reason = "the Rust driver is not built: cargo build --example conformance_driver in clients/rust"
-    return Library("rust", (), reason)
+    return Library("rust", (), reason, first_release=True)
 
 
 LIBRARIES = (python_library(), rust_library())

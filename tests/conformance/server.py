@@ -39,7 +39,7 @@ class Request(NamedTuple):
         number, key = self.frame.number, self.frame.key
         if slot is not None:
             self.session.send(wire.permit(token, number, slot, waited_ms, key))
-        elif self.frame.opcode in "QW":
+        elif self.frame.opcode in wire.ACQUIRE:
             self.session.send(wire.granted_waited(token, number, waited_ms, key))
         else:
             assert self.frame.opcode == "A", self.frame
@@ -101,8 +101,8 @@ class Session(asyncio.Protocol):
         head = "TICKETING/1"
         if server.extended:
             head += "+x+w" if server.scheduling else "+x"
-            head += "+r" if server.readers else ""
-            head += "+i" if server.inspection else ""
+            head += "+r" if server.scheduling and server.readers else ""
+            head += "+i" if server.scheduling and server.readers and server.inspection else ""
             head += "+s" if server.standalone else ""
             head += f"+d={server.domain}" if server.domain else ""
             head += f"+n={server.address}"
@@ -183,15 +183,17 @@ class Session(asyncio.Protocol):
 
 
 class Server:
-    """Listens on a free loopback port. By default it is the leader and accepts any client token."""
+    """Listens on a free loopback port. By default it is a current leader that accepts any client token."""
 
     def __init__(self, **options: Any) -> None:
         self.address = ""
         self.extended = True
         """False models a legacy (0.3.0) server, whose banner has no `+x`."""
-        self.scheduling = False
-        self.readers = False
-        self.inspection = False
+        self.scheduling = True
+        self.readers = True
+        self.inspection = True
+        self.scripts_inspections = False
+        """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN
@@ -262,6 +264,9 @@ class Server:
             self.probes += 1
             request.answer("B")
             return
+        if request.frame.opcode == "I" and not self.scripts_inspections:
+            request.answer("B")
+            return
         self.log.append(request)
         if request.frame.raw in self.answered:
             request.answer(self.answered[request.frame.raw])
@@ -271,11 +276,11 @@ class Server:
         else:
             self._inbox.put_nowait(request)
 
-    async def next(self, opcode: str, within_s: float = NEXT_S) -> Request:
-        """Return the next request and assert its opcode."""
+    async def next(self, opcodes: str, within_s: float = NEXT_S) -> Request:
+        """Return the next request and assert that it has one of these opcodes."""
         async with asyncio.timeout(within_s):
             request = await self._unanswered()
-        assert request.frame.opcode == opcode, f"{opcode} was expected: {request.frame}"
+        assert request.frame.opcode in opcodes, f"one of {opcodes} was expected: {request.frame}"
         return request
 
     async def _unanswered(self) -> Request:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
+from tests.conformance.exemptions import EXEMPT, exemption
 from tests.conformance.library import LIBRARIES, Library
 from tests.conformance.runner import Outcomes, run_scenarios
 from tests.conformance.scenarios import SCENARIOS, Scenario
@@ -12,25 +15,40 @@ pytestmark = pytest.mark.process
 
 
 @pytest.fixture(scope="module")
-def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Outcomes:
-    """Run all of a library's selected scenarios concurrently, before the first test reports."""
-    library: Library = request.param
-    selected = []
-    for item in request.session.items:
-        parameters = getattr(item, "callspec", None)
-        if item.path == request.path and parameters and parameters.params.get("outcomes") is library:
-            selected.append(parameters.params["scenario"])
-    return run_scenarios(library, selected, tmp_path_factory.mktemp(library.name))
+def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
+    """Return a function that runs all of a library's selected scenarios concurrently, once."""
+    cases = [
+        item.callspec.params
+        for item in request.session.items
+        if item.path == request.path and hasattr(item, "callspec")
+    ]
+    known: dict[str, Outcomes] = {}
+
+    def run(library: Library) -> Outcomes:
+        if library.name not in known:
+            known[library.name] = {}  # If the harness itself fails, the next test must not start it again.
+            selected = [case["scenario"] for case in cases if case["library"] is library]
+            known[library.name] = run_scenarios(library, selected, tmp_path_factory.mktemp(library.name))
+        return known[library.name]
+
+    return run
 
 
-def _parameter(library: Library) -> object:
-    missing = pytest.mark.skipif(not library.command, reason=library.missing)
-    return pytest.param(library, id=library.name, marks=missing)
+def _cases() -> Iterator[object]:
+    for library in LIBRARIES:
+        missing = pytest.mark.skipif(not library.command, reason=library.missing)
+        for scenario in SCENARIOS:
+            if not exemption(library, scenario.name):
+                name = f"{scenario.subject}-{scenario.name}-{library.name}"
+                yield pytest.param(library, scenario, id=name, marks=missing)
 
 
-@pytest.mark.parametrize("outcomes", [_parameter(library) for library in LIBRARIES], indirect=True)
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: f"{scenario.subject}-{scenario.name}")
-def test_every_library_conforms(scenario: Scenario, outcomes: Outcomes) -> None:
-    failure = outcomes[scenario.name]
+@pytest.mark.parametrize(("library", "scenario"), list(_cases()))
+def test_every_library_conforms(library: Library, scenario: Scenario, outcomes) -> None:
+    failure = outcomes(library)[scenario.name]
     if failure is not None:
         raise failure
+
+
+def test_every_exemption_names_a_scenario() -> None:
+    assert {scenario.name for scenario in SCENARIOS} >= EXEMPT

@@ -13,6 +13,8 @@ from typing import NamedTuple
 TOP_BIT = 1 << 63
 AT_ONCE = (1 << 64) - 1
 KEEP_ALIVE = b"\n"
+ACQUIRE = "QW"
+"""The opcodes with which a library may ask for a plain lock."""
 ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13, "W": 31, "I": 25}
 """Bytes before the key, the opcode included."""
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 from tests.conformance.scenarios.scheduling import leader_and_broker
+from tests.conformance.wire import ACQUIRE
 
 
 @scenario("client-library")
 async def denied_and_quota_refusals_are_final_and_spare_other_calls(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx)
     other = broker.acquire("other")
-    waiting = await server.next("Q")
+    waiting = await server.next(ACQUIRE)
     calls = (
-        ("Q", lambda: broker.acquire("seat")),
+        (ACQUIRE, lambda: broker.acquire("seat")),
         ("W", lambda: broker.lock("seat")),
         ("W", lambda: broker.lock("hall", "seat")),
         ("W", lambda: broker.lock("seat", limit=2)),
@@ -34,7 +35,7 @@ async def a_clock_sample_precedes_the_first_request(ctx: Context) -> None:
     """A node sends `D` only to sessions that have sent a `W`."""
     server, broker = await leader_and_broker(ctx)
     broker.acquire()
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     session = request.session
     assert session.received.index(session.clock_samples[0].raw) < session.received.index(request.frame.raw)
 
@@ -57,7 +58,7 @@ async def a_denied_release_or_extension_leaves_the_ticket_held(ctx: Context) -> 
 async def a_denial_that_crosses_the_cancel_keeps_the_session(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx)
     other = broker.acquire("other")
-    waiting = await server.next("Q")
+    waiting = await server.next(ACQUIRE)
     for reply in ("D", "N"):  # The cancel of a key set names only its first key, which may be allowed.
         lock = broker.lock("hall", "seat")
         request = await server.next("W")

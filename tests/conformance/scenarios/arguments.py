@@ -9,13 +9,14 @@ import pytest
 from tests.conformance.context import Broker, Context, now, scenario
 from tests.conformance.library import CallError
 from tests.conformance.server import Server
+from tests.conformance.wire import ACQUIRE
 
 
 async def wire_lease(server: Server, broker: Broker, wait: float, lease: float, budget: float = 0) -> int:
     """Check the wait on the wire and return the lease on the wire."""
     began = now()
     acquire = broker.acquire(wait=wait, lease=lease, budget=budget)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     request.answer("B")
     assert await acquire.kind() == "busy"
     assert math.ceil(wait - (request.at - began)) <= request.frame.wait <= math.ceil(wait)
@@ -112,7 +113,7 @@ async def an_invalid_address_is_refused(ctx: Context) -> None:
 async def bad_input_is_refused_without_a_session_too(ctx: Context) -> None:
     broker = await ctx.broker(addrs=["127.0.0.1:1"])
     assert_invalid(await broker.acquire("a b").failure(), "key", "1", "128")
-    assert_invalid(await broker.acquire(wait=256).failure(), "wait", "0", "255")
+    assert_invalid(await broker.acquire(lease=251).failure(), "lease", "1", "250")
 
 
 @scenario("client-library")

@@ -9,6 +9,7 @@ from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.waiting import UNREACHABLE
 from tests.conformance.server import Request, Server
+from tests.conformance.wire import ACQUIRE
 
 
 @scenario("client-library")
@@ -20,7 +21,7 @@ async def an_acquire_dropped_before_sending_is_never_sent(ctx: Context) -> None:
     await server.opened(2)
     await acquire.drop()
     server.name_leader(server.address)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     assert request.frame.key == b"kept"
     request.answer("T")
     assert await kept.kind() == "timeout"
@@ -33,9 +34,9 @@ async def an_acquire_dropped_after_sending_is_cancelled_on_its_session(ctx: Cont
         server = await ctx.server()
         broker = await ctx.ready_broker(server)
         other = broker.acquire("other", wait=60)
-        unrelated = await server.next("Q")
+        unrelated = await server.next(ACQUIRE)
         acquire = broker.acquire(wait=60)
-        sent = await server.next("Q")
+        sent = await server.next(ACQUIRE)
         await acquire.drop()
         cancel = await server.next("C")
         assert cancel.session is sent.session
@@ -52,10 +53,10 @@ async def an_acquire_dropped_after_sending_is_cancelled_on_its_session(ctx: Cont
 async def a_cancel_unanswered_for_three_seconds_closes_its_session(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
-    other = broker.acquire("other", wait=200)
-    await server.next("Q")
+    other = broker.attempt("other", wait=200)
+    await server.next(ACQUIRE)
     acquire = broker.acquire(wait=200)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     dropped = now()
     await acquire.drop()
     await server.next("C")
@@ -68,7 +69,7 @@ async def a_grant_that_crosses_the_cancel_is_released_by_its_token(ctx: Context)
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await acquire.drop()
     cancel = await server.next("C")
     sent.grant(71)
@@ -85,7 +86,7 @@ async def a_grant_after_the_cancel_reply_is_released(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await acquire.drop()
     (await server.next("C")).answer("R")
     sent.grant(72)
@@ -101,7 +102,7 @@ async def late_replies_to_a_cancelled_acquire_are_ignored(ctx: Context) -> None:
         server = await ctx.server()
         broker = await ctx.ready_broker(server)
         acquire = broker.acquire(wait=60)
-        sent = await server.next("Q")
+        sent = await server.next(ACQUIRE)
         await acquire.drop()
         cancel = await server.next("C")
         sent.answer(late)
@@ -111,7 +112,7 @@ async def late_replies_to_a_cancelled_acquire_are_ignored(ctx: Context) -> None:
         if late == "V":
             server.name_leader(server.address)
         again = broker.acquire(wait=60)
-        (await server.next("Q")).answer("B")
+        (await server.next(ACQUIRE)).answer("B")
         assert await again.kind() == "busy"
 
 
@@ -120,7 +121,7 @@ async def a_timeout_after_the_cancel_reply_is_ignored(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await acquire.drop()
     (await server.next("C")).answer("R")
     sent.answer("T")
@@ -145,7 +146,7 @@ async def a_hundred_dropped_acquires_are_all_cancelled(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquires = [broker.acquire(f"key-{number}", wait=60) for number in range(100)]
-    requests = [await server.next("Q") for _ in range(100)]
+    requests = [await server.next(ACQUIRE) for _ in range(100)]
     await asyncio.gather(*(acquire.drop() for acquire in acquires))
     cancels = [await server.next("C") for _ in range(100)]
     assert {cancel.frame.number for cancel in cancels} == {request.frame.number for request in requests}
@@ -165,7 +166,7 @@ async def dropping_at_any_moment_leaves_no_lock_held(ctx: Context) -> None:
     def serve(server: Server) -> None:
         def on(request: Request) -> None:
             number = request.frame.number
-            if request.frame.opcode == "Q":
+            if request.frame.opcode in ACQUIRE:
                 if number in cancelled:
                     request.answer("T")
                     return

@@ -8,6 +8,7 @@ from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.scenarios.waiting import UNREACHABLE
 from tests.conformance.server import Request
+from tests.conformance.wire import ACQUIRE
 
 
 @scenario("client-library")
@@ -133,7 +134,7 @@ async def closing_fails_unsent_acquires_and_cancels_sent_ones(ctx: Context) -> N
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire("sent", wait=200)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     close = broker.begin("close")
     assert await acquire.kind() == "indeterminate"
     cancel = await server.next("C")

@@ -8,6 +8,7 @@ import itertools
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.domains import NEWER
 from tests.conformance.server import DOMAIN, Server, Session
+from tests.conformance.wire import ACQUIRE
 
 NODES = [f"node-{number}.invalid:5225" for number in (1, 2, 3)]
 """Advertised addresses that a client without TLS never dials."""
@@ -53,7 +54,7 @@ async def a_hinted_loopback_address_of_another_cluster_is_never_used(ctx: Contex
     acquire = broker.acquire()
     await (await foreign.session()).wait_closed()
     server.name_leader(server.address)
-    (await server.next("Q")).grant(5)
+    (await server.next(ACQUIRE)).grant(5)
     assert (await acquire.ticket()).domain == DOMAIN
     assert not foreign.log
 
@@ -90,7 +91,7 @@ async def redialling_spares_a_session_with_a_pending_acquire(ctx: Context) -> No
     server, _ = await load_balancer(ctx, NODES, leader=None)
     broker = await ctx.broker(server)
     acquire = broker.acquire()
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     await server.session(4)
     request.grant(5)
     assert (await acquire.ticket()).token == 5
@@ -104,7 +105,7 @@ async def a_first_try_acquire_waits_for_the_connection(ctx: Context) -> None:
     for dialled, granting in ((leader, leader), (follower, leader), (balancer, balancer)):
         broker = await ctx.broker(dialled)
         acquire = broker.acquire(wait=0)
-        request = await granting.next("Q")
+        request = await granting.next(ACQUIRE)
         assert request.frame.wait == 0
         request.grant(5)
         assert (await acquire.ticket()).token == 5

@@ -7,6 +7,7 @@ import time
 
 from tests.conformance.context import Context, scenario
 from tests.conformance.server import DOMAIN, FIRST_TOKEN
+from tests.conformance.wire import ACQUIRE
 
 DAY = 86_400
 
@@ -31,8 +32,8 @@ async def a_newer_domain_that_serves_is_followed_and_tickets_are_lost(ctx: Conte
     await asyncio.sleep(0.3)
     assert not await ticket.lost()  # a banner alone changes nothing
     lost = ticket.begin("wait_lost")
-    waiting = both.acquire("other", wait=200)
-    await old.next("Q")
+    waiting = both.attempt("other", wait=200)
+    await old.next(ACQUIRE)
     new.name_leader(new.address)
     assert await lost.answer() == {"lost": True}
     assert await ticket.remaining() == 0
@@ -54,7 +55,7 @@ async def an_older_domain_is_never_followed_again(ctx: Context) -> None:
     old.name_leader(old.address)
     await asyncio.sleep(0.3)
     acquire = broker.acquire()
-    (await new.next("Q")).answer("B")
+    (await new.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
     assert not old.log
 
@@ -70,7 +71,7 @@ async def another_domain_with_the_same_first_token_is_refused(ctx: Context) -> N
     assert len(first.sessions) == 1  # Following the other domain would close this session.
     for _ in range(3):
         acquire = broker.acquire()
-        (await first.next("Q")).answer("B")
+        (await first.next(ACQUIRE)).answer("B")
         assert await acquire.kind() == "busy"
     assert not foreign.log
 
@@ -92,7 +93,7 @@ async def the_banner_of_a_node_that_does_not_serve_changes_nothing(ctx: Context)
     broker = await ctx.ready_broker(old, new)
     for _ in range(3):
         acquire = broker.acquire()
-        (await old.next("Q")).answer("B")
+        (await old.next(ACQUIRE)).answer("B")
         assert await acquire.kind() == "busy"
     assert not new.log
 
@@ -106,13 +107,13 @@ async def a_cluster_is_preferred_to_a_standalone_node(ctx: Context) -> None:
     cluster.name_leader(cluster.address)
     assert await ticket.begin("wait_lost").answer() == {"lost": True}
     acquire = broker.acquire()
-    (await cluster.next("Q")).answer("B")
+    (await cluster.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
     # The preference holds after the standalone node reconnects.
     await alone.opened()
     await asyncio.sleep(0.3)
     acquire = broker.acquire()
-    (await cluster.next("Q")).answer("B")
+    (await cluster.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -132,5 +133,5 @@ async def a_node_that_joins_a_domain_is_used_from_then_on(ctx: Context) -> None:
     await server.opened(2)
     server.domain = DOMAIN
     server.name_leader(server.address)
-    (await server.next("Q")).grant(7)
+    (await server.next(ACQUIRE)).grant(7)
     assert (await acquire.ticket()).domain == DOMAIN

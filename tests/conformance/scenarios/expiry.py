@@ -6,6 +6,7 @@ import asyncio
 
 from tests.conformance import wire
 from tests.conformance.context import Context, Ticket, now, scenario
+from tests.conformance.wire import ACQUIRE
 
 RATE = 0.998
 SLACK = 0.002
@@ -25,7 +26,7 @@ async def expiry_counts_from_the_send_time_plus_the_reported_wait(ctx: Context) 
     broker = await ctx.ready_broker(server)
     began = now()
     acquire = broker.acquire(wait=60, lease=30)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(2)
     sent.grant(5, waited_ms=1500)
     left, before, after = await bounds(await acquire.ticket())
@@ -39,7 +40,7 @@ async def expiry_is_capped_by_the_receive_time_plus_the_lease(ctx: Context) -> N
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60, lease=250)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(2)
     sent.grant(5, waited_ms=2000)
     ticket = await acquire.ticket()
@@ -54,7 +55,7 @@ async def a_grant_with_less_left_than_the_budget_is_released(ctx: Context) -> No
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60, lease=3, budget=2)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(1.5)
     sent.grant(81)
     assert await acquire.kind() == "insufficient_lease"
@@ -68,7 +69,7 @@ async def a_grant_that_waited_in_the_queue_has_its_whole_lease(ctx: Context) -> 
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60, lease=30, budget=27)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(5)
     sent.grant(81, waited_ms=4900)
     assert (await acquire.ticket()).token == 81
@@ -79,7 +80,7 @@ async def an_already_expired_grant_is_released(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60, lease=1, budget=0)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(1.1)
     sent.grant(82)
     assert await acquire.kind() == "insufficient_lease"
@@ -93,7 +94,7 @@ async def a_budget_of_the_whole_lease_is_never_met(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60, lease=2, budget=2)
-    (await server.next("Q")).grant(83)
+    (await server.next(ACQUIRE)).grant(83)
     assert await acquire.kind() == "insufficient_lease"
     (await server.next("R")).answer("R")
 

@@ -7,6 +7,7 @@ import asyncio
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 from tests.conformance.server import Session
+from tests.conformance.wire import ACQUIRE
 
 GREATEST_TOKEN = (1 << 62) - 1
 LINE_BREAKS = 0x0A0A0A0A0A0A0A0A
@@ -92,7 +93,7 @@ async def a_cancel_carries_the_owner_of_the_request(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire("좌석")
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await acquire.drop()
     request = await server.next("C")
     assert request.frame.raw == wire.numbered("C", sent.frame.number, "좌석".encode())
@@ -104,7 +105,7 @@ async def newlines_inside_a_header_do_not_end_the_frame(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     # A wait of 10 ms makes the header's last byte a newline too.
     await asyncio.sleep(0.05)
     request.grant(LINE_BREAKS, waited_ms=10)
@@ -120,7 +121,7 @@ async def replies_may_arrive_one_byte_at_a_time(ctx: Context) -> None:
     server = await ctx.server(keeps_alive=False)
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire("좌석")
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     await in_single_bytes(
         request.session,
         wire.KEEP_ALIVE + wire.granted_waited(LINE_BREAKS, request.frame.number, 0, "좌석".encode()),
@@ -137,7 +138,7 @@ async def replies_may_arrive_in_any_order(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquires = {f"key-{number}": broker.acquire(f"key-{number}") for number in range(200)}
-    requests = [await server.next("Q") for _ in range(200)]
+    requests = [await server.next(ACQUIRE) for _ in range(200)]
     session = requests[0].session
     assert all(request.session is session for request in requests)
     expected = {}
@@ -168,7 +169,7 @@ async def acquires_of_one_key_are_matched_by_owner(ctx: Context) -> None:
     requests = []
     for _ in range(5):
         acquires.append(broker.acquire("one"))
-        requests.append(await server.next("Q"))
+        requests.append(await server.next(ACQUIRE))
     requests[3].grant(33)
     requests[0].answer("T")
     requests[4].answer("B")

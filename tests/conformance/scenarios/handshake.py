@@ -8,6 +8,7 @@ from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.frames import in_single_bytes
 from tests.conformance.server import DOMAIN, Session
+from tests.conformance.wire import ACQUIRE
 
 
 @scenario("client-wire-protocol")
@@ -44,7 +45,7 @@ async def no_frame_is_sent_before_the_first_line(ctx: Context) -> None:
     assert bytes(session.received) == session.response
     assert not await broker.ready(0)
     session.first_line()
-    (await server.next("Q")).answer("T")
+    (await server.next(ACQUIRE)).answer("T")
     assert await acquire.kind() == "timeout"
 
 
@@ -64,7 +65,7 @@ async def a_banner_of_another_protocol_is_refused(ctx: Context) -> None:
 
 @scenario("client-wire-protocol")
 async def a_nonce_of_fewer_than_sixteen_characters_is_refused(ctx: Context) -> None:
-    server = await ctx.server(banner=b"TICKETING/1+x+d=%s 0123456789abcde\n" % DOMAIN.encode())
+    server = await ctx.server(banner=b"TICKETING/1+x+w+r+i+d=%s 0123456789abcde\n" % DOMAIN.encode())
     broker = await ctx.broker(server)
     assert await broker.acquire().kind() == "protocol"
     assert not any(session.received for session in server.sessions)
@@ -73,7 +74,9 @@ async def a_nonce_of_fewer_than_sixteen_characters_is_refused(ctx: Context) -> N
 @scenario("client-wire-protocol")
 async def a_nonce_of_sixteen_characters_is_answered(ctx: Context) -> None:
     nonce = "0123456789abcdef"
-    server = await ctx.server(banner=f"TICKETING/1 {nonce}\n".encode(), extended=False)
+    server = await ctx.server(
+        banner=lambda one: one.usual_banner().replace(one.nonce.encode(), nonce.encode())
+    )
     broker = await ctx.broker(server, token="t")
     assert await broker.ready()
     assert (await server.opened())[0].response == wire.digest("t", nonce)
@@ -95,7 +98,7 @@ async def unknown_banner_fields_are_ignored(ctx: Context) -> None:
     server = await ctx.server(banner=banner)
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire()
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -109,7 +112,7 @@ async def the_handshake_may_arrive_one_byte_at_a_time(ctx: Context) -> None:
     await in_single_bytes(session, session.usual_banner())
     await server.until(lambda: session.response is not None, "the response")
     await in_single_bytes(session, wire.text("L", server.address))
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -122,7 +125,7 @@ async def frames_right_after_the_first_line_are_processed(ctx: Context) -> None:
     await server.until(lambda: any(session.ended.is_set() for session in server.sessions), "its end")
     await server.opened(2)
     acquire = broker.acquire()
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -151,7 +154,7 @@ async def one_address_that_accepts_the_token_is_enough(ctx: Context) -> None:
     broker = await ctx.broker(refusing, accepting, token="this")
     assert await broker.ready()
     acquire = broker.acquire()
-    (await accepting.next("Q")).answer("B")
+    (await accepting.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
     assert not refusing.log
 
@@ -216,3 +219,12 @@ async def a_legacy_server_gets_only_legacy_frames(ctx: Context) -> None:
     assert await release.answer() == {"released": True}
     for session in server.sessions:
         assert not session.hello
+
+
+@scenario("client-library")
+async def a_server_before_0_2_0_is_refused_by_name(ctx: Context) -> None:
+    for lacks in ("extended", "scheduling", "readers", "inspection"):
+        server = await ctx.server(**{lacks: False})
+        error = await (await ctx.broker(server)).acquire().failure()
+        assert (error.kind, "0.2.0" in error.message) == ("unsupported", True), error
+        assert not server.log

@@ -5,11 +5,9 @@ from __future__ import annotations
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 
-CURRENT = {"scheduling": True, "readers": True, "inspection": True}
-
 
 async def leader_and_broker(ctx: Context):
-    server = await ctx.server(**CURRENT)
+    server = await ctx.server(scripts_inspections=True)
     return server, await ctx.ready_broker(server)
 
 
@@ -63,8 +61,8 @@ async def a_watch_yields_only_changes(ctx: Context) -> None:
 
 @scenario("client-library")
 async def a_watch_follows_the_leader(ctx: Context) -> None:
-    old = await ctx.server(**CURRENT)
-    successor = await ctx.server(leader=old.address, **CURRENT)
+    old = await ctx.server(scripts_inspections=True)
+    successor = await ctx.server(leader=old.address, scripts_inspections=True)
     next_state = await (await ctx.ready_broker(old, successor)).watch("key")
     call = next_state()
     (await old.next("I")).state(3, wire.holder(5))
@@ -145,7 +143,7 @@ async def a_timeout_names_the_holder_or_the_blocking_key_but_does_not_wait_for_t
 
 @scenario("client-library")
 async def an_older_server_is_not_inspected(ctx: Context) -> None:
-    server = await ctx.server(scheduling=True, readers=True)
+    server = await ctx.server(inspection=False)
     broker = await ctx.ready_broker(server)
     assert (await broker.begin("inspect", key="key").failure()).kind == "unsupported"
     assert await broker.adopt("key", 5).kind() == "unsupported"

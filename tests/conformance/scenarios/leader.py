@@ -9,6 +9,7 @@ from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.scenarios.waiting import UNREACHABLE
 from tests.conformance.server import Request, Server, Session
+from tests.conformance.wire import ACQUIRE
 
 REASONS = (
     "auth_timeout",
@@ -43,7 +44,7 @@ async def requests_follow_the_latest_leader_hint(ctx: Context) -> None:
         there.name_leader(here.address)
         await broker.until_routed_to(here)
         acquire = broker.acquire()
-        (await here.next("Q")).answer("B")
+        (await here.next(ACQUIRE)).answer("B")
         assert await acquire.kind() == "busy"
         assert not there.unread
 
@@ -61,7 +62,7 @@ async def the_leader_is_identified_by_its_banner_address(ctx: Context) -> None:
     broker = await ctx.ready_broker(leading, other)
     for _ in range(4):
         acquire = broker.acquire()
-        (await leading.next("Q")).answer("B")
+        (await leading.next(ACQUIRE)).answer("B")
         assert await acquire.kind() == "busy"
     assert not other.log
 
@@ -76,7 +77,7 @@ async def nodes_are_used_round_robin_while_the_leader_is_unknown(ctx: Context) -
     acquires = [broker.acquire(f"key-{number}") for number in range(6)]
     for server in servers:
         for _ in range(2):
-            (await server.next("Q")).answer("B")
+            (await server.next(ACQUIRE)).answer("B")
     for acquire in acquires:
         assert await acquire.kind() == "busy"
 
@@ -89,7 +90,7 @@ async def a_follower_gets_no_acquires(ctx: Context) -> None:
     await server.opened(2)
     await server.expect_silence(0.7)
     server.name_leader(server.address)
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -110,13 +111,13 @@ async def not_leading_is_retried_under_a_new_owner_at_the_hinted_leader(ctx: Con
     broker = await ctx.ready_broker(first, second)
     began = now()
     acquire = broker.acquire(wait=20)
-    sent = await first.next("Q")
+    sent = await first.next(ACQUIRE)
     sent.answer("V")
     await asyncio.sleep(1.2)
     assert not first.unread
     assert not second.unread
     second.name_leader(second.address)
-    again = await second.next("Q")
+    again = await second.next(ACQUIRE)
     assert again.frame.number != sent.frame.number
     assert again.frame.number & wire.TOP_BIT
     assert again.frame.key == sent.frame.key
@@ -132,11 +133,11 @@ async def a_retry_after_not_leading_waits_for_a_leader_hint(ctx: Context) -> Non
     second = await ctx.server(leader=None)
     broker = await ctx.ready_broker(first, second)
     acquire = broker.acquire(wait=60)
-    (await first.next("Q")).answer("V")
+    (await first.next(ACQUIRE)).answer("V")
     await second.expect_silence(0.7)
     assert not acquire.done
     second.name_leader(second.address)
-    (await second.next("Q")).answer("B")
+    (await second.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -165,11 +166,11 @@ async def a_try_acquire_is_retried_only_once(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
     acquire = broker.acquire(wait=0)
-    sent = await first.next("Q")
+    sent = await first.next(ACQUIRE)
     second.name_leader(second.address)
     await broker.until_routed_to(second)
     sent.answer("V")
-    again = await second.next("Q")
+    again = await second.next(ACQUIRE)
     assert (sent.frame.wait, again.frame.wait) == (0, 0)
     first.name_leader(first.address)
     await broker.until_routed_to(first)
@@ -182,8 +183,8 @@ async def a_try_acquire_is_retried_only_once(ctx: Context) -> None:
 async def moved_closes_the_session_without_resending_acquires(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
-    acquire = broker.acquire()
-    sent = await first.next("Q")
+    acquire = broker.attempt()
+    sent = await first.next(ACQUIRE)
     first.leader = second.address
     sent.session.send(wire.text("M", second.address))
     assert await acquire.kind() == "indeterminate"
@@ -193,7 +194,7 @@ async def moved_closes_the_session_without_resending_acquires(ctx: Context) -> N
     assert cancel.frame.raw == wire.numbered("C", sent.frame.number, b"key")
     cancel.answer("N")
     acquire = broker.acquire()
-    (await second.next("Q")).answer("B")
+    (await second.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -202,12 +203,12 @@ async def every_error_reply_closes_the_session(ctx: Context) -> None:
     async def reason(word: str) -> None:
         server = await ctx.server()
         broker = await ctx.ready_broker(server)
-        acquire = broker.acquire()
-        sent = await server.next("Q")
+        acquire = broker.attempt()
+        sent = await server.next(ACQUIRE)
         sent.session.send(wire.text("E", word))
         assert await acquire.kind() == "indeterminate", word
         await sent.session.wait_closed()
-        assert not any(frame.opcode == "Q" for frame in server.unread), word
+        assert not any(frame.opcode in ACQUIRE for frame in server.unread), word
 
     await asyncio.gather(*map(reason, REASONS))
 
@@ -241,7 +242,7 @@ async def an_unconfigured_leader_is_dialled_over_verified_tls(ctx: Context) -> N
     broker = await ctx.broker(addrs=[server.remote_address], tls=str(issuer.ca))
     assert await broker.ready()
     acquire = broker.acquire()
-    (await leader.next("Q")).answer("B")
+    (await leader.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -284,7 +285,7 @@ async def a_broken_connection_is_redialled(ctx: Context) -> None:
         await session.wait_closed()
     await server.opened(2)
     acquire = broker.acquire()
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 
@@ -336,7 +337,7 @@ async def every_acquire_completes_through_leader_changes(ctx: Context) -> None:
 
     def answers(server: Server) -> None:
         def on(request: Request) -> None:
-            if request.frame.opcode != "Q":
+            if request.frame.opcode not in ACQUIRE:
                 request.answer("R")
             elif server is leading[0]:
                 request.grant(next(tokens))

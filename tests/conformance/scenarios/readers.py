@@ -9,7 +9,7 @@ SHARED = 65_535
 
 
 async def leader_and_broker(ctx: Context, *, readers: bool = True):
-    server = await ctx.server(scheduling=True, readers=readers)
+    server = await ctx.server(readers=readers)
     return server, await ctx.ready_broker(server)
 
 

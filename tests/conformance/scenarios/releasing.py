@@ -7,6 +7,7 @@ import asyncio
 from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.server import PROBE
+from tests.conformance.wire import ACQUIRE
 
 
 @scenario("client-library")
@@ -105,7 +106,7 @@ async def a_late_reply_to_an_earlier_attempt_is_valid(ctx: Context) -> None:
     for session in (first.session, second.session):
         assert session.open
     again = broker.acquire()
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await again.kind() == "busy"
 
 
@@ -211,7 +212,7 @@ async def open_requests_are_repeated_as_soon_as_another_leader_is_known(ctx: Con
     kept = await ctx.held(silent, broker, token=7, key="kept")
     done = await ctx.held(silent, broker, token=8, key="done")
     waiting = broker.acquire("waiting")
-    await silent.next("Q")
+    await silent.next(ACQUIRE)
     silent.keeps_alive = False
     extension, release = kept.begin("extend", lease_ms=None), done.begin("release")
     await waiting.drop()

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
+from tests.conformance.wire import ACQUIRE
 
 OWNER = wire.TOP_BIT | 5
 """An owner that the client never used."""
@@ -16,8 +17,8 @@ OWNER = wire.TOP_BIT | 5
 async def a_lost_acquire_is_indeterminate_and_cancelled_at_the_new_leader(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
-    acquire = broker.acquire()
-    sent = await first.next("Q")
+    acquire = broker.attempt()
+    sent = await first.next(ACQUIRE)
     first.refuses_connections = True
     sent.session.end()
     assert await acquire.kind() == "indeterminate"
@@ -32,8 +33,8 @@ async def a_lost_acquire_is_indeterminate_and_cancelled_at_the_new_leader(ctx: C
 async def a_lost_acquire_is_never_resent(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
-    acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    acquire = broker.attempt()
+    sent = await server.next(ACQUIRE)
     sent.session.end()
     assert await acquire.kind() == "indeterminate"
     cancel = await server.next("C")
@@ -41,7 +42,7 @@ async def a_lost_acquire_is_never_resent(ctx: Context) -> None:
     cancel.answer("N")
     await server.expect_silence(0.7)
     again = broker.acquire(wait=60)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     assert request.frame.number != sent.frame.number
     request.answer("T")
     assert await again.kind() == "timeout"
@@ -51,8 +52,8 @@ async def a_lost_acquire_is_never_resent(ctx: Context) -> None:
 async def every_request_of_a_lost_session_is_cancelled(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
-    acquires = [broker.acquire(f"key-{number}") for number in range(50)]
-    requests = [await server.next("Q") for _ in range(50)]
+    acquires = [broker.attempt(f"key-{number}") for number in range(50)]
+    requests = [await server.next(ACQUIRE) for _ in range(50)]
     requests[0].session.end()
     for acquire in acquires:
         assert await acquire.kind() == "indeterminate"
@@ -70,7 +71,7 @@ async def an_acquire_unanswered_five_seconds_after_its_wait_is_indeterminate(ctx
     broker = await ctx.ready_broker(server)
     began = now()
     acquire = broker.acquire(wait=1)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     assert await acquire.kind() == "indeterminate"
     assert 5.9 < now() - began < 21
     await sent.session.wait_closed()
@@ -81,8 +82,8 @@ async def an_acquire_unanswered_five_seconds_after_its_wait_is_indeterminate(ctx
 async def an_acquire_unanswered_two_seconds_after_another_leader_is_indeterminate(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
-    acquire = broker.acquire(wait=200)
-    sent = await first.next("Q")
+    acquire = broker.attempt(wait=200)
+    sent = await first.next(ACQUIRE)
     named = now()
     first.name_leader(second.address)
     second.name_leader(second.address)
@@ -98,8 +99,8 @@ async def an_acquire_unanswered_two_seconds_after_another_leader_is_indeterminat
 async def a_new_leaders_own_claim_starts_the_two_second_deadline(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
-    acquire = broker.acquire(wait=200)
-    sent = await first.next("Q")
+    acquire = broker.attempt(wait=200)
+    sent = await first.next(ACQUIRE)
     named = now()
     second.name_leader(second.address)
     assert await acquire.kind() == "indeterminate"
@@ -112,7 +113,7 @@ async def a_leader_that_is_named_again_keeps_its_requests(ctx: Context) -> None:
     first, second = await ctx.two_nodes()
     broker = await ctx.ready_broker(first, second)
     acquire = broker.acquire(wait=200)
-    sent = await first.next("Q")
+    sent = await first.next(ACQUIRE)
     second.name_leader(second.address)
     await asyncio.sleep(0.7)
     second.name_leader(first.address)
@@ -128,10 +129,12 @@ async def a_session_silent_for_ten_seconds_is_lost(ctx: Context) -> None:
     server = await ctx.server(keeps_alive=False)
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=200)
-    sent = await server.next("Q")
-    assert await acquire.kind() == "indeterminate"
+    sent = await server.next(ACQUIRE)
     # The server's last byte was its first line.
     assert 9.8 < await sent.session.wait_closed() - sent.session.connected_at < 26
+    assert (await server.next("C")).frame.number == sent.frame.number
+    if ctx.library.first_release:
+        assert await acquire.kind() == "indeterminate"
 
 
 @scenario("client-wire-protocol")
@@ -139,7 +142,7 @@ async def keep_alives_keep_a_session(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=200)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(12.5)
     assert not acquire.done
     assert sent.session.open
@@ -167,8 +170,8 @@ async def a_malformed_reply_closes_the_session(ctx: Context) -> None:
     async def malformed(what: str, answer: Callable[[int], bytes]) -> None:
         server = await ctx.server()
         broker = await ctx.ready_broker(server)
-        acquire = broker.acquire()
-        sent = await server.next("Q")
+        acquire = broker.attempt()
+        sent = await server.next(ACQUIRE)
         sent.session.send(answer(sent.frame.number))
         assert await acquire.kind() == "indeterminate", what
         await sent.session.wait_closed()
@@ -197,8 +200,8 @@ async def an_unmatched_reply_closes_the_session(ctx: Context) -> None:
     async def uncorrelatable(what: str, answer: bytes) -> None:
         server = await ctx.server()
         broker = await ctx.ready_broker(server)
-        acquire = broker.acquire()
-        sent = await server.next("Q")
+        acquire = broker.attempt()
+        sent = await server.next(ACQUIRE)
         sent.session.send(answer)
         assert await acquire.kind() == "indeterminate", what
         await sent.session.wait_closed()
@@ -211,8 +214,8 @@ async def a_reply_with_the_wrong_key_closes_the_session(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     for opcode in ("G", "T", "B"):
-        acquire = broker.acquire()
-        sent = await server.next("Q")
+        acquire = broker.attempt()
+        sent = await server.next(ACQUIRE)
         number = sent.frame.number
         wrong = b"other"
         sent.session.send(
@@ -229,8 +232,8 @@ async def a_reply_with_the_wrong_key_closes_the_session(ctx: Context) -> None:
 async def a_legacy_grant_is_invalid_for_an_extended_acquire(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
-    acquire = broker.acquire()
-    sent = await server.next("Q")
+    acquire = broker.attempt()
+    sent = await server.next(ACQUIRE)
     sent.session.send(wire.granted(5, sent.frame.number, b"key"))
     assert await acquire.kind() == "indeterminate"
     await sent.session.wait_closed()
@@ -241,8 +244,8 @@ async def an_impossible_reported_wait_closes_the_session(ctx: Context) -> None:
     """The limit is 1.003 times the time since the request's first byte, plus 2 ms."""
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
-    acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    acquire = broker.attempt()
+    sent = await server.next(ACQUIRE)
     sent.grant(5, waited_ms=20_000)
     assert await acquire.kind() == "indeterminate"
     await sent.session.wait_closed()
@@ -256,7 +259,7 @@ async def a_reported_wait_up_to_the_elapsed_time_is_valid(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    sent = await server.next("Q")
+    sent = await server.next(ACQUIRE)
     await asyncio.sleep(1)
     sent.grant(5, waited_ms=1000)
     assert (await acquire.ticket()).token == 5

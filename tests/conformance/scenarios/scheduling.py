@@ -8,10 +8,11 @@ from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.scenarios.arguments import assert_invalid
 from tests.conformance.server import Request
+from tests.conformance.wire import ACQUIRE
 
 
 async def leader_and_broker(ctx: Context):
-    server = await ctx.server(scheduling=True)
+    server = await ctx.server()
     return server, await ctx.ready_broker(server)
 
 
@@ -33,13 +34,14 @@ async def an_acquire_repeated_after_not_leading_carries_its_age(ctx: Context) ->
     server, broker = await leader_and_broker(ctx)
     began = now()
     acquire = broker.acquire()
-    first = await aged(server, "Q")
+    first = await aged(server, ACQUIRE)
     first.answer("V")
     server.name_leader(server.address)
     repeat = await server.next("W")
     assert_keeps_position(first, repeat, began)
-    repeat.session.end()
-    assert await acquire.kind() == "indeterminate"
+    if ctx.library.first_release:  # The repeat is a `W`, but the call still reports its loss.
+        repeat.session.end()
+        assert await acquire.kind() == "indeterminate"
 
 
 @scenario("client-library")
@@ -72,11 +74,11 @@ async def a_lock_whose_cancel_is_never_confirmed_is_indeterminate(ctx: Context) 
 
 @scenario("client-library")
 async def a_lock_leaves_a_partitioned_leader_before_an_acquire_gives_up(ctx: Context) -> None:
-    old = await ctx.server(scheduling=True)
-    new = await ctx.server(scheduling=True, leader=old.address)
+    old = await ctx.server()
+    new = await ctx.server(leader=old.address)
     broker = await ctx.ready_broker(old, new)
-    plain = broker.acquire("plain")
-    patient = await old.next("Q")
+    plain = broker.attempt("plain")
+    patient = await old.next(ACQUIRE)
     began = now()
     lock = broker.lock("key")
     first = await aged(old)
@@ -168,7 +170,7 @@ async def conflict_and_unsupported_are_not_retried(ctx: Context) -> None:
 
 @scenario("client-library")
 async def an_older_server_gets_plain_locks_only(ctx: Context) -> None:
-    server = await ctx.server()
+    server = await ctx.server(scheduling=False)
     broker = await ctx.ready_broker(server)
     assert await broker.lock("a", "b").kind() == "unsupported"
     assert await broker.lock("pool", limit=1).kind() == "unsupported"
@@ -190,7 +192,7 @@ async def invalid_sets_and_limits_are_refused_before_sending(ctx: Context) -> No
 
 @scenario("client-library")
 async def a_clock_sample_follows_the_handshake_and_each_keep_alive(ctx: Context) -> None:
-    server = await ctx.server(scheduling=True, keeps_alive=False)
+    server = await ctx.server(keeps_alive=False)
     await ctx.ready_broker(server)
     samples = server.sessions[0].clock_samples
     await server.until(lambda: len(samples) == 1, "the first sample")

@@ -9,6 +9,7 @@ import pytest
 from tests.conformance.context import Context, now, scenario
 from tests.conformance.library import CallError
 from tests.conformance.server import Server
+from tests.conformance.wire import ACQUIRE
 from tests.server.certificates import Authority
 
 
@@ -67,7 +68,7 @@ async def insecure_mode_accepts_any_certificate(ctx: Context) -> None:
     server = await ctx.server(tls=tls_context(ctx.ca(), "elsewhere.example"))
     broker = await ctx.ready_broker(server, tls="insecure-skip-verify")
     acquire = broker.acquire()
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.conformance.context import Context, now, scenario
+from tests.conformance.wire import ACQUIRE
 
 UNREACHABLE = "127.0.0.1:1"
 """An address with no listener."""
@@ -20,7 +21,7 @@ async def the_wire_carries_the_remaining_wait_rounded_up(ctx: Context) -> None:
     assert not await broker.ready(0)  # Calls start in order, so the wait has begun.
     await asyncio.sleep(2.2)
     server.name_leader(server.address)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     assert 20 - (request.at - began) <= request.frame.wait <= 18
     request.answer("T")
     assert await acquire.kind() == "timeout"
@@ -63,7 +64,7 @@ async def a_try_acquire_sends_one_frame_with_wait_zero(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=0)
-    request = await server.next("Q")
+    request = await server.next(ACQUIRE)
     assert request.frame.wait == 0
     request.answer("T")
     assert await acquire.kind() == "timeout"
@@ -75,7 +76,7 @@ async def busy_is_returned_without_a_retry(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    (await server.next("Q")).answer("B")
+    (await server.next(ACQUIRE)).answer("B")
     assert await acquire.kind() == "busy"
     await server.expect_silence(0.5)
     assert len(server.open_sessions) == 2
@@ -86,7 +87,7 @@ async def timeout_is_returned_without_a_retry(ctx: Context) -> None:
     server = await ctx.server()
     broker = await ctx.ready_broker(server)
     acquire = broker.acquire(wait=60)
-    (await server.next("Q")).answer("T")
+    (await server.next(ACQUIRE)).answer("T")
     assert await acquire.kind() == "timeout"
     await server.expect_silence(0.5)
     assert len(server.open_sessions) == 2
