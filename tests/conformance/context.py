@@ -235,11 +235,11 @@ class Context:
         """Exclude a broker that no longer exists from cleanup."""
         self._brokers.remove(broker)
 
-    async def own_driver(self) -> Driver:
-        """Start a driver process that no other scenario uses."""
+    async def own_driver(self, **options: Any) -> Driver:
+        """Start a driver process that no other scenario uses. `options` are those of `Driver.start`."""
         driver = Driver(self._driver.library, self.path(f"driver-{len(self._own)}.log"))
         self._own.append(driver)
-        await driver.start()
+        await driver.start(**options)
         return driver
 
     def ca(self, name: str = "ca") -> Authority:

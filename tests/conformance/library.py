@@ -7,8 +7,9 @@ import contextlib
 import itertools
 import json
 import os
+import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -75,15 +76,16 @@ class Driver:
         self._log = log
         self.fault = ""
 
-    async def start(self) -> None:
-        """Starts the process, and returns when it is ready."""
+    async def start(self, wrapper: Sequence[str] = (), stderr: int | None = None) -> None:
+        """Start the process under the `wrapper` command, and return when it is ready."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TICKETING_")}
         with self._log.open("wb") as log:
             self._process = await asyncio.create_subprocess_exec(
+                *wrapper,
                 *self.library.command,
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
-                stderr=log,
+                stderr=log if stderr is None else stderr,
                 limit=LINE_BYTES,
                 cwd=PROJECT,
                 env=environment | {"PYTHONPATH": str(PROJECT), "RUST_BACKTRACE": "1"},
@@ -108,6 +110,16 @@ class Driver:
         else:
             self._process.stdin.write(json.dumps(call).encode() + b"\n")
         return Call(number, call, future)
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Stop the process for the length of the block. Calls that begin meanwhile are read when it wakes."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     async def _read(self) -> None:
         assert self._process is not None

@@ -75,6 +75,8 @@ class Session(asyncio.Protocol):
         self.ended = asyncio.Event()
         self.opened = asyncio.Event()
         """The first line was sent."""
+        self.cut = False
+        """A firewall drops this connection's packets in both directions."""
         self._buffer = bytearray()
         self._transport: asyncio.Transport | None = None
 
@@ -111,7 +113,7 @@ class Session(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.received += data
         self.server.changed.set()
-        if self.server.deaf:
+        if self.server.deaf or self.cut:
             return
         self._buffer += data
         if self.response is None:
@@ -166,9 +168,9 @@ class Session(asyncio.Protocol):
             self.server.changed.set()
 
     def send(self, data: bytes) -> None:
-        """Write bytes, unless the connection has closed."""
+        """Write bytes, unless the connection has closed or is cut."""
         assert self._transport is not None
-        if not self.ended.is_set():
+        if not (self.ended.is_set() or self.cut):
             self._transport.write(data)
 
     def end(self) -> None:
@@ -187,6 +189,7 @@ class Server:
 
     def __init__(self, **options: Any) -> None:
         self.address = ""
+        self.listens_on = ("127.0.0.1", 0)
         self.extended = True
         """False models a legacy (0.3.0) server, whose banner has no `+x`."""
         self.scheduling = True
@@ -233,8 +236,8 @@ class Server:
         return self.address.replace("127.0.0.1", "0.0.0.0")
 
     async def start(self) -> None:
-        sock = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{sock.getsockname()[1]}"
+        sock = socket.create_server(self.listens_on)
+        self.address = "{}:{}".format(*sock.getsockname())
         loop = asyncio.get_running_loop()
         self._listening = await loop.create_server(
             lambda: Session(self), sock=sock, ssl=self.tls, ssl_shutdown_timeout=1 if self.tls else None
@@ -305,6 +308,13 @@ class Server:
     def broadcast(self, data: bytes) -> None:
         for session in self.open_sessions:
             session.send(data)
+
+    def cut(self) -> list[Session]:
+        """Drop everything on the established connections from now on, and return them. New ones work."""
+        sessions = self.open_sessions
+        for session in sessions:
+            session.cut = True
+        return sessions
 
     def name_leader(self, address: str) -> None:
         """Send a leader hint to open sessions, and to later ones in their first line."""

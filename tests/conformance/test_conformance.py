@@ -8,8 +8,10 @@ import pytest
 
 from tests.conformance.exemptions import EXEMPT, exemption
 from tests.conformance.library import LIBRARIES, Library
+from tests.conformance.name_server import UnavailableError
 from tests.conformance.runner import Outcomes, run_scenarios
 from tests.conformance.scenarios import SCENARIOS, Scenario
+from tests.operations.needs import missing
 
 pytestmark = pytest.mark.process
 
@@ -36,16 +38,18 @@ def outcomes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 def _cases() -> Iterator[object]:
     for library in LIBRARIES:
-        missing = pytest.mark.skipif(not library.command, reason=library.missing)
+        unbuilt = pytest.mark.skipif(not library.command, reason=library.missing)
         for scenario in SCENARIOS:
             if not exemption(library, scenario.name):
                 name = f"{scenario.subject}-{scenario.name}-{library.name}"
-                yield pytest.param(library, scenario, id=name, marks=missing)
+                yield pytest.param(library, scenario, id=name, marks=unbuilt)
 
 
 @pytest.mark.parametrize(("library", "scenario"), list(_cases()))
 def test_every_library_conforms(library: Library, scenario: Scenario, outcomes) -> None:
     failure = outcomes(library)[scenario.name]
+    if isinstance(failure, UnavailableError):
+        missing(str(failure))
     if failure is not None:
         raise failure
 
