@@ -1,7 +1,8 @@
 """Run one acquire call: send it, handle redirects, check the grant, and clean up if the caller leaves.
 
-A request that may have been sent is never repeated. Only a not-leading response (`V`) proves that the server did
-nothing, and then the call sends a new request under a new owner ID.
+A request that may have been sent is never repeated. Only a response proves that the server granted nothing. The call
+sends a new request, under a new owner ID, after a not-leading response (`V`), and after a refusal that one of the
+broker's unconfirmed releases may have caused.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.session import GRANTS
 from ticketing.client.telemetry import EventKind, failure_detail
+from ticketing.client.unconfirmed import REFUSALS, UnconfirmedReleases
 from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
     AUTH_FAILED,
@@ -78,7 +80,7 @@ def retry_pause_ns(redirects: int) -> int:
     return min(RETRY_MIN_NS << min(redirects - 2, 10), RETRY_MAX_NS) if redirects > 1 else 0
 
 
-async def acquire(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
+async def acquire(dispatcher: Dispatcher, request: Acquire, unconfirmed: UnconfirmedReleases) -> LeaseState:
     """Send a request unless a direct connection has. Return the granted lease, or raise TicketError."""
     try:
         if request.state == QUEUED:
@@ -89,13 +91,22 @@ async def acquire(dispatcher: Dispatcher, request: Acquire) -> LeaseState:
                 raise ServerBusy(text)  # noqa: TRY301 - reported like any other failure
             request.future = dispatcher.loop.create_future()
             dispatcher.submit(request, request.started_ns)
-        redirects = 0
-        while await request.future == NOT_LEADING and (request.wait_ns or not redirects):
-            # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
-            redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
-            if pause_ns := retry_pause_ns(redirects):
-                await asyncio.sleep(min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND)
-            request = request.redirected()
+        redirects, repeated = 0, False
+        while (outcome := await request.future) not in GRANTS:
+            if outcome == NOT_LEADING and (request.wait_end_ns or not redirects):
+                # Back off only from immediate refusals. A long waiter must follow each leader change promptly.
+                redirects = 1 if dispatcher.clock() - request.sent_ns > RETRY_MAX_NS else redirects + 1
+                if pause_ns := retry_pause_ns(redirects):
+                    await asyncio.sleep(
+                        min(jitter(pause_ns), request.wait_end_ns - dispatcher.clock()) / SECOND
+                    )
+                request = request.redirected()
+            elif outcome in REFUSALS and not repeated and await unconfirmed.may_explain(request):
+                request, repeated = request.redirected(), True
+                if dispatcher.clock() >= request.wait_end_ns:
+                    request.wait_end_ns = 0  # the wait is over, so try once
+            else:
+                break
             dispatcher.submit(request)
     except BaseException as interruption:
         give_up(dispatcher, request, interruption)

@@ -8,7 +8,7 @@ import math
 import os
 import sys
 import warnings
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from dataclasses import replace
 from functools import lru_cache, partial
 from types import TracebackType
@@ -169,6 +169,7 @@ class TicketBroker:
         reentrant: bool = False,
         note: str = "",
         shared: bool = False,
+        confirm_release: bool = True,
     ) -> Lock:
         """Return a lock for use in `with`, in `async with` or as a decorator.
 
@@ -188,6 +189,8 @@ class TicketBroker:
             note: Up to 256 bytes of text that `inspect` and `watch` show with the grant, such as an address.
             shared: Hold the key together with other readers. Writers use the default, and all share one queue.
                 Entering raises `Unsupported` if a node is too old for readers.
+            confirm_release: Wait for the response to the release when the block ends. False saves that round trip,
+                but a failed release is only logged, and a revocation since the last extension raises nothing.
 
         Raises:
             InvalidInputError: An argument is out of range.
@@ -205,6 +208,7 @@ class TicketBroker:
             auto_extend,
             cancel_on_loss,
             reentrant,
+            confirm_release,
         )
 
     def lock_all(
@@ -219,6 +223,7 @@ class TicketBroker:
         on_retry: Callable[[TicketError], object] | None = None,
         reentrant: bool = False,
         note: str = "",
+        confirm_release: bool = True,
     ) -> Lock:
         """Like `lock`, for 1 to 16 keys that are granted together, with one fencing token and one lease.
 
@@ -227,7 +232,17 @@ class TicketBroker:
         """
         keys = keys if callable(keys) else arguments.key_set(keys)
         return self._lock(
-            keys, on_retry, note, 0, wait, lease, min_work_budget, auto_extend, cancel_on_loss, reentrant
+            keys,
+            on_retry,
+            note,
+            0,
+            wait,
+            lease,
+            min_work_budget,
+            auto_extend,
+            cancel_on_loss,
+            reentrant,
+            confirm_release,
         )
 
     def semaphore(
@@ -244,6 +259,7 @@ class TicketBroker:
         reentrant: bool = False,
         note: str = "",
         allow_other_limits: bool = False,
+        confirm_release: bool = True,
     ) -> Lock:
         """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
 
@@ -263,6 +279,7 @@ class TicketBroker:
             auto_extend,
             cancel_on_loss,
             reentrant,
+            confirm_release,
             allow_other_limits,
         )
 
@@ -312,7 +329,9 @@ class TicketBroker:
         runtime = self._get_runtime(loop)
         if dispatcher := runtime.dispatcher_on(loop):
             try:  # `_acquire`, without the cost of another coroutine
-                granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()))
+                granted = await acquire(
+                    dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed
+                )
             except LockTimeout as error:
                 raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
             return note_origin(Ticket(self, runtime, granted, extend_ns))
@@ -340,7 +359,7 @@ class TicketBroker:
         self, runtime: Runtime, request: tuple[bytes, int, int, int], extend_ns: int, dispatcher: Dispatcher
     ) -> Ticket:
         try:
-            granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()))
+            granted = await acquire(dispatcher, Acquire(*request, dispatcher.clock()), runtime.unconfirmed)
         except LockTimeout as error:
             raise await inspection.explain_timeout(dispatcher, request[:1], str(error)) from None
         return Ticket(self, runtime, granted, extend_ns)
@@ -390,7 +409,7 @@ class TicketBroker:
         work = partial(inspection.inspect, arguments.key_bytes(key), 0)
         return self._get_runtime(None).call_sync(work)
 
-    async def watch(self, key: str, *, since: int | None = None) -> AsyncIterator[KeyState]:
+    async def watch(self, key: str, *, since: int | None = None) -> AsyncGenerator[KeyState, None]:
         """Yield the state of a key, and again whenever its holders have changed. A slow reader skips to the newest.
 
         It waits through outages and leader changes. Other errors are those of `inspect`.
@@ -407,7 +426,7 @@ class TicketBroker:
             version = state.version
             yield state
 
-    def watch_sync(self, key: str, *, since: int | None = None) -> Iterator[KeyState]:
+    def watch_sync(self, key: str, *, since: int | None = None) -> Generator[KeyState, None, None]:
         """Blocking form of `watch`."""
         raw, version = arguments.key_bytes(key), arguments.version(since)
         while True:
@@ -555,13 +574,22 @@ def _lock_options(
     auto_extend: bool | Seconds,
     cancel_on_loss: bool,
     reentrant: bool,
+    confirm_release: bool,
     other_limits: bool = False,
 ) -> LockOptions:
     wait_ns = NEVER_NS if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
     lease_s = arguments.lease_seconds(lease)
     budget_ns = arguments.budget_ns(budget, lease_s)
     return LockOptions(
-        limit, wait_ns, lease_s, budget_ns, _extend_ns(auto_extend), cancel_on_loss, reentrant, other_limits
+        limit,
+        wait_ns,
+        lease_s,
+        budget_ns,
+        _extend_ns(auto_extend),
+        cancel_on_loss,
+        reentrant,
+        confirm_release,
+        other_limits,
     )
 
 

@@ -57,6 +57,7 @@ class LockOptions:
     extend_ns: int
     cancel_on_loss: bool
     reentrant: bool
+    confirm_release: bool
     other_limits: bool
     on_retry: Callable[[TicketError], object] | None = None
     note: str = ""
@@ -221,7 +222,10 @@ class LockCall:
         return Acquire(self._claim.keys[0], wait_ns, options.lease_s, options.budget_ns, now, self._claim)
 
     def _ticket(self, lease: LeaseState) -> Ticket:
-        return Ticket(self._broker, self._runtime, lease, self._options.extend_ns, self._holdings)
+        options = self._options
+        return Ticket(
+            self._broker, self._runtime, lease, options.extend_ns, self._holdings, options.confirm_release
+        )
 
     async def _attempt(self, dispatcher: Dispatcher) -> Ticket | TicketError:
         """Return a ticket, or an error for `on_retry` after which the caller attempts again. Raise other errors."""
@@ -235,7 +239,7 @@ class LockCall:
             if request is None:
                 break
             try:
-                return self._ticket(await acquire(dispatcher, request))
+                return self._ticket(await acquire(dispatcher, request, self._runtime.unconfirmed))
             except LockTimeout as error:
                 if request.wait_ns == options.wait_ns:
                     raise await self._timeout(dispatcher, str(error)) from None

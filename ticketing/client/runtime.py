@@ -37,6 +37,7 @@ from ticketing.client.net.requests import UNANSWERED, Retryable
 from ticketing.client.net.retries import all_answered
 from ticketing.client.settings import Settings
 from ticketing.client.threads import GlobalLock, green_library
+from ticketing.client.unconfirmed import UnconfirmedReleases
 
 T = TypeVar("T")
 Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
@@ -64,6 +65,7 @@ class Runtime:
         """The background thread's dispatcher. It connects when it first has a request."""
         self.extender = AutoExtender(self.shared)
         self.direct = DirectPool(self.shared)
+        self.unconfirmed = UnconfirmedReleases(settings)
         self._calls: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int] = weakref.WeakKeyDictionary()
         self._shutdown: asyncio.Task[None] | None = None
         domains.listeners.add(self._domain_replaced)
@@ -240,7 +242,11 @@ class Runtime:
     async def _drain(self) -> None:
         if self.fast_path is not None and not self.fast_path.loop.is_running():
             self.fast_path.take_over_requests(final=True)
-        await self.shared.drain(DRAIN_S)
+        deadline = self.shared.loop.time() + DRAIN_S
+        await all_answered(
+            [each for direct in self.direct.connections for each in direct.releases()], DRAIN_S
+        )
+        await self.shared.drain(deadline - self.shared.loop.time())
 
     def disown(self) -> None:
         """In a forked child, drop the copies of the parent's sockets and disable this runtime."""

@@ -69,6 +69,7 @@ class Ticket:
         "__weakref__",
         "_block_loop",
         "_broker",
+        "_confirms",
         "_extend_ns",
         "_holdings",
         "_lease",
@@ -85,6 +86,7 @@ class Ticket:
         lease: LeaseState,
         extend_ns: int = 0,
         holdings: Holdings | None = None,
+        confirm_release: bool = True,
     ) -> None:
         self._broker = broker  # an unreferenced broker closes itself
         self._runtime = runtime
@@ -92,6 +94,7 @@ class Ticket:
         self._origin: tuple[str, int] | None = None
         self._lease = lease
         self._extend_ns = extend_ns
+        self._confirms = confirm_release
         self._block_loop: asyncio.AbstractEventLoop | None = None
         self.token = lease.token
         """The fencing token, larger than every earlier one from this cluster."""
@@ -222,7 +225,12 @@ class Ticket:
             post(self._runtime.shared.loop, self._runtime.settings.logger.warning, "%s", str(error))
 
     def _start_release(
-        self, loop: asyncio.AbstractEventLoop | None, *, defer: bool = False, blocking: bool = False
+        self,
+        loop: asyncio.AbstractEventLoop | None,
+        *,
+        defer: bool = False,
+        blocking: bool = False,
+        confirm: bool = True,
     ) -> Retryable:
         """Queue a release, or return the one in progress. Finalizers `defer`, as they may interrupt the dispatcher."""
         lease, runtime = self._lease, self._runtime
@@ -240,7 +248,7 @@ class Ticket:
             if self._holdings is not None:
                 self._holdings.pop(lease, None)
             if blocking and (connection := runtime.direct.borrow(None, lease.domain)):
-                connection.release(request)
+                (connection.release if confirm else connection.release_unconfirmed)(request)
                 return request
             if retries.add(request, now) if local and not defer else retries.add_threadsafe(request):
                 return request
@@ -256,6 +264,19 @@ class Ticket:
         if retries.stopped:
             raise BrokerClosed(f"the broker is closed; {consequence}")
         raise TicketError(TicketErrorKind.IO, f"too many releases are in progress; {consequence}")
+
+    def _release_unconfirmed(self, loop: asyncio.AbstractEventLoop | None) -> Retryable | None:
+        """Send the release without waiting for the response, unless it has one. `loop` is None in blocking code."""
+        lease, runtime = self._lease, self._runtime
+        if lease.released is not None:
+            return None
+        runtime.check_process()
+        request = self._start_release(loop, blocking=loop is None, confirm=False)
+        self._leave_unattended(request)
+        runtime.unconfirmed.add(
+            request, lease.keys, (runtime.dispatcher_on(loop) or runtime.shared).retries.failure
+        )
+        return request
 
     def _leave_unattended(self, request: Retryable) -> None:
         """No caller will see this release fail, so `TicketBroker.settled` must account for it."""
@@ -317,7 +338,10 @@ class Ticket:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            self.release_sync()
+            if self._confirms:
+                self.release_sync()
+            else:
+                self._release_unconfirmed(None)
         except TicketError as failure:
             self._release_failed(error, failure)
         finally:
@@ -333,7 +357,11 @@ class Ticket:
         try:
             # A coroutine that is collected after its loop was closed cannot await.
             if kind is not GeneratorExit or running_loop() is self._block_loop:
-                await self.release()
+                if self._confirms:
+                    await self.release()
+                elif (request := self._release_unconfirmed(running_loop())) and not request.attempts:
+                    # The loop writes its requests at the end of the iteration, and the caller may block it next.
+                    await asyncio.sleep(0)
         except TicketError as failure:
             self._release_failed(error, failure)
         finally:

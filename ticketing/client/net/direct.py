@@ -9,6 +9,8 @@ Invariants:
 1. One thread at a time uses a socket: the caller that popped it from `_free`, or else the loop while `_lent` is false.
 2. Whoever pops a request from `_in_flight` completes it. A request is there before its first byte is sent.
 3. Nothing waits for a borrower. Closing the session takes its request away, and the loop cancels or repeats it.
+4. An unconfirmed release stays in `_unconfirmed` while the connection is free. Whoever uses the socket next reads its
+   response, and the loop does so if no borrower has within `PATIENCE_MS`.
 """
 
 from __future__ import annotations
@@ -20,14 +22,16 @@ import select
 from ticketing.client.futures import post
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import FINISHED, SENT, UNANSWERED, Acquire, Claim, Retryable
+from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.session import GRANTS, Session
 from ticketing.client.net.socket_transport import SocketTransport
+from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.telemetry import EventKind
 from ticketing.client.threads import green_library
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import OWNER_BYTES, split_address
 from ticketing.protocol.frames import RELEASED, encode_release
-from ticketing.units import SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 PATIENCE_MS = 25
 """How long a caller waits for its response. It notices a leader change only afterwards."""
@@ -44,6 +48,10 @@ CROWD_SKIPS = 256
 """How many further requests then use the loop, so that callers do not switch back and forth."""
 
 
+def _overdue_ns(release: Retryable) -> int:
+    return release.deadline_ns - RETRY_NS + PATIENCE_MS * MS
+
+
 class DirectConnection:
     """One session beside the pool's session to the leader. Implements `SessionListener`."""
 
@@ -55,6 +63,9 @@ class DirectConnection:
         self._lent = False
         self._free = free
         self._in_flight: list[Acquire | Retryable] = []
+        self._unconfirmed: dict[bytes, Retryable] = {}
+        """Sent releases that no borrower waits for, by frame."""
+        self._collector = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._collect)
         self._decoder = ReplyDecoder()
         self._uses = self._uses_seen = self._quiet_ticks = 0
         self.accepted = False
@@ -69,12 +80,18 @@ class DirectConnection:
         """Return whether the connection suits its new borrower. If not, the loop takes it back."""
         dispatcher = self._dispatcher
         self._uses += 1
+        data = self._receive(0) if self._unconfirmed else b""
         # Read first: an acquire would be indeterminate on a connection that has already closed.
-        if dispatcher.pool.leader_session is self._leader and (
-            claim is None or (not self.transport.poll(0) and self.session.supports(claim))
+        if (
+            not data
+            and dispatcher.pool.leader_session is self._leader
+            and (
+                claim is None
+                or ((bool(self._unconfirmed) or not self.transport.poll(0)) and self.session.supports(claim))
+            )
         ):
             return True
-        post(dispatcher.loop, self._take_back, b"")
+        post(dispatcher.loop, self._take_back, data)
         return False
 
     def acquire(self, request: Acquire) -> bool:
@@ -82,7 +99,7 @@ class DirectConnection:
         session, decoder = self.session, self._decoder
         frame = session.encode_acquire(request, int.from_bytes(os.urandom(OWNER_BYTES)), request.started_ns)
         self._in_flight.append(request)
-        data = self.transport.exchange(frame, PATIENCE_MS)
+        data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
         replies = decoder.feed(data)
         if len(replies) == 1 and not decoder.pending and decoder.problem is None:
             opcode, _, owner, _, key = reply = replies[0]
@@ -104,12 +121,44 @@ class DirectConnection:
         frame = encode_release(request.ident, request.key)
         request.attempts += 1
         self._in_flight.append(request)
-        data = self.transport.exchange(frame, PATIENCE_MS)
+        data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
         if data == frame and self._pop_request():  # "released" echoes the request
             request.resolve(RELEASED)
             self._free.append(self)
         elif not post(self._dispatcher.loop, self._take_back, data):
             request.resolve(UNANSWERED)
+
+    def release_unconfirmed(self, request: Retryable) -> None:
+        """Send a release, and free the connection without reading the response."""
+        frame, loop = encode_release(request.ident, request.key), self._dispatcher.loop
+        request.attempts += 1
+        self._unconfirmed[frame] = request
+        if self.transport.send(frame):
+            self._free.append(self)
+            if self._collector.at_ns == NEVER_NS:
+                post(loop, self._collector.wake_by, _overdue_ns(request))
+        elif not post(loop, self._take_back, b""):
+            request.resolve(UNANSWERED)
+
+    def _receive(self, within_ms: int) -> bytes:
+        """Return the first input other than "released" for an unconfirmed release, if any arrives in time."""
+        while (data := self.transport.receive(within_ms)) and self._unconfirmed:
+            if data := self._confirm(data):
+                break
+        return data
+
+    def _confirm(self, data: bytes) -> bytes:
+        """Complete the unconfirmed releases that `data` reports as released, and return the rest of it."""
+        frames = [data]  # "released" echoes the request
+        if data not in self._unconfirmed:
+            replies = ReplyDecoder().feed(data)
+            frames = [encode_release(reply[1], reply[4]) for reply in replies if reply[0] == RELEASED]
+        for frame in frames:
+            if request := self._unconfirmed.get(frame):
+                request.resolve(RELEASED)  # first, so that Ctrl-C leaves no request without an owner
+                self._unconfirmed.pop(frame, None)
+                data = data.replace(frame, b"", 1)
+        return data
 
     def _pop_request(self) -> Acquire | Retryable | None:
         try:
@@ -118,8 +167,9 @@ class DirectConnection:
             return None
 
     def releases(self) -> list[Retryable]:
-        """Return the borrower's release, if there is one."""
-        return [request for request in list(self._in_flight) if isinstance(request, Retryable)]
+        """Return the releases that borrowers have sent and that have no response yet."""
+        requests = [*self._unconfirmed.copy().values(), *self._in_flight]
+        return [request for request in requests if isinstance(request, Retryable)]
 
     # --- On the background loop
 
@@ -149,11 +199,15 @@ class DirectConnection:
 
     def _recall(self) -> bool:
         """Take the connection back if no caller has it."""
+        if reserved := self._reserve():
+            self._take_back(b"")
+        return reserved
+
+    def _reserve(self) -> bool:
         try:
             self._free.remove(self)
         except ValueError:
             return False
-        self._take_back(b"")
         return True
 
     def _take_back(self, data: bytes) -> None:
@@ -163,11 +217,30 @@ class DirectConnection:
         if self.session.open:
             self._dispatcher.other_sessions.append(self.session)
             self.session.resume()
-        if request := self._pop_request():
-            self._dispatcher.adopt(self.session, request)
+        self._hand_over_requests()
         if data:
             self.session.data_received(data)
         self._dispatcher.follow_leader(self.session)
+
+    def _hand_over_requests(self) -> None:
+        for frame in list(self._unconfirmed):
+            if (release := self._unconfirmed.pop(frame, None)) and release.outcome is None:
+                self._dispatcher.adopt(self.session, release)
+        if request := self._pop_request():
+            self._dispatcher.adopt(self.session, request)
+
+    def _collect(self, now: int) -> None:
+        """Read the responses that no borrower has read in time. Take the connection back if one is missing."""
+        oldest = next(iter(self._unconfirmed.copy().values()), None)
+        if oldest is None:
+            return
+        due_ns = _overdue_ns(oldest)
+        self._collector.wake_by(due_ns if now < due_ns else now + PATIENCE_MS * MS)
+        if now >= due_ns and self._reserve():
+            if (data := self._receive(0)) or oldest.outcome is None:
+                self._take_back(data)
+            else:
+                self._free.append(self)
 
     def _tick(self) -> None:
         self._timer = self._dispatcher.loop.call_later(TICK_S, self._tick)
@@ -196,8 +269,7 @@ class DirectConnection:
         self._timer.cancel()
         with contextlib.suppress(ValueError):
             dispatcher.other_sessions.remove(session)
-        if request := self._pop_request():
-            dispatcher.adopt(session, request)
+        self._hand_over_requests()
         if self.accepted and (events := dispatcher.settings.events) is not None:
             events.emit(EventKind.SESSION_ENDED, b"", session.address, dispatcher.clock() - session.opened_ns)
 

@@ -129,8 +129,9 @@ class Acquire:
         self.session: Carrier | None = None
 
     def redirected(self) -> Acquire:
-        """Return the request that replaces this one after a not-leading response."""
+        """Return the request that replaces this one after the server has refused it."""
         request = Acquire(self.key, self.wait_ns, self.lease, self.budget_ns, self.started_ns, self.claim)
+        request.wait_end_ns = self.wait_end_ns
         request.future = self.future.get_loop().create_future()
         request.first_ns = self.first_ns
         request.leader_only = True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import select
 import socket
 import ssl
@@ -19,8 +20,14 @@ _READ_BYTES = 400
 """Holds any one response, and is small enough for Python's fast allocator."""
 
 
+def _raise_if_from_signal_handler(error: OSError) -> None:
+    """A time limit raises `TimeoutError`, which is an `OSError`. A socket's errors have an errno, and never ETIME."""
+    if error.errno in (None, errno.ETIME):
+        raise error
+
+
 class SocketTransport(asyncio.Transport):
-    """Carries one request at a time, so it has no write buffer: a write that does not fit breaks the connection."""
+    """Carries few requests at a time, so it has no write buffer: a write that does not fit breaks the connection."""
 
     def __init__(
         self,
@@ -59,18 +66,25 @@ class SocketTransport(asyncio.Transport):
         self._close_socket = weakref.finalize(self, sock.close)
         self._close_socket.atexit = False
 
-    def exchange(self, frame: bytes, within_ms: int) -> bytes:
-        """While reading is paused, on any one thread: send a frame and return the first input, if any."""
+    def send(self, frame: bytes | bytearray | memoryview[Any]) -> bool:
+        """Send now, and return whether that worked. While reading is paused, any one thread may call this."""
         try:
             if self._socket.send(frame) == len(frame):
-                try:
-                    return self._socket.recv(_READ_BYTES) if self.poll(within_ms) else b""
-                except _WOULD_BLOCK:
-                    return b""
+                return True
         except OSError as error:
-            if error.errno is None:
-                raise  # from a signal handler, such as the TimeoutError of an alarm
+            _raise_if_from_signal_handler(error)
         self._shut_down()
+        return False
+
+    def receive(self, within_ms: int) -> bytes:
+        """While reading is paused, on any one thread: return the first input, if any arrives in time."""
+        try:
+            return self._socket.recv(_READ_BYTES) if self.poll(within_ms) else b""
+        except _WOULD_BLOCK:
+            pass
+        except OSError as error:
+            _raise_if_from_signal_handler(error)
+            self._shut_down()
         return b""
 
     def pause_reading(self) -> None:
@@ -89,13 +103,10 @@ class SocketTransport(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         """Send now. After a failure the next read closes the session."""
-        with contextlib.suppress(OSError):
-            if self._socket.send(data) == len(data):
-                return
-        self._shut_down()
+        self.send(data)
 
     def abort(self) -> None:
-        """Close the connection, which also wakes a thread in `exchange`."""
+        """Close the connection, which also wakes a thread in `receive`."""
         self._closing = True
         self._loop.remove_writer(self._descriptor)
         self._loop.remove_reader(self._descriptor)
