@@ -6,6 +6,7 @@ import pytest
 
 from ticketing.config.check import check_path, effective_values
 from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.edit import set_values
 from ticketing.inputs.problems import ConfigError
 
 
@@ -39,6 +40,12 @@ def test_differing_cluster_sections_are_reported(cluster: Path) -> None:
     bad = [checked for checked in check_path(cluster) if checked.problems]
     assert [checked.file.parent.name for checked in bad] == ["node-3"]
     assert "would not form a domain together" in bad[0].problems[0].message
+
+
+def test_auto_recover_on_only_some_nodes_is_a_warning(cluster: Path) -> None:
+    for number, warned in ((1, ["node-2", "node-3"]), (2, ["node-3"]), (3, [])):
+        set_values(cluster / f"node-{number}/node.toml", {"cluster.auto_recover": True})
+        assert [checked.file.parent.name for checked in check_path(cluster) if checked.warnings] == warned
 
 
 def test_empty_directory_is_rejected(tmp_path: Path) -> None:

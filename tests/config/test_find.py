@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.directory.find import choose_node
+from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.inputs.problems import ConfigError
 from ticketing.server.state_dir import StateLock
 
@@ -68,3 +69,11 @@ def test_nodes_sort_numerically(tmp_path: Path) -> None:
         folder.mkdir()
         (folder / "node.toml").write_text("[node]\n")
     assert choose_node(tmp_path).file.parent.name == "node-2"
+
+
+@pytest.mark.parametrize("copy", ["../backup-1", "../node-1", "node-1.bak", "backup-1", "node-1-1"])
+def test_a_copy_of_a_node_directory_is_never_preferred(cluster: Path, copy: str) -> None:
+    shutil.copytree(cluster / "node-1", cluster / copy)
+    assert choose_node(cluster.parent).file == cluster / "node-1/node.toml"
+    assert search_path(cluster.parent)[0] == cluster
+    assert list(node_files(cluster)) == ["node-1", "node-2", "node-3"]

@@ -15,6 +15,7 @@ import pytest
 from tests.e2e.cluster import run_ticketing, wait_status
 from tests.e2e.waiting import until_async
 from ticketing import TicketBroker
+from ticketing.server.host import HOST_ID
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 WITHOUT_FLUSH = 2
@@ -44,18 +45,23 @@ class Disk:
     def hang(self):
         run("fsfreeze", "--freeze", self.state)
 
+    def fill(self):
+        with contextlib.suppress(OSError), (self.state / "filler").open("wb", buffering=0) as file:
+            while file.write(bytes(1024)):
+                pass
+
     def thaw(self):
         with contextlib.suppress(subprocess.CalledProcessError):
             run("fsfreeze", "--unfreeze", self.state)
 
-    def reboot(self):
-        """Mount the image again, and give the node's next process another boot id."""
+    def reboot(self, host="first"):
+        """Mount the image again, and give the node's next process another boot id on this host."""
         run("umount", self.state)
         run("mount", "-o", "loop", self.image, self.state)
         boot_id = self.node.folder / "boot_id"
         boot_id.write_text(f"{uuid.uuid4()}\n")
         script = f'mount --bind {boot_id} /proc/sys/kernel/random/boot_id && exec "$@"'
-        self.node.before = ("unshare", "--mount", "sh", "-c", script, "sh")
+        self.node.before = ("env", f"{HOST_ID}={host}", "unshare", "--mount", "sh", "-c", script, "sh")
 
 
 @pytest.fixture
@@ -67,6 +73,7 @@ def on_disks(make_cluster):
     try:
         for node in cluster.nodes:
             disks[node] = Disk(node)
+            node.before = ("env", f"{HOST_ID}=first")
         cluster.start()
         yield cluster, disks
     finally:
@@ -98,6 +105,53 @@ async def test_three_hosts_recover_from_a_power_cut_after_the_longest_lease(on_d
     assert time.monotonic() - sent_s > 30
 
 
+async def test_a_volume_on_another_host_needs_the_operator(on_disks):
+    cluster, disks = on_disks
+    await cluster.wait_healthy()
+    assert "would recover by itself" in (await command(cluster, "doctor")).out
+    for node, disk in disks.items():
+        node.kill()
+        disk.reboot("second" if node is cluster.nodes[2] else "first")
+    cluster.start()
+
+    async def reason_is_shown():
+        return (
+            "node-3: its state directory was last written by another host"
+            in (await command(cluster, "status")).out
+        )
+
+    await until_async(reason_is_shown, "`status` says why the nodes do not recover")
+    assert (await command(cluster, "form", "--first", "--yes")).status == 0
+
+
+async def test_full_disks_fail_the_checks_but_not_the_locks(on_disks, open_session):
+    cluster, disks = on_disks
+    await cluster.wait_healthy()
+    for disk in disks.values():
+        disk.fill()
+
+    async def faults():
+        return [bool((await wait_status(node))["disk_fault"]) for node in cluster.nodes]
+
+    async def all_faults_are(value):
+        return await faults() == [value] * 3
+
+    await until_async(lambda: all_faults_are(True), "every node finds its disk full")
+    for words in (["status", "--check"], ["doctor"], ["node", "can-stop", "3"]):
+        result = await command(cluster, *words)
+        assert result.status == 9
+        assert str(disks[cluster.nodes[2]].state) in "".join((result.out + result.error).split())
+    session = await open_session(await cluster.leader())
+    assert (await session.acquire(b"seat", 5, 30)).token
+    for disk in disks.values():
+        (disk.state / "filler").unlink()
+    await until_async(lambda: all_faults_are(False), "every node finds the free space")
+
+
+async def command(cluster, *words):
+    return await asyncio.to_thread(run_ticketing, *words, folder=cluster.folder)
+
+
 async def new_domain(cluster):
     status = await cluster.nodes[0].status()
     return status if status and status["leader"] else None
@@ -116,7 +170,7 @@ async def test_a_leader_with_a_bad_disk_hands_over_and_keeps_running(on_disks, f
             assert await cluster.leader() is not leader
         assert not kept.lost
     assert (await wait_status(leader))["role"] == "follower"
-    for command in (["status", "--check"], ["doctor"]):
-        result = await asyncio.to_thread(run_ticketing, *command, folder=cluster.folder)
+    for words in (["status", "--check"], ["doctor"]):
+        result = await command(cluster, *words)
         assert result.status == 9
         assert str(disks[leader].state) in "".join((result.out + result.error).split())

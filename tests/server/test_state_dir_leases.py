@@ -1,15 +1,19 @@
 """`leases.json` is trusted only when it cannot be stale."""
 
+import json
 import os
 import shutil
 import sys
+import zlib
 
+import msgspec
 import pytest
 
 from tests.server.file_times import wait_for_a_new_file_time
 from ticketing.node.state_files import LEASES, RECORD, Epoch, LeaseBound
-from ticketing.server import state_dir
+from ticketing.server import seal, state_dir
 from ticketing.server.boot import boot_identity
+from ticketing.server.host import HOST_ID
 from ticketing.server.state_dir import LeaseFile
 
 BOUND = LeaseBound(Epoch("0123456789abcdef", (1,), 1), 1, 998_000)
@@ -18,8 +22,9 @@ BOUND = LeaseBound(Epoch("0123456789abcdef", (1,), 1), 1, 998_000)
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     monkeypatch.setattr(state_dir, "boot_identity", lambda: "boot")
-    path = tmp_path / "state"
-    path.mkdir()
+    monkeypatch.setenv(HOST_ID, "host-a")
+    path = tmp_path / "node" / "state"
+    path.mkdir(parents=True)
     (path / RECORD).write_text('{"incarnation": "1"}')
     LeaseFile(path).write(BOUND, 1_000, final=True)
     assert LeaseFile(path).read(1_000) == BOUND
@@ -48,7 +53,8 @@ def test_running_bound_counts_no_downtime_on_the_same_boot(folder):
 def test_running_bound_of_6077f92_counts_only_on_the_same_boot(folder, monkeypatch):
     monkeypatch.setattr(state_dir, "_FROM_EXIT", "")
     LeaseFile(folder).write(LeaseBound(BOUND.epoch, 1, 998_000, next_token=77), 1_000, final=False)
-    monkeypatch.undo()
+    monkeypatch.setattr(state_dir, "_FROM_EXIT", " from exit")
+    monkeypatch.setattr(state_dir, "boot_identity", lambda: "next boot")
     assert (LeaseFile(folder).read(9_000), LeaseFile(folder).reported_token()) == (None, 77)
     monkeypatch.setattr(state_dir, "boot_identity", lambda: "boot")
     assert LeaseFile(folder).read(9_000).remaining_ns == 990_000
@@ -76,8 +82,109 @@ def test_copied_directory_is_not_trusted(folder, copy):
     assert LeaseFile(shutil.copytree(folder, folder.parent / "copy", copy_function=copy)).read(1_000) is None
 
 
-def test_bound_restored_with_its_timestamp_is_not_trusted(folder):
-    os.utime(folder / LEASES, (5, 5))
+@pytest.mark.parametrize("names", [[LEASES], [LEASES, RECORD, seal.SEAL]])
+def test_older_files_restored_in_place_with_their_timestamps_are_not_trusted(folder, tmp_path, names):
+    backup = shutil.copytree(folder, tmp_path / "backup")
+    wait_for_a_new_file_time(folder)
+    LeaseFile(folder).write(LeaseBound(BOUND.epoch, 1, 10**11), 1_000, final=True)
+    for name in names:
+        shutil.copy2(backup / name, folder / name)
+    assert LeaseFile(folder).read(1_000) is None
+
+
+def chown(path):
+    os.chown(path, os.getuid(), os.getgid())
+
+
+def chmod(path):
+    path.chmod(path.stat().st_mode | 0o060)
+
+
+def relabel(path):
+    """SELinux keeps its label in an extended attribute."""
+    os.setxattr(path, "user.label", b"container_file_t")
+
+
+def change_metadata(folder, change):
+    wait_for_a_new_file_time(folder)
+    for path in (folder.parent, folder, *folder.iterdir()):
+        change(path)
+
+
+@pytest.mark.parametrize("change", [chown, chmod, relabel])
+def test_a_change_of_owner_mode_or_label_keeps_the_bound(folder, change):
+    if not stored(folder)["sealed"]:
+        pytest.skip("this file system keeps no birth times")
+    change_metadata(folder, change)
+    assert LeaseFile(folder).examine(1_000) == (BOUND, "")
+
+
+def test_without_birth_times_only_a_running_node_survives_a_change_of_owner(folder, monkeypatch):
+    monkeypatch.setattr(seal, "_statx", None)
+    change_metadata(folder, chown)
+    assert LeaseFile(folder).read(1_000) is None
+    LeaseFile(folder).write(BOUND, 1_000, final=True)
+    assert LeaseFile(folder).read(1_000) == BOUND
+
+
+def stored(folder):
+    return json.loads((folder / LEASES).read_text())["content"]
+
+
+def reboot(monkeypatch, host):
+    monkeypatch.setattr(state_dir, "boot_identity", lambda: "next boot")
+    monkeypatch.setattr(state_dir, "host_identity", lambda: host)
+
+
+@pytest.mark.parametrize("final", [True, False])
+@pytest.mark.parametrize(
+    ("writer", "reader", "reason"),
+    [
+        ("a", "a", ""),
+        ("a", "b", "another host"),
+        ("", "b", "did not identify"),
+        ("a", "", HOST_ID),
+        ("", "", HOST_ID),
+    ],
+)
+def test_only_the_same_host_proves_that_the_writer_has_exited(
+    folder, monkeypatch, writer, reader, reason, final
+):
+    monkeypatch.setattr(state_dir, "host_identity", lambda: writer)
+    LeaseFile(folder).write(BOUND, 1_000, final=final)
+    assert LeaseFile(folder).examine(1_000)[1] == "", "the same boot is the same host"
+    reboot(monkeypatch, reader)
+    bound, doubt = LeaseFile(folder).examine(1_000)
+    assert reason in doubt if reason else not doubt
+    assert (bound is not None) == (final or not reason)
+
+
+def test_a_network_file_system_proves_nothing_and_says_so_beforehand(folder, monkeypatch):
+    monkeypatch.setattr(state_dir, "shared_file_system", lambda _folder: "nfs4")
+    obstacle = LeaseFile(folder).recovery_obstacle
+    assert "network file system (nfs4)" in obstacle
+    assert LeaseFile(folder).examine(1_000) == (BOUND, obstacle)
+    reboot(monkeypatch, "b")
+    assert LeaseFile(folder).examine(1_000) == (None, obstacle)
+
+
+def test_a_deleted_record_is_reported_beforehand(folder):
+    (folder / RECORD).unlink()
+    leases = LeaseFile(folder)
+    leases.write(BOUND, 1_000, final=False)
+    assert RECORD in leases.recovery_obstacle
+
+
+def test_a_file_without_host_and_seal_counts_until_the_next_reboot(folder, monkeypatch):
+    """Version 0.2.0 wrote neither."""
+    LeaseFile(folder).write(BOUND, 1_000, final=False)
+    content = msgspec.json.encode(
+        {key: value for key, value in stored(folder).items() if key not in ("host", "sealed")}
+    )
+    (folder / seal.SEAL).unlink()
+    (folder / LEASES).write_bytes(b'{"crc32":%d,"content":%s}' % (zlib.crc32(content), content))
+    assert LeaseFile(folder).examine(1_000) == (BOUND.on_another_clock(), "")
+    reboot(monkeypatch, "a")
     assert LeaseFile(folder).read(1_000) is None
 
 

@@ -12,6 +12,7 @@ import msgspec
 from ticketing.admin.client import Reply, diagnose_replies, statuses_of
 from ticketing.admin.diagnosis import ClusterState, Diagnosis, serving_leader
 from ticketing.admin.models import NAMED_CREDENTIALS, ClockStatus, NodeStatus, RetiredHost
+from ticketing.admin.power_cut import SET_AUTO_RECOVER, will_auto_recover
 from ticketing.client.domain import AHEAD_MAX_S
 
 AHEAD_NOTICE_S = 120
@@ -112,6 +113,7 @@ def cluster_health(replies: Sequence[Reply], *, allow_future_domain: bool = Fals
         *_size_findings(leader, statuses, len(replies)),
         *_outdated_token_findings(statuses),
         *_node_list_findings(statuses),
+        *_recovery_findings(statuses),
         *_credential_findings(statuses),
         *_named_token_findings(statuses),
         *(finding for status in statuses for finding in _process_findings(status)),
@@ -289,7 +291,7 @@ def _node_list_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
         now_ms = max(status.wall_ms or 0 for status in statuses)
         ago_s = max(0, now_ms - (last.last_attempt_ms or 0)) // 1_000
         message = (
-            f"a replaced or removed {last.place} at {last.address} tried to join and was refused"
+            f"a replaced, removed or abandoned {last.place} at {last.address} tried to join and was refused"
             f" (attempts: {sum(host.attempts for host in reports)}, the last {ago_s:.0f} s ago);"
             " disable its service on that old host and delete its directory"
         )
@@ -300,6 +302,22 @@ def _node_list_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
             " finish `ticketing node replace` or `ticketing resize`, or run `ticketing config push`"
         )
         yield Finding("config_outdated", message, "notice")
+
+
+def _recovery_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """These are notices, because a rolling restart waits for `status --check` while the nodes still differ."""
+    recovering = [status for status in statuses if will_auto_recover(status) and not status.standalone]
+    if recovering and (unset := [status.place for status in statuses if not will_auto_recover(status)]):
+        message = (
+            f"auto_recover is not set on {', '.join(unset)}, so the cluster would not recover from a power cut"
+            f" by itself; {SET_AUTO_RECOVER}, or in none"
+        )
+        yield Finding("auto_recover_differs", message, "notice")
+    for status in recovering:
+        if reason := status.process.recovery_obstacle:
+            yield Finding(
+                "auto_recover_blocked", f"auto_recover cannot work on {status.place}: {reason}", "notice"
+            )
 
 
 def _credential_findings(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -349,14 +367,18 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
         yield Finding("certificate_expiring", message, "warning")
     if status.disk_fault:
         message = (
-            f"the disk of {name} has failed ({status.disk_fault}); the node keeps running, but while it leads,"
-            " new locks can get `busy` and no node can join; repair the disk or replace the node"
+            f"the disk of {name} is full or has failed ({status.disk_fault}); the node keeps running, but it could"
+            " not rejoin after a restart, and while it leads, new locks can get `busy`; free or repair the disk,"
+            " or replace the node"
         )
         yield Finding("disk_failed", message)
     if process.reload_fault:
         yield Finding(
             "reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning"
         )
+    if keys := ", ".join(process.restart_needed):
+        message = f"{name} needs a restart to apply {keys}; run `ticketing node restart {name}`"
+        yield Finding("restart_needed", message, "notice")
     if status.sessions.legacy:
         # Only a notice: supported clients use the legacy frame too, and the node cannot tell them from unsafe ones.
         message = (

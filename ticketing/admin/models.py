@@ -210,6 +210,12 @@ class ProcessStatus(Model, frozen=True):
     reload_fault: str | None = None
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
     """Fingerprints of the credentials in use, by kind. A read-only token does not get them."""
+    settings: dict[str, Any] = msgspec.field(default_factory=dict)
+    """The values in use that only a restart changes, by their key in node.toml."""
+    restart_needed: tuple[str, ...] = ()
+    """The keys of `settings` that have another value in the node's file."""
+    recovery_obstacle: str | None = None
+    """Why the state directory would not allow automatic recovery, or "". Older nodes do not report it."""
 
 
 class NodeStatus(Model, frozen=True):

@@ -118,6 +118,15 @@ def _check_agreement(checked: Checked, node: LoadedNode | None, nodes: list[Load
         names = ", ".join(sorted({token.name for token in differing}))
         message = f"differs from {tokens_path(first.file)} in {names}; copy the right file to every node"
         checked = checked._replace(warnings=(*checked.warnings, Problem(tokens_path(node.file), "", message)))
+    if (
+        node is not None
+        and not node.model.cluster.auto_recover
+        and any(other.model.cluster.auto_recover for other in nodes)
+    ):
+        message = "is set for other nodes but not here, so the cluster would not recover by itself; set it"
+        checked = checked._replace(
+            warnings=(*checked.warnings, Problem(checked.file, "cluster.auto_recover", message))
+        )
     if node is not None:
         return checked._replace(problems=promoted_tokens(node, nodes))
     if checked.kind == "admin" and not checked.problems:

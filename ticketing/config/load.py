@@ -25,6 +25,8 @@ from ticketing.units import MS, SECOND
 
 PEER_SECRETS_MAX = 2
 
+_RELOADED = ("secrets.", "tls.", "cluster.nodes", "cluster.generation", "node.refuse_legacy_clients")
+"""The keys that `Service.reload` applies."""
 _LEVELS = ("debug", "info", "warning", "error")
 _FORMATS = ("auto", "text", "json")
 
@@ -135,9 +137,21 @@ def load_node(path: Path, *, rejoin: bool | None = None) -> LoadedNode:
             unauthenticated=model.limits.unauthenticated,
             unauthenticated_per_source=model.limits.unauthenticated_per_source,
         ),
+        fixed=_fixed_values(model, nodes),
         files=seen,
     )
     return LoadedNode(path, settings, model, tuple(file.warnings), named)
+
+
+def _fixed_values(model: NodeFile, nodes: tuple[NodeSpec, ...]) -> dict[str, object]:
+    tables = msgspec.to_builtins(model)
+    values = {
+        f"{name}.{key}": value for name, table in tables.items() for key, value in (table or {}).items()
+    }
+    # A running node follows a new list, but its own listeners do not move.
+    own = next(spec for spec in nodes if spec.name == model.node.place)
+    addresses = {"cluster.nodes": f"{own.client} {own.peer} {own.admin}"}
+    return {key: value for key, value in values.items() if not key.startswith(_RELOADED)} | addresses
 
 
 def _check_incomplete_file(file: TomlFile) -> None:

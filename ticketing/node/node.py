@@ -134,7 +134,9 @@ class Node:
         self.event_source = EventSource(local, shell, events, peers, clock, leadership, status)
         self.reports = Queries(local, shell, clients, leadership, snapshots, status, self.event_source)
         self.history = HistoryQueries(local, shell, leadership, self._activity)
-        self.operations = Commands(local, shell, leadership, self.shutdown, self.checksums, iteration.begin)
+        self.operations = Commands(
+            local, shell, leadership, self.shutdown, self.checksums, self._disk_faults, iteration.begin
+        )
 
     # --- iterations and time
 

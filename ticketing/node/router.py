@@ -303,7 +303,7 @@ class PeerRouter:
             case PeerKind.RECOVERY:
                 self._quarantine.receive(self._local.member, peer, payload, now_ns)
             case PeerKind.DISK:
-                self._disk_faults.receive(peer.facts.incarnation, now_ns)
+                self._disk_faults.receive(peer.facts.incarnation, payload, now_ns)
             case PeerKind.MEMBERSHIP:
                 self._membership_message(peer, link, decode_membership(payload), now_ns)
             case PeerKind.TOKENS:

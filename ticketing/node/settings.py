@@ -134,6 +134,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the newest domain recorded in `state/`, or ""."""
     lease_bound: LeaseBound | None = None
     """The previous process's lease bound, if `state/` has one that can be trusted."""
+    state_doubt: str = ""
+    """Why `state/` does not prove that the previous process has exited, or "". It rules out automatic recovery."""
     operator_command: OperatorCommand | None = None
     """The content of `state/replace.json`."""
     first_token_floor: int = 0

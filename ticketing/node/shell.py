@@ -96,7 +96,7 @@ class Shell(Protocol):
         """
 
     def disk_fault(self) -> str:
-        """Return why a write fails or hangs, naming the file, or "" if none does."""
+        """Return why a write fails or hangs, or why a new file would not fit, or "". The text names the path."""
 
     def remove(self, name: str) -> None:
         """Durably delete a file in `state/`, if it exists."""

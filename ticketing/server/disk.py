@@ -36,8 +36,18 @@ class DiskWriter:
         self._check: asyncio.TimerHandle | None = None
         # A daemon, because the process must be able to exit while a write hangs.
         self._thread = threading.Thread(target=self._run, name="disk", daemon=True)
-        self.fault = ""
+        self._space_fault = ""
+        self._write_fault = ""
         """Why the oldest write has not finished, or ""."""
+
+    @property
+    def fault(self) -> str:
+        """Why a write fails or hangs, or why the next new file would not fit, or ""."""
+        return self._write_fault or self._space_fault
+
+    def space_checked(self, fault: str) -> None:
+        """Note the result of `state_dir.space_fault`. It holds until the next check, and delays no write."""
+        self._set_faults(self._write_fault, fault)
 
     def submit(self, path: Path, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Call `run` on the thread, and `done` on the event loop once `run` has not raised `OSError`."""
@@ -78,16 +88,21 @@ class DiskWriter:
     def _watch(self, checks_left: int) -> None:
         if checks_left:
             self._check = self._loop.call_later(CHECK_S, self._watch, checks_left - 1)
-        elif not self.fault:
+        elif not self._write_fault:
             self._failed(f"writing {self._pending[0]} takes more than {HUNG_CHECKS * CHECK_S:g} s")
 
     def _failed(self, fault: str) -> None:
-        if fault != self.fault:
-            self.fault = fault
+        self._set_faults(fault, self._space_fault)
+
+    def _set_faults(self, write_fault: str, space_fault: str) -> None:
+        before, self._write_fault, self._space_fault = self.fault, write_fault, space_fault
+        if self.fault and self.fault != before:
             message = (
                 "This node cannot write its state directory. It keeps running and retries. Check the disk."
             )
-            self._log("error", "disk failed", message=message, reason=fault)
+            self._log("error", "disk failed", message=message, reason=self.fault)
+        elif before and not self.fault:
+            self._log("info", "disk recovered", message="This node can write its state directory again.")
 
     def _finished(self, done: Callable[[], None]) -> None:
         del self._pending[0]
@@ -95,7 +110,5 @@ class DiskWriter:
             self._check.cancel()
         if self._pending and not self._closing.is_set():
             self._watch(HUNG_CHECKS)
-        if self.fault:
-            self.fault = ""
-            self._log("info", "disk recovered", message="This node can write its state directory again.")
+        self._set_faults("", self._space_fault)
         done()

@@ -34,7 +34,7 @@ from ticketing.server.net.listener import (
 )
 from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
-from ticketing.server.settings import ServerSettings, Signatures
+from ticketing.server.settings import ServerSettings, Signatures, changed_keys
 from ticketing.server.shell import AsyncioShell, Outcome
 from ticketing.units import MS, SECOND
 
@@ -118,6 +118,8 @@ class Service:
         self.log = log
         self.reload_fault: str | None = None
         """Why the last reload failed. A successful reload clears it."""
+        self._restart_needed: list[str] = []
+        """The keys that have changed in `node.toml` and that a reload does not apply."""
         self.certificate_ends_ms: int | None = None
         self.certificate_fault: str | None = None
         """Why peers or clients would reject this node's certificate."""
@@ -244,6 +246,7 @@ class Service:
                 tls=fresh.tls,
             )
             self._loaded = loaded
+            self._restart_needed = changed_keys(self.settings.fixed, fresh.fixed)
             self.shell.tls = contexts
             self.node.reload(node_settings)
             self.reload_fault = None
@@ -362,6 +365,9 @@ class Service:
             "certificate_fault": self.certificate_fault,
             "reload_fault": self.reload_fault,
             "loaded": self.loaded(),
+            "settings": self.settings.fixed,
+            "restart_needed": self._restart_needed,
+            "recovery_obstacle": self.shell.leases.recovery_obstacle,
         }
 
     def loaded(self) -> Loaded:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -49,6 +50,11 @@ class ShellLimits(msgspec.Struct, frozen=True, kw_only=True):
     """TCP_USER_TIMEOUT of client connections."""
 
 
+def changed_keys(running: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
+    """Return the keys of `ServerSettings.fixed` that differ. A key that only one version knows does not count."""
+    return [key for key, value in wanted.items() if running.get(key, value) != value]
+
+
 class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of one node process. Listen addresses are `host:port`; port 0 picks a free port."""
 
@@ -76,6 +82,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     insecure: bool = False
     """Allow listening beyond loopback without TLS or tokens."""
     limits: ShellLimits = ShellLimits()
+    fixed: dict[str, object] = {}
+    """The values from `node.toml` that a reload does not apply, by key."""
     files: Signatures = {}
     """The files that these settings came from, as they were just before loading."""
 

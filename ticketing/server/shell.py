@@ -61,7 +61,7 @@ class AsyncioShell:
         self.peers: PeerLinks
         self._node: NodeApi
         self._folder = folder
-        self._leases = state_dir.LeaseFile(folder)
+        self.leases = state_dir.LeaseFile(folder)
         self._log = log
         self._disk = DiskWriter(loop, log)
         self.iterations = LongestIteration()
@@ -187,7 +187,19 @@ class AsyncioShell:
         self._write(name, partial(state_dir.write_atomically, self._folder / name, content), done)
 
     def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:  # noqa: D102
-        self._write(LEASES, partial(self._leases.write, bound, self.elapsed_ns(), final=final), done)
+        now_ns = self.elapsed_ns()
+        self._write(LEASES, partial(self.leases.write, bound, now_ns, final=final), done)
+        if not final:
+            self._check_space()
+
+    def _check_space(self) -> None:
+        """Find a full disk before a restart does. This follows the write, so that no grant waits for it."""
+        found: list[str] = []
+        self._disk.submit(
+            self._folder,
+            lambda: found.append(state_dir.space_fault(self._folder)),
+            lambda: self._disk.space_checked(found[0]),
+        )
 
     def remove(self, name: str) -> None:  # noqa: D102
         self._write(name, partial(state_dir.remove, self._folder, name), lambda: None)

@@ -19,7 +19,9 @@ from ticketing.clock import elapsed_ns
 from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.node.state_files import FLOOR, LEASES, PERMIT, RECORD, REPLACE, LeaseBound
 from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.server import seal
 from ticketing.server.boot import boot_identity
+from ticketing.server.host import HOST_ID, host_identity, shared_file_system
 
 _T = TypeVar("_T")
 
@@ -27,6 +29,8 @@ LOCK = "lock"
 
 COMMAND_ID_CHARS_MAX = 64
 FILE_BYTES_MAX = 1 << 20
+SPACE_BYTES = 32 * 1024
+"""The free space that a restart needs: several small files, each written beside its predecessor."""
 TRIES = 3
 TRY_AGAIN_S = 0.02
 
@@ -73,6 +77,7 @@ class StoredState(NamedTuple):
     reported_token: int = 0
     stored_nodes: NodeList | None = None
     earlier_formed_ms: int = 0
+    state_doubt: str = ""
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -112,6 +117,7 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
     greatest = max((known.first_token for known in (record, floor) if known is not None), default=0)
     formed = floor.formed if floor is not None else None
     leases = LeaseFile(folder)
+    bound, doubt = leases.examine(clock())
     return StoredState(
         permit.permit if permit is not None else "",
         permit.made_ms if permit is not None else 0,
@@ -119,11 +125,12 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
         greatest if formed is None else formed,
         record.domain if record is not None else "",
         _read_command(folder / REPLACE),
-        leases.read(clock()),
+        bound,
         floor.mark if floor is not None else 0,
         leases.reported_token(),
         _read(folder / NODES, NodeList),
         record.formed_ms if record is not None else 0,
+        doubt if record is not None else "",
     )
 
 
@@ -185,6 +192,16 @@ def remove(folder: Path, name: str) -> None:
     _sync_folder(folder)
 
 
+def space_fault(folder: Path) -> str:
+    """Return why no new file fits in `folder`, or "". A write in place succeeds even on a full disk."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(os.urandom(SPACE_BYTES))  # Random, because a file system may compress.
+    except OSError as error:
+        return f"cannot create a file in {folder}: {error.strerror or error}"
+    return ""
+
+
 def _sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -199,6 +216,8 @@ class _StoredBound(msgspec.Struct):
     boot: str
     elapsed_ns: int
     record: str
+    host: str = ""
+    sealed: seal.Seal | None = None
 
 
 class _Leases(msgspec.Struct):
@@ -215,36 +234,73 @@ not recognize the record.
 class LeaseFile:
     """Reads and writes `leases.json`. See docs/internals/recovery.md#doubtful-state.
 
-    Writes are in place, because a rename would make the file look restored. A torn file only costs the full wait.
+    Writes are in place, so that a node with a full disk can still grant. A torn file only costs the full wait.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._path = folder / LEASES
-        self._boot = boot_identity()
+        self._boot, self._host = boot_identity(), host_identity()
+        self._shared = shared_file_system(folder)
+        self._record_missing = False
+
+    @property
+    def recovery_obstacle(self) -> str:
+        """Why a process that starts after a reboot could not recover from this directory automatically, or ""."""
+        if self._shared:
+            return (
+                f"its state directory is on a network file system ({self._shared}),"
+                " where a file lock does not prove that the old process has exited"
+            )
+        if not self._host:
+            return f"nothing identifies its host (set {HOST_ID}, or mount the host's /etc/machine-id)"
+        return (
+            f"its {RECORD} has been deleted (a restart of the node writes it again)"
+            if self._record_missing
+            else ""
+        )
 
     def read(self, now_ns: int) -> LeaseBound | None:
         """Return the stored bound as it stands now, or None if it may be stale."""
+        return self.examine(now_ns)[0]
+
+    def examine(self, now_ns: int) -> tuple[LeaseBound | None, str]:
+        """Return what `read` does, and why the directory does not prove that its last process has exited, or ""."""
         stored = self._decode()
+        if stored is None or not self._is_original(stored):
+            return None, ""
+        same_boot = bool(self._boot) and stored.boot == self._boot
+        same_host = same_boot or (bool(self._host) and stored.host == self._host)
+        doubt = self.recovery_obstacle if self._shared or not same_host else ""
+        if not same_host and not doubt:
+            writer = "another host" if stored.host else "a process that did not identify its host"
+            doubt = (
+                f"its state directory was last written by {writer}, and the old process may still be running"
+            )
+        # A final bound holds wherever it is read, unless another host can still write to the directory.
+        if not same_host and (self._shared or not stored.final):
+            return None, doubt
+        if stored.record.endswith(_FROM_EXIT):
+            return stored.bound.on_another_clock(), doubt
+        if same_boot and stored.elapsed_ns <= now_ns:
+            return stored.bound.after(now_ns - stored.elapsed_ns), doubt
+        # Release 6077f92 did not sync its running bounds.
+        return stored.bound.on_another_clock() if stored.final else None, doubt
+
+    def _is_original(self, stored: _StoredBound) -> bool:
+        """Return whether the files are the ones that the last process left here."""
         try:
             record, statuses = self._record_identity(), (self._path.stat(), self._folder.stat())
+            written_for = stored.record.removesuffix(_FROM_EXIT)
+            if not record or record.rpartition(":")[2] != written_for.rpartition(":")[2]:
+                return False
+            # Without a seal, any change of metadata is doubtful. Only a write sets both times.
+            untouched = record == written_for and all(
+                each.st_mtime_ns == each.st_ctime_ns for each in statuses
+            )
+            return untouched or seal.is_intact(self._folder, stored.sealed)
         except OSError:
-            return None
-        # Only a write sets both times. Restoring, moving and changing the owner set the change time alone.
-        if (
-            stored is None
-            or not record
-            or any(status.st_mtime_ns != status.st_ctime_ns for status in statuses)
-        ):
-            return None
-        if stored.record == record + _FROM_EXIT:
-            return stored.bound.on_another_clock()
-        if stored.record != record:
-            return None
-        if self._boot and stored.boot == self._boot and stored.elapsed_ns <= now_ns:
-            return stored.bound.after(now_ns - stored.elapsed_ns)
-        # Release 6077f92 did not sync its running bounds.
-        return stored.bound.on_another_clock() if stored.final else None
+            return False
 
     def reported_token(self) -> int:
         """Return the next fencing token that release 6077f92 left here, or 0. Even a stale file's was reached."""
@@ -262,8 +318,11 @@ class LeaseFile:
 
     def write(self, bound: LeaseBound, now_ns: int, *, final: bool) -> None:
         """Replace the bound durably. Blocks on the disk, and raises `OSError` on failure."""
-        record = self._record_identity() + ("" if final else _FROM_EXIT)
-        content = msgspec.json.encode(_StoredBound(bound, final, self._boot, now_ns, record))
+        record = self._record_identity()
+        self._record_missing = not record
+        record += "" if final else _FROM_EXIT
+        stored = _StoredBound(bound, final, self._boot, now_ns, record, self._host, seal.renew(self._folder))
+        content = msgspec.json.encode(stored)
         data = msgspec.json.encode(_Leases(zlib.crc32(content), msgspec.Raw(content)))
         if not os.access(self._path, os.W_OK):
             remove(self._folder, LEASES)  # It may belong to root.

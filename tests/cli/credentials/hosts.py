@@ -134,6 +134,7 @@ class Hosts:
         node = load_node(self.directories[name])
         process = SimpleNamespace(spec=node.spec, fingerprints=local_fingerprints(node))
         process.nodes = node.settings.node.node_list
+        process.settings = self.running[name].settings if name in self.running else node.settings.fixed
         process.secrets = {kind: secrets_of(node, kind) for kind in KINDS}
         process.named = dict(node.settings.node.named_tokens)
         if node.settings.tls:
@@ -187,7 +188,7 @@ class Hosts:
             self.load(name)
             self.effect()
         loaded = {} if name in self.no_fingerprints else {"loaded": self.running[name].fingerprints}
-        return {**loaded, "process": loaded, **self.leader.status(name)}
+        return {**loaded, "process": loaded | {"settings": process.settings}, **self.leader.status(name)}
 
     def _probe(self, address, token, tls):
         process = self._process(address)

@@ -35,11 +35,14 @@ def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
     return [(finding.check, finding.subject, finding.verdict) for finding in found if finding.verdict != "ok"]
 
 
-def test_healthy_cluster_prints_one_line(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
+def test_healthy_cluster_prints_only_the_answer_and_the_totals(
+    fake_admin: FakeAdmin, run_cli: RunCli
+) -> None:
     code, out, err = run_cli("doctor")
     assert (code, err) == (0, "")
     assert out.endswith(" passed, 0 with warnings, 0 failed\n")
-    assert out.count("\n") == 1
+    assert out.startswith("After a power cut now, the cluster would need `ticketing form`")
+    assert out.count("\n") == 2
 
 
 def test_all_flag_and_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:

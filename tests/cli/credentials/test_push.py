@@ -26,6 +26,18 @@ def test_dry_run_lists_what_a_push_sends(hosts):
     assert [row["changed"] for row in hosts.run("config push")["nodes"]] == planned
 
 
+def test_push_names_the_changes_that_need_a_restart(hosts):
+    changes = {"cluster.auto_recover": True, "log.level": "debug", "node.refuse_legacy_clients": True}
+    set_values(hosts.root / "node-2/node.toml", changes)
+    for command in ("config push --dry-run", "config push", "config push"):
+        needed = [row["restart_needed"] for row in hosts.run(command)["nodes"]]
+        assert needed == [[], ["cluster.auto_recover", "log.level"], []]
+        assert "needs a restart to apply cluster.auto_recover, log.level" in hosts.output
+    del hosts.running["node-2"]
+    hosts.load("node-2")
+    assert not any(row["restart_needed"] for row in hosts.run("config push")["nodes"])
+
+
 def test_unreachable_host_stops_the_push_before_any_write(hosts):
     hosts.run("token add")
     hosts.ssh_down.add("c.example")

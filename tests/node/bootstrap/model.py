@@ -77,6 +77,9 @@ class Process:
         other = self.cluster.machines[place]
         return abs(self.machine.wall_offset_ms - other.wall_offset_ms) <= 500
 
+    def state_doubt(self) -> str:
+        return ""
+
     def lease_bound(self) -> None:
         return None
 

@@ -83,6 +83,30 @@ def test_doubtful_state_needs_the_operator(node, fault, reason):
     assert (form(cluster) > 249) == (fault != "off")
 
 
+@pytest.mark.parametrize("node", [0, 2])
+def test_state_from_another_host_needs_the_operator_once(node):
+    cluster = recovering()
+    machine = cluster.machines[node]
+    end_all(cluster, stop)
+    written = machine.lease_bound
+    machine.settings = msgspec.structs.replace(machine.settings, state_doubt="another host wrote it")
+    cluster.start()
+    cluster.world.run(10 * SECOND)
+    assert domains(cluster) == {None}
+    assert f"{machine.spec.name}: another host wrote it" in obstacles(cluster)
+    stop(machine)
+    assert machine.lease_bound == written, "a clean stop must not pass the bound off as this host's"
+    assert form(cluster) < 1
+    cluster.settle()
+
+    old = domains(cluster)
+    for other in cluster.machines:
+        if other is not machine:
+            other.kill()
+            other.start()
+    cluster.world.until(lambda: cluster.serving() and not domains(cluster) & {None, *old}, 40 * SECOND)
+
+
 def test_a_majority_that_was_only_cut_off_keeps_its_locks():
     cluster = recovering()
     old, (_, token) = domains(cluster), acquire(cluster, 200)

@@ -43,6 +43,18 @@ def test_with_every_disk_failed_only_longer_leases_are_refused_until_one_works(s
     assert try_acquire(cluster, 101, b"101") == "G"
 
 
+@pytest.mark.parametrize(
+    ("failed", "stoppable"), [((), [0, 1, 2]), ((0,), [1, 2]), ((2,), [0, 1]), ((0, 1), []), ((0, 1, 2), [])]
+)
+def test_a_node_can_stop_only_if_its_disk_and_another_voters_work(failed, stoppable):
+    cluster = formed()
+    fail(*(cluster.machines[number] for number in failed))
+    cluster.world.run(2 * REWRITE_NS)
+    answers = [cluster.leader.up.operations.can_stop(machine.spec.name) for machine in cluster.machines]
+    assert [number for number, answer in enumerate(answers) if answer["can_stop"]] == stoppable
+    assert all("leases.json" in answer["reason"] for answer in answers if not answer["can_stop"])
+
+
 def test_the_request_that_finds_the_failed_disk_is_sent_to_the_next_leader():
     cluster = formed()
     cluster.world.run(2 * SECOND)

@@ -30,10 +30,11 @@ class Host(fake_shell.Machine):
     """A machine whose disk is a directory."""
 
     folder = None
-    boots = 0
+    boots = moves = 0
 
     def read_state(self):
         state_dir.boot_identity = lambda: f"boot {self.boots}"
+        state_dir.host_identity = lambda: f"host {self.moves}"
         self.folder.mkdir(exist_ok=True)
         self.leases = state_dir.LeaseFile(self.folder)
         return state_dir.read_state(self.folder, self.elapsed_ns).applied_to(self.settings)
@@ -51,8 +52,8 @@ class History:
         self.cluster = cluster = fake_shell.Cluster(rng.choice((1, 3, 3)))
         self.hosts, self.world = cluster.machines, cluster.world
         for host in self.hosts:
-            host.folder = folder / host.spec.name
-            host.folder.mkdir()
+            host.folder = folder / host.spec.name / "state"
+            host.folder.mkdir(parents=True)
             permit = {"permit": "permit", "made_ms": host.settings.permit_made_ms}
             (host.folder / PERMIT).write_text(json.dumps(permit))
         # Tokens that an earlier release pushed ahead of the clock depend on the files alone.
@@ -74,7 +75,17 @@ class History:
             host.wall_offset_ns = 0
         self.world.run(rng.choice((0, 0, 5 * SECOND)))
         fault = rng.choice(
-            (None, "clock", self.back_up, self.chown, self.upgrade, self.lose, self.restore, self.swap)
+            (
+                None,
+                "clock",
+                self.back_up,
+                self.chown,
+                self.upgrade,
+                self.lose,
+                self.restore,
+                self.swap,
+                self.move,
+            )
         )
         if fault == "clock":
             for host in self.hosts:
@@ -139,6 +150,10 @@ class History:
             aside.rename(host.folder)
         moving.rename(aside)
 
+    def move(self, host):
+        """Attach the volume to another host."""
+        host.boots, host.moves = host.boots + 1, host.moves + 1
+
     def chown(self, host):
         for path in (host.folder, *host.folder.iterdir()):
             os.chown(path, os.getuid(), os.getgid())
@@ -163,6 +178,7 @@ class History:
 def _hosts_with_files(monkeypatch):
     monkeypatch.setattr(fake_shell, "Machine", Host)
     monkeypatch.setattr(state_dir, "boot_identity", None)
+    monkeypatch.setattr(state_dir, "host_identity", None)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
 
 

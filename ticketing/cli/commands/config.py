@@ -12,7 +12,7 @@ import typer
 from ticketing.cli.arguments import wants_json
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.credentials.options import Dir
-from ticketing.cli.credentials.reload import reload_node
+from ticketing.cli.credentials.reload import reload_node, restart_needed
 from ticketing.cli.credentials.rollout import size_problems
 from ticketing.cli.errors import ExitCode, say, usage_error, warn
 from ticketing.cli.options import Addr, Config, Node, Output, Tls, TokenFile, example, new_app
@@ -113,8 +113,8 @@ def push_files(
     """Copy node files to their hosts over SSH.
 
     Uses the targets in admin.toml, checks every host before it writes to any, and never overwrites state/.
-    Running nodes reload their credentials; other settings need a restart. Exits with 9 if a host's file was
-    changed by someone else, or if a running node does not load the files.
+    Running nodes reload their credentials and node list, and the output names each change that needs a restart.
+    Exits with 9 if a host's file was changed by someone else, or if a running node does not load the files.
     """
     as_json, cluster = wants_json(output), ClusterDirectory.find(folder, os.environ)
     with contextlib.nullcontext() if dry_run else cluster.lock():
@@ -130,12 +130,14 @@ def push_files(
         results = [None if dry_run else reload_node(item, "configuration pushed") for item in nodes]
     rows, code = [], ExitCode.DONE
     for plan, result in zip(plans, results, strict=True):
+        keys = restart_needed(plan.node)
         rows.append(
             {
                 "place": plan.node.name,
                 "target": str(plan.target),
                 "changed": list(plan.changed),
                 "reload": result and result.outcome,
+                "restart_needed": keys,
             }
         )
         if result is None:
@@ -146,12 +148,23 @@ def push_files(
             text = f"up to date, not verified ({result.detail})"
         else:
             text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
+        if keys:
+            text += f"; {_restart_advice(plan.node.name, keys)}"
+        elif keys is None and NODE_FILE in plan.changed and result and result.outcome != "unreachable":
+            text += "; if you changed more than credentials, restart the node"
         (say if as_json else write_line)(f"{plan.node.name}: {text}")
     if as_json:
         write_json({"dry_run": dry_run, "nodes": rows})
     elif not rows:
         write_line("All nodes are on this machine; there is nothing to push.")
+        for item in cluster.nodes(node):
+            if is_running(item.file) and (keys := restart_needed(item)):
+                write_line(f"{item.name}: {_restart_advice(item.name, keys)}")
     return code
+
+
+def _restart_advice(name: str, keys: list[str]) -> str:
+    return f"needs a restart to apply {', '.join(keys)} (`ticketing node restart {name}`)"
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))

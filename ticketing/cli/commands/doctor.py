@@ -37,7 +37,8 @@ def doctor(
 ) -> int:
     """Diagnose a cluster and suggest fixes.
 
-    Checks files, DNS, ports, certificates, tokens, clocks, versions and limits. Exits with 9 if a check fails.
+    Checks files, DNS, ports, certificates, tokens, clocks, versions and limits, and says whether the cluster would
+    recover by itself from a power cut. Exits with 9 if a check fails.
     On a node's host, it uses the node.toml in the current directory if there is no client.toml.
     """
     as_json = wants_json(output)
@@ -90,7 +91,7 @@ def examine(
     found += checks.clocks(replies, time.time_ns() // MS)
     found += checks.peer_ports(replies)
     found += checks.statuses(replies, allow_future_domain=allow_future_domain)
-    return found + replicas(api, replies)
+    return [*found, *replicas(api, replies), *checks.recovery(replies)]
 
 
 def _admin(flags: ConnectionFlags) -> tuple[AdminSettings | None, list[Finding]]:
@@ -152,5 +153,7 @@ def _show(found: list[Finding], *, show_all: bool) -> None:
         )
     for hint in dict.fromkeys(finding.hint for finding in shown if finding.hint):
         say(f"hint: {hint}")
+    if answer := next((finding for finding in found if finding.check == "recovery"), None):
+        write_line(f"After a power cut now, {answer.detail}.")
     counts = {verdict: sum(finding.verdict == verdict for finding in found) for verdict in (OK, WARN, FAIL)}
     write_line(f"{counts[OK]} passed, {counts[WARN]} with warnings, {counts[FAIL]} failed")

@@ -16,6 +16,7 @@ from ticketing.cli.errors import ExitCode, warn
 from ticketing.config.load import LoadedNode
 from ticketing.inputs.values import parse_token
 from ticketing.server.fingerprints import loaded_certificates, loaded_secrets
+from ticketing.server.settings import changed_keys
 
 NO_NAMED_TOKENS = "runs an older version, which rejects named tokens; upgrade it"
 
@@ -59,6 +60,15 @@ def reload_node(node: LoadedNode, reason: str) -> ReloadResult:
             node.name, "elsewhere", f"its files differ from the local ones in {', '.join(differing)}"
         )
     return ReloadResult(node.name, "reloaded", NO_NAMED_TOKENS if ignored and node.named_tokens else "")
+
+
+def restart_needed(node: LoadedNode) -> list[str] | None:
+    """Return the keys of a local `node.toml` that its node applies only at a restart, or None if it cannot tell."""
+    try:
+        running = node_status(node).process.settings
+    except AdminError:
+        return None
+    return changed_keys(running, node.settings.fixed) if running else None
 
 
 def report_reloads(results: Sequence[ReloadResult]) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ticketing.admin import power_cut
 from ticketing.admin.client import Reply, statuses_of
 from ticketing.admin.health import CERTIFICATE_WARNING_DAYS, DAY_MS, clock_report, cluster_health
 from ticketing.admin.models import NodeStatus
@@ -32,7 +33,14 @@ from ticketing.units import MS
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 
-_REPORTED_PER_NODE = ("unreachable", "certificate_invalid", "certificate_expiring", "reload_failed")
+_REPORTED_ELSEWHERE = (
+    "unreachable",
+    "certificate_invalid",
+    "certificate_expiring",
+    "reload_failed",
+    "auto_recover_differs",
+    "auto_recover_blocked",
+)
 _PORT_S = 2.0
 
 
@@ -40,7 +48,9 @@ class Finding(NamedTuple):
     """The result of one check."""
 
     check: str
-    """`config`, `names`, `ports`, `nodes`, `tokens`, `certificates`, `clocks`, `versions`, `limits` or `state`."""
+    """`config`, `names`, `ports`, `nodes`, `tokens`, `certificates`, `clocks`, `versions`, `limits`, `state` or
+    `recovery`.
+    """
     subject: str
     verdict: str
     detail: str
@@ -225,7 +235,7 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
     if health.served:
         yield Finding("nodes", "cluster", OK, f"{health.leader} leads domain {health.domain}")
     for finding in health.findings:
-        if finding.code not in _REPORTED_PER_NODE:
+        if finding.code not in _REPORTED_ELSEWHERE:
             hint = health.diagnosis.advice if finding.code == "not_serving" else ""
             yield Finding("nodes", "cluster", WARN if finding.warning else FAIL, finding.message, hint)
     versions = sorted({str(status.version) for status in statuses_of(replies)})
@@ -233,6 +243,28 @@ def statuses(replies: Sequence[Reply], *, allow_future_domain: bool = False) -> 
         yield Finding("versions", "nodes", WARN, f"differ: {', '.join(versions)}", "finish the upgrade")
     elif versions:
         yield Finding("versions", "nodes", OK, f"all run {versions[0]}")
+
+
+def recovery(replies: Sequence[Reply]) -> Iterator[Finding]:
+    """Say whether the cluster would recover by itself from a power cut now. The first finding is the answer."""
+    running, obstacles = statuses_of(replies), power_cut.obstacles(replies)
+    if not running:
+        return
+    if not obstacles:
+        detail = "the cluster would recover by itself, once every node has started again on its host"
+        yield Finding("recovery", "power cut", OK, detail)
+    elif not any(status.standalone or power_cut.will_auto_recover(status) for status in running):
+        # This is the default and a valid choice, so it is no warning.
+        yield Finding(
+            "recovery",
+            "power cut",
+            OK,
+            "the cluster would need `ticketing form`, because auto_recover is not set",
+        )
+    else:
+        yield Finding("recovery", "power cut", WARN, "the cluster may not recover by itself")
+        for reason, remedy in obstacles:
+            yield Finding("recovery", "power cut", WARN, reason, remedy)
 
 
 def _node_status(name: str, status: NodeStatus) -> Iterator[Finding]:

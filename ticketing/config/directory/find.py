@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.inputs.problems import config_error
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.inputs.values import parse_node_name
 from ticketing.server.state_dir import running_pid
+
+_NODE_NAME = re.compile(r"node-\d+")
 
 
 class Chosen(NamedTuple):
@@ -28,7 +32,7 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
     """
     if config is not None and not config.is_dir():
         return Chosen(_check_name(config, node))
-    folders = [config] if config is not None else [here, here / CLUSTER_FOLDER]
+    folders = [config] if config is not None else search_path(here)
     for folder in folders:
         if (folder / NODE_FILE).is_file():
             return Chosen(_check_name(folder / NODE_FILE, node))
@@ -42,9 +46,33 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
 
 
 def node_files(folder: Path) -> dict[str, Path]:
-    """Map the name of each node directory in `folder` to its `node.toml`, in numeric order."""
+    """Map the name of each node directory in `folder` to its `node.toml`, in numeric order.
+
+    A copy beside the original, such as `node-1.bak`, is left out.
+    """
     found = {child.name: child / NODE_FILE for child in _children(folder) if _has_node_file(child)}
-    return dict(sorted(found.items(), key=lambda item: _order(item[0])))
+    return {name: found[name] for name in sorted(found, key=_order) if not _is_copy(name, found)}
+
+
+def _is_copy(name: str, files: dict[str, Path]) -> bool:
+    # Two directories with regular names and the same node are a mistake, which the callers report.
+    if not _NODE_NAME.fullmatch(name):
+        with contextlib.suppress(ConfigError):
+            place = _node_table(files[name]).get("place")
+            return isinstance(place, str) and place != name and place in files
+    return False
+
+
+def search_path(here: Path, named: Path | None = None) -> list[Path]:
+    """Return the directories in which commands look for nodes, best first. `named` is from `TICKETING_CONFIG`.
+
+    A directory that only has node directories comes last, because those may be copies of a cluster directory's.
+    """
+    folders = [here, here / CLUSTER_FOLDER, *([named] if named else ())]
+    own_files = (NODE_FILE, CLIENT_FILE, ADMIN_FILE)
+    return sorted(
+        folders, key=lambda folder: not any(os.access(folder / name, os.F_OK) for name in own_files)
+    )
 
 
 def is_running(file: Path) -> bool:
@@ -96,7 +124,7 @@ def _has_node_file(folder: Path) -> bool:
     except OSError:
         # Skip unreadable directories such as lost+found. Keep an unreadable node directory, so that
         # reading it fails with a clear error and no command mistakes the other nodes for the whole cluster.
-        return bool(re.fullmatch(r"node-\d+", folder.name))
+        return bool(_NODE_NAME.fullmatch(folder.name))
 
 
 def _children(folder: Path) -> list[Path]:

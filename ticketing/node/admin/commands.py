@@ -16,6 +16,7 @@ from ticketing.locks.table.table import NO_EFFECT, LockTable
 from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.queries import describe_announced
 from ticketing.node.admin.status import as_json, describe_resize
+from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.errors import CannotError
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
@@ -31,6 +32,7 @@ from ticketing.node.shell import Shell
 from ticketing.node.state import features
 from ticketing.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.node.state.local import LocalProcess
+from ticketing.raft.types import Member
 from ticketing.units import MS
 
 _TRANSFER_REFUSALS = {
@@ -49,6 +51,7 @@ class Commands:
     _leadership: Leadership
     _shutdown: Shutdown
     _checksums: Checksums
+    _disks: DiskFaults
     _begin_iteration: Callable[[], int]
 
     def revoke(
@@ -201,19 +204,36 @@ class Commands:
             raise CannotError("no_leader", f"the leader cannot change the membership now ({refusal}); retry")
 
     def can_stop(self, name: str) -> dict[str, Any]:
-        """Return whether a node's stop would be approved now, and the redundancy after it. Changes nothing."""
+        """Return whether a node could stop now and rejoin, and the redundancy in between. Changes nothing."""
         coordinator, now_ns = self._coordinator(name), self._shell.elapsed_ns()
         view = coordinator.view()
         record = view.members.voter_of(name, view.configuration)
         if record is None:
             return as_json(models.CanStop(can_stop=True, reason=f"{name} has no voter"))
         reason = coordinator.stop_refusal(record.member, view, now_ns)
+        reason = reason or self._rejoin_obstacle(record.member, view, now_ns)
         spare = redundancy(
             view.configuration, lambda voter: voter != record.member and view.alive(voter, now_ns)
         )
         return as_json(
             models.CanStop(can_stop=reason is None, reason=reason, redundancy_after=max(spare, -1))
         )
+
+    def _rejoin_obstacle(self, stopping: Member, view: ClusterView, now_ns: int) -> str | None:
+        """A voter's next process must record the domain, and some leader must store the new membership."""
+        faults = {
+            voter: self._shell.disk_fault()
+            if voter == view.me
+            else self._disks.failed(voter.incarnation, now_ns)
+            for voter in view.configuration.voters
+            if voter == stopping or view.alive(voter, now_ns)
+        }
+        if own := faults.pop(stopping, ""):
+            return f"it could not rejoin, because its disk is full or has failed ({own}); free or repair the disk first"
+        if faults and all(faults.values()):
+            details = "; ".join(f"{view.name_of(voter)}: {fault}" for voter, fault in faults.items())
+            return f"it could not rejoin, because no other voter's disk works ({details}); free or repair one first"
+        return None
 
     def transfer(self, name: str | None) -> None:
         """Transfer leadership to the named node, or to the best successor."""

@@ -9,30 +9,37 @@ from ticketing.units import SECOND
 
 REPORT_EVERY_NS = SECOND
 REPORT_VALID_NS = 3 * SECOND
+REPORT_BYTES_MAX = 400
 
 
 class DiskFaults:
-    """A node with a failed disk says so to its peers every second. A DISK frame has no payload."""
+    """A node with a failed disk says so to its peers every second.
+
+    The payload of a DISK frame describes the fault in UTF-8. Older versions send none, and ignore it.
+    """
 
     def __init__(self, shell: Shell, peers: Peers) -> None:
         self._shell = shell
         self._peers = peers
         self._next_report_ns = 0
-        self._failed_until_ns: dict[int, int] = {}
-        """By incarnation."""
+        self._reports: dict[int, tuple[str, int]] = {}
+        """Each peer's fault and the time until which it counts, by incarnation."""
 
     def tick(self, now_ns: int) -> None:
         """Report this node's fault, if it has one."""
-        if self._shell.disk_fault() and now_ns >= self._next_report_ns:
+        if (fault := self._shell.disk_fault()) and now_ns >= self._next_report_ns:
+            payload = fault.encode(errors="replace")[:REPORT_BYTES_MAX]
             self._next_report_ns = now_ns + REPORT_EVERY_NS
             for peer in self._peers.reachable():
-                self._peers.send(peer.facts.incarnation, PeerKind.DISK, b"")
+                self._peers.send(peer.facts.incarnation, PeerKind.DISK, payload)
 
-    def receive(self, incarnation: int, now_ns: int) -> None:
+    def receive(self, incarnation: int, payload: bytes, now_ns: int) -> None:
         """Handle a peer's report."""
-        valid = {peer: until_ns for peer, until_ns in self._failed_until_ns.items() if until_ns > now_ns}
-        self._failed_until_ns = valid | {incarnation: now_ns + REPORT_VALID_NS}
+        fault = payload[:REPORT_BYTES_MAX].decode(errors="replace") or "see `ticketing status`"
+        valid = {peer: report for peer, report in self._reports.items() if report[1] > now_ns}
+        self._reports = valid | {incarnation: (fault, now_ns + REPORT_VALID_NS)}
 
-    def failed(self, incarnation: int, now_ns: int) -> bool:
-        """Return whether a peer has reported a fault recently."""
-        return self._failed_until_ns.get(incarnation, 0) > now_ns
+    def failed(self, incarnation: int, now_ns: int) -> str:
+        """Return the fault that a peer has reported recently, or ""."""
+        fault, until_ns = self._reports.get(incarnation, ("", 0))
+        return fault if until_ns > now_ns else ""

@@ -74,6 +74,10 @@ class BootstrapDriver:
         """Return this node's bound for its current or last domain, if it has a valid one."""
         return self._journal.latest(self._shell.elapsed_ns())
 
+    def state_doubt(self) -> str:
+        """Return why `state/` does not prove that this node's previous process has exited, or ""."""
+        return self._journal.doubt
+
     def token_mark(self) -> int:
         """Return the value that a new domain's fencing tokens must exceed."""
         return self._records.mark

@@ -39,6 +39,8 @@ class LeaseJournal:
         self._local, self._shell = local, shell
         self._begin_iteration = begin_iteration
         self._previous = local.settings.lease_bound
+        self.doubt = local.settings.state_doubt
+        """Why the bound from `state/` does not prove that its writer has exited. A member has its own bound."""
         self._previous_at_ns = self._period_began_ns = self._written_ns = shell.elapsed_ns()
         self._epoch = self._stored_epoch = self._applied_epoch = Epoch("", (), 0)
         """The epoch to report, the one on disk, and the newest. Each follows the next."""
@@ -82,6 +84,7 @@ class LeaseJournal:
         self._epoch = self._applied_epoch = _epoch(member.state)
         self._removed_members_index = self._longest_s = self._longest_before_s = 0
         self._stored_s = self.covered_s = 0
+        self.doubt = ""
         if not member.state.applied_index:
             self._previous = None  # A learner learns the quarantine from its snapshot.
         self.rewrite()
@@ -99,7 +102,8 @@ class LeaseJournal:
         self._observe(member)
         if not self._shell.disk_fault():
             self._disk_worked_ns = now_ns
-        self._refusing = now_ns - self._disk_worked_ns >= TRANSFER_NS
+        # A full disk is a fault too, but it still takes this file's writes.
+        self._refusing = self._writing and now_ns - self._disk_worked_ns >= TRANSFER_NS
         if now_ns - self._period_began_ns >= PERIOD_NS:
             self._period_began_ns = now_ns
             self._longest_before_s = self._longest_s
@@ -136,7 +140,7 @@ class LeaseJournal:
             self._begin_iteration()  # Deferred requests may be covered now.
             self._write_if_short()
 
-        self._writing = True
+        self._writing, self._disk_worked_ns = True, self._written_ns
         self._stored_s = min(self._stored_s, lease_s)
         self._shell.store_lease_bound(bound, stored)
 
@@ -181,5 +185,6 @@ class LeaseJournal:
             self.left(member)
         self._closed = True
         bound = self.previous(self._shell.elapsed_ns())
-        if bound is not None:
+        # Writing a doubtful bound again would make it look like this host's own.
+        if bound is not None and not self.doubt:
             self._shell.store_lease_bound(bound, lambda: None, final=True)

@@ -53,6 +53,9 @@ class BootstrapHost(Protocol):
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
 
+    def state_doubt(self) -> str:
+        """Return why `state/` does not prove that this node's previous process has exited, or ""."""
+
     def token_mark(self) -> int:
         """Return the value that a new domain's fencing tokens must exceed."""
 
@@ -180,10 +183,9 @@ class BootstrapState:
                     f"had a leader, or recorded a domain, within the last {LEADERLESS_NS // SECOND} s; "
                     "it takes part after that time"
                 )
-            elif cause is Cause.RECOVERY and self.host.lease_bound() is None:
-                found.append(
-                    "its state directory is missing, copied or outdated, so recovery needs an operator"
-                )
+            elif cause is Cause.RECOVERY and (self.host.state_doubt() or self.host.lease_bound() is None):
+                doubt = self.host.state_doubt() or "its state directory is missing, copied or outdated"
+                found.append(f"{doubt}, so recovery needs an operator")
         elif self.member:
             found.append("is a member of a domain")
         elif not self.permit:

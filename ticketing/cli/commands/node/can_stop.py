@@ -22,7 +22,8 @@ def can_stop(
 ) -> int:
     """Check whether a node can stop safely.
 
-    Without a node, check each node separately. Changes nothing, and exits with 9 if a node cannot stop now.
+    Without a node, check each node separately. Changes nothing, and exits with 9 if a node cannot stop now, or
+    if a full or failed disk would keep it from rejoining.
     """
     as_json = wants_json(output)
     access = admin_access(ConnectionFlags(config=config, admin_config=admin_config))

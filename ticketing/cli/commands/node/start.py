@@ -19,9 +19,9 @@ from ticketing.cli.local.startup import WAIT_S, Startup
 from ticketing.cli.options import Node, Output, example, new_app
 from ticketing.cli.output import write_json, write_line
 from ticketing.cli.process_control import in_terminal_foreground
-from ticketing.config.directory.find import choose_node, node_files
+from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.config.load import load_node
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
+from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 
 _LOG_FORMATS = ("text", "json", "auto")
@@ -114,15 +114,19 @@ def _locate(config: Path | None) -> tuple[Path | None, Path | None]:
     """Return the path in which to look for nodes, and the same path if it is a cluster directory."""
     named = os.environ.get("TICKETING_CONFIG")
     for path in (
-        [config] if config else [Path.cwd(), Path.cwd() / CLUSTER_FOLDER, *([Path(named)] if named else ())]
+        [_folder_of(config)]
+        if config
+        else search_path(Path.cwd(), _folder_of(Path(named)) if named else None)
     ):
-        if path.name in (CLIENT_FILE, ADMIN_FILE):
-            path = path.parent
         if os.access(path / NODE_FILE, os.F_OK):
             return path, None
         if node_files(path):
             return path, path
     return config, None
+
+
+def _folder_of(path: Path) -> Path:
+    return path.parent if path.name in (CLIENT_FILE, ADMIN_FILE) else path
 
 
 def _report_stopped_siblings(

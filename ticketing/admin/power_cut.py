@@ -1,0 +1,96 @@
+"""Predict from the nodes' statuses whether the cluster would recover by itself from a power cut now.
+
+A node reads its files again after a power cut, so a setting that still waits for a restart already counts here.
+docs/internals/recovery.md#automatic-recovery has the conditions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from ticketing.admin.client import Reply, statuses_of
+from ticketing.admin.diagnosis import serving_leader
+from ticketing.admin.models import NodeStatus
+
+AUTO_RECOVER = "cluster.auto_recover"
+SET_AUTO_RECOVER = "set `auto_recover = true` under [cluster] in every node.toml"
+_SHARED_SETTINGS = {"cluster.delta_ms", "cluster.first_token"}
+
+
+class Obstacle(NamedTuple):
+    """One reason why recovery would need an operator."""
+
+    reason: str
+    remedy: str
+
+
+def will_auto_recover(status: NodeStatus) -> bool:
+    """Return whether the node's next process would have `auto_recover` set."""
+    return status.membership.auto_recover != (AUTO_RECOVER in status.process.restart_needed)
+
+
+def obstacles(replies: Sequence[Reply]) -> list[Obstacle]:
+    """Return everything that would prevent automatic recovery, or that makes it impossible to tell."""
+    statuses = statuses_of(replies)
+    found = [
+        Obstacle(
+            f"{reply.name} does not respond, and recovery needs every node",
+            f"start {reply.name} or replace it",
+        )
+        for reply in replies
+        if reply.status is None
+    ]
+    if unset := [status.place for status in statuses if not (status.standalone or will_auto_recover(status))]:
+        found.append(Obstacle(f"auto_recover is not set on {', '.join(unset)}", SET_AUTO_RECOVER))
+    for status in statuses:
+        found += _start_obstacles(status)
+    if members := [status for status in statuses if not status.standalone]:
+        found += [obstacle for status in members for obstacle in _evidence_obstacles(status)]
+        found += _agreement_obstacles(members)
+    return found
+
+
+def _start_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
+    name, process = status.place, status.process
+    if status.disk_fault:
+        yield Obstacle(
+            f"{name} could not record a new domain ({status.disk_fault})", "free or repair that disk"
+        )
+    if process.reload_fault:
+        yield Obstacle(f"{name} may not start with its files ({process.reload_fault})", "fix those files")
+    if process.certificate_fault:
+        yield Obstacle(f"{name} could not connect with its certificate", "run `ticketing cert rotate`")
+
+
+def _evidence_obstacles(status: NodeStatus) -> Iterator[Obstacle]:
+    name, reason = status.place, status.process.recovery_obstacle
+    if reason is None:
+        yield Obstacle(
+            f"{name} runs an older version, which does not check its state directory", "upgrade it"
+        )
+    elif reason:
+        yield Obstacle(f"{name}: {reason}", "see docs/operations/quorum-loss.md#without-an-operator")
+
+
+def _agreement_obstacles(statuses: Sequence[NodeStatus]) -> Iterator[Obstacle]:
+    leader = serving_leader(statuses) or max(statuses, key=lambda status: status.seniority)
+    members = {member.node_id for member in leader.raft.members}
+    if outside := [s.place for s in statuses if s.domain != leader.domain or s.node_id not in members]:
+        reason = f"the current domain does not include {', '.join(outside)}"
+        yield Obstacle(reason, "follow the advice of `ticketing status`")
+    elif sorted(member.place for member in leader.raft.members) != sorted(leader.configured) or any(
+        member.role != "voter" for member in leader.raft.members
+    ):
+        yield Obstacle("a membership change is in progress", "let it finish; `ticketing node list` shows it")
+    configurations = {
+        (status.membership.cluster, *sorted(_SHARED_SETTINGS.intersection(status.process.restart_needed)))
+        for status in statuses
+        if status.membership.cluster
+    }
+    if len(configurations) > 1:
+        remedy = "make [cluster] equal in every node.toml, and restart the nodes that you changed"
+        yield Obstacle("the nodes would start with different [cluster] settings", remedy)
+    if apart := [peer.place for peer in leader.clock.peers if peer.verdict == "outside"]:
+        reason = f"the clock of {', '.join(apart)} is too far from that of {leader.place}"
+        yield Obstacle(reason, "run `ticketing clock` and check NTP on that host")

@@ -1,0 +1,68 @@
+"""Identify the host and the file system under `state/`. See docs/internals/recovery.md."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+import socket
+from pathlib import Path
+
+HOST_ID = "TICKETING_HOST_ID"
+
+_ROOT = Path("/")
+_MACHINE_ID = "etc/machine-id"
+_CONTAINER_FILES = (".dockerenv", "run/.containerenv")
+_CONTAINER_VARIABLES = ("container", "KUBERNETES_SERVICE_HOST")
+_SHARED_FILE_SYSTEMS = re.compile(
+    r"nfs4?|cifs|smb3|ceph|afs|lustre|gfs2|ocfs2|gpfs|beegfs|pvfs2|9p|virtiofs|vboxsf|fuse(\..*)?"
+)
+"""Types that several kernels can mount at once. FUSE covers GlusterFS, SSHFS and object stores."""
+
+
+def host_identity(root: Path = _ROOT) -> str:
+    """Return a value that survives a reboot and differs between hosts, or "" if nothing provides one.
+
+    The value is a hash, because machine-id(5) asks programs not to store the id itself.
+    """
+    source = os.environ.get(HOST_ID, "").strip() or _built_in_identity(root)
+    return hashlib.sha256(os.fsencode(f"ticketing host {source}")).hexdigest()[:32] if source else ""
+
+
+def _built_in_identity(root: Path) -> str:
+    machine_id, name, mounts = _read(root / _MACHINE_ID).strip(), socket.gethostname(), _mounts(root)
+    if not re.fullmatch(r"[0-9a-f]{32}", machine_id):
+        machine_id = ""
+    in_container = (
+        mounts.get(_ROOT) == "overlay"
+        or any((root / marker).exists() for marker in _CONTAINER_FILES)
+        or any(variable in os.environ for variable in _CONTAINER_VARIABLES)
+    )
+    if not in_container:
+        # The name tells cloned virtual machines apart, which often share their machine id.
+        return f"{machine_id} {name}" if machine_id or name.partition(".")[0] != "localhost" else ""
+    # An image's machine id and a pod's name are the same on every host.
+    if machine_id and _ROOT / _MACHINE_ID in mounts:
+        return machine_id
+    # By default, Docker and Podman use the container's random id as its name, and a container never changes hosts.
+    return name if re.fullmatch(r"[0-9a-f]{12}", name) else ""
+
+
+def shared_file_system(folder: Path, root: Path = _ROOT) -> str:
+    """Return the type of the network file system that holds `folder`, or "" if it is local or unknown."""
+    mounts, path = _mounts(root), folder.resolve()
+    kind = next((mounts[parent] for parent in (path, *path.parents) if parent in mounts), "")
+    return kind if _SHARED_FILE_SYSTEMS.fullmatch(kind) else ""
+
+
+def _mounts(root: Path) -> dict[Path, str]:
+    """Map each mount point to the type of its topmost file system. See proc_pid_mounts(5)."""
+    rows = (line.split(" ") for line in _read(root / "proc/self/mounts").split("\n") if line)
+    return {Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), row[1])): row[2] for row in rows}
+
+
+def _read(path: Path) -> str:
+    with contextlib.suppress(OSError):
+        return os.fsdecode(path.read_bytes())
+    return ""
