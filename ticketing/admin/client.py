@@ -283,7 +283,8 @@ async def _read_object(address: str, response: aiohttp.ClientResponse) -> dict[s
     error = parse(ErrorBody, value.get("error"))
     if not error.code:
         raise _invalid_response(address, f"HTTP status {response.status}")
-    raise AdminError(error.code, f"{address}: {error.message or error.code}", error.hint, error.leader)
+    message = f"{address}: {error.message or error.code}"
+    raise AdminError(error.code, message, error.hint, error.leader, error.reason)
 
 
 def _invalid_response(address: str, reason: str) -> AdminError:

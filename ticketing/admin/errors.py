@@ -16,14 +16,18 @@ class AdminError(Exception):
             failed) or `not_an_admin_plane` (the response is not from an admin API).
         hint: What to do next. It may be empty.
         leader: With `not_leader`, the name and addresses of the leader, if the node knows them.
+        reason: Why a membership command was refused, as a stable value. Nodes up to 0.2.0 give none.
 
     """
 
-    def __init__(self, code: str, message: str, hint: str = "", leader: dict[str, Any] | None = None) -> None:
+    def __init__(
+        self, code: str, message: str, hint: str = "", leader: dict[str, Any] | None = None, reason: str = ""
+    ) -> None:
         super().__init__(message)
         self.code = code
         self.hint = hint
         self.leader = leader
+        self.reason = reason
 
     @property
     def refused(self) -> bool:

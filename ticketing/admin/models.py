@@ -483,6 +483,7 @@ class ErrorBody(Model, frozen=True):
     message: str = ""
     hint: str = ""
     leader: dict[str, Any] | None = None
+    reason: str = ""
 
 
 M = TypeVar("M", bound=Model)

@@ -147,9 +147,7 @@ class Node:
         self.iteration.begin()
         if local.settings.standalone:
             self.bootstrap.form_standalone()
-        elif self.node_lists.retirement:
-            shell.stop(REMOVED, self.node_lists.retirement)
-        elif (reason := start_refusal(local.settings)) is not None:
+        elif not self.local.retirement and (reason := start_refusal(local.settings)) is not None:
             shell.stop(2, reason)
         else:
             self.addresses.set_targets()
@@ -224,6 +222,10 @@ class Node:
 
     def _maintain_membership(self, now_ns: int) -> None:
         local = self.local
+        if self.local.retirement:
+            if self.node_lists.must_exit(now_ns):
+                self.shutdown.exit(REMOVED, self.local.retirement)
+            return
         self.bootstrap.tick(now_ns)
         may_join = not local.domain_id and local.settings.rejoin and not self.shutdown.stopping
         if may_join and self.bootstrap.protocol.should_join:
@@ -321,8 +323,8 @@ class Node:
             self.node_lists.learn(member.state.members.nodes, self.shell.elapsed_ns())
 
     def _nodes_changed(self, now_ns: int) -> None:
-        if self.node_lists.retirement:
-            self.shutdown.exit(REMOVED, self.node_lists.retirement)
+        if self.local.retirement:
+            self.shutdown.exit(REMOVED, self.local.retirement)
             return
         self.rejoin.start_over()
         self.addresses.set_targets()

@@ -35,7 +35,7 @@ class NodeSpec(NamedTuple):
 
 
 class NodeList(msgspec.Struct, frozen=True):
-    """A cluster's nodes. Each replacement and resize makes a list of a higher generation, and the highest wins.
+    """A cluster's nodes. Each replacement, resize and undo makes a list of a higher generation, and the highest wins.
 
     The field names are part of the wire format and of `nodes.json`.
     """
@@ -48,20 +48,32 @@ class NodeList(msgspec.Struct, frozen=True):
         """The node names, in order."""
         return tuple(spec.name for spec in self.nodes)
 
+    @property
+    def settled(self) -> bool:
+        """False for the list of a prepared directory, which names nodes that have yet to join."""
+        return all(spec.generation <= self.generation for spec in self.nodes)
+
     def find(self, name: str) -> NodeSpec | None:
         """Return the node with this name, if any."""
         return next((spec for spec in self.nodes if spec.name == name), None)
 
-    def retires(self, name: str, generation: int, list_generation: int) -> bool:
-        """Return whether an installation was replaced or removed. `list_generation` is that of its own list.
+    def retires(self, name: str, generation: int, list_generation: int, peer: str = "") -> bool:
+        """Return whether this list excludes an installation: it was replaced, abandoned or removed.
 
-        A new node is missing from this list too, but its generation is higher. Lists of equal generation differ
-        only by a mistake, which must not stop a node.
+        `list_generation` is that of the installation's own list, and `peer` is its address, if known. An installation
+        that is yet to join is missing from this list too, but the list has not passed its generation. Lists of equal
+        generation differ only by a mistake, which must not stop a node.
         """
         spec = self.find(name)
-        if spec is not None:
-            return generation < spec.generation
-        return generation <= self.generation and list_generation < self.generation
+        if spec is None:
+            return generation <= self.generation and list_generation < self.generation
+        if list_generation > self.generation:
+            return False
+        if generation == spec.generation:
+            # A cluster directory that was lost can prepare a generation twice. The one that joined first has won.
+            return list_generation < generation and peer not in ("", spec.peer)
+        # Replacements of different nodes can be open together. They share a generation, so neither passes the other.
+        return generation < max(spec.generation, self.generation)
 
 
 def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int) -> str:

@@ -150,7 +150,7 @@ MUTANTS = (
     Mutant(
         "replaced-host-admitted",
         "ticketing/node/settings.py",
-        "return generation < spec.generation",
+        "return generation < max(spec.generation, self.generation)",
         "return False",
         "a replaced installation may join again",
         "a retired host stays out",

@@ -83,6 +83,9 @@ class Process:
     def lease_bound(self) -> None:
         return None
 
+    def retired(self) -> bool:
+        return False
+
     def joining(self) -> bool:
         return False
 

@@ -92,7 +92,7 @@ def form_again(cluster, machines):
     for machine in machines:
         machine.start()
     cluster.world.run(2 * SECOND)
-    (proposer,) = (m for m in running(cluster) if m.spec.name == in_use(m).names[0])
+    proposer = next(m for m in running(cluster) if m.spec.name == in_use(m).names[0])
     proposer.call(lambda: proposer.up.form(first=True, first_token=0))
     cluster.world.until(cluster.serving)
 
@@ -250,6 +250,108 @@ def test_operator_retires_a_destroyed_host_without_a_leader():
     a.disk.pop(NODES, None)
     form_again(cluster, [a, old, install(cluster, "b", nodes), c])
     assert old.stopped[0] == 12
+
+
+def prepare(cluster, host, generation=1, command_id="command"):
+    """Return a machine that is prepared to replace b."""
+    a, _, c = cluster.machines[:3]
+    return install(cluster, "b", NodeList(0, (a.spec, spec_at("b", host, generation), c.spec)), command_id)
+
+
+def refusal_of(cluster, name, *arguments, **options):
+    with pytest.raises(CannotError) as raised:
+        command(cluster, name, *arguments, **options)
+    return raised.value.reason
+
+
+@pytest.mark.parametrize("host", ["b", "elsewhere"])
+def test_undone_installation_stays_out_of_later_domains(host):
+    cluster = formed()
+    a, old, c = cluster.machines
+    command(cluster, "undo", "b", command_id="command", generation=1)
+    cluster.world.run(100 * MS)
+    assert refusal_of(cluster, "undo", "b", command_id="command", generation=1) == "already_undone"
+    for machine in cluster.machines:
+        machine.kill()
+    abandoned = prepare(cluster, host)
+    for machine in (a, abandoned, c):
+        machine.start()
+    assert status_of_exit(cluster, abandoned) == 12
+    reported = [row for m in (a, c) for row in m.up.status()["membership"]["retired"]]
+    assert {row["address"] for row in reported} == {f"{host}:6225"}
+    form_again(cluster, [a, old, c])
+
+
+def test_undo_is_refused_in_a_later_domain_once_the_replacement_votes():
+    cluster = formed()
+    a, old, c = cluster.machines
+    form_again(cluster, [a, replace(cluster, old, "elsewhere"), c])
+    assert refusal_of(cluster, "undo", "b", command_id="1@earlier", generation=1) == "already_replaced"
+    assert refusal_of(cluster, "undo", "b", command_id="", generation=10**6) == "invalid"
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_open_replacement_on_another_host_does_not_block_a_bootstrap(name):
+    cluster = formed()
+    specs = tuple(spec_at(name, "new", 1) if m.spec.name == name else m.spec for m in cluster.machines)
+    install(cluster, name, NodeList(0, specs), "command@earlier")
+    form_again(cluster, cluster.machines)
+    assert all(map(votes, cluster.machines[:3]))
+
+
+def test_second_installation_of_one_generation_cannot_evict_the_first():
+    cluster = formed()
+    twin = prepare(cluster, "twin")
+    new = replace(cluster, cluster.machines[1], "elsewhere")
+    twin.start()
+    assert status_of_exit(cluster, twin) == 12
+    assert votes(new)
+
+
+def test_open_replacements_of_two_nodes_both_join():
+    cluster = formed(5)
+    specs, machines = [machine.spec for machine in cluster.machines], []
+    for old in cluster.followers[:2]:
+        old.kill()
+        name = old.spec.name
+        nodes = tuple(spec_at(name, f"new-{name}", 1) if spec.name == name else spec for spec in specs)
+        machines.append(install(cluster, name, NodeList(0, nodes), name))
+    for machine in machines:
+        machine.start()
+        cluster.world.until(lambda machine=machine: votes(machine))
+        cluster.world.run(SECOND)
+    assert in_use(cluster.leader).generation == 2
+
+
+def test_removed_node_passes_on_the_only_copy_of_the_list():
+    cluster = formed(5)
+    *kept, first, second = cluster.machines
+    shrink(cluster, first, second)
+    first.disk[NODES] = kept[0].disk[NODES]
+    for machine in kept:
+        del machine.disk[NODES]
+    form_again(cluster, [*kept, first])
+    assert first.stopped[0] == 12
+    assert len(cluster.leader.up.raft.configuration.voters) == 3
+
+
+def test_retired_node_exits_even_if_it_reaches_nobody():
+    cluster = formed()
+    a, old, c = cluster.machines
+    for machine in cluster.machines:
+        machine.kill()
+    old.disk[NODES] = msgspec.json.encode(NodeList(1, (a.spec, spec_at("b", "elsewhere", 1), c.spec)))
+    old.start()
+    assert status_of_exit(cluster, old) == 12
+
+
+def test_newest_list_wins_over_one_that_only_the_retired_node_stored():
+    cluster = formed()
+    a, old, c = cluster.machines
+    old.disk[NODES] = msgspec.json.encode(NodeList(1, (a.spec, spec_at("b", "elsewhere", 1), c.spec)))
+    configure(a, NodeList(3, (a.spec, old.spec, c.spec)))
+    form_again(cluster, [a, old, c])
+    assert votes(old)
 
 
 def test_a_list_that_was_edited_by_mistake_removes_nobody():

@@ -554,12 +554,11 @@ class TestByAnOperator:
         model.joining.append(join_request(2, 77, "cmd-1"))
         model.until(ProposeChange, "swap")
         refusal = model.replacement.undo("node-2", "kim", "too late", model.view())
-        assert isinstance(refusal, str)
-        assert "no longer" in refusal
+        assert refusal.reason == "committing"
 
     def test_no_undo_without_an_operator_replacement(self) -> None:
         model = ModelCluster()
-        assert model.replacement.undo("node-2", "kim", "", model.view()) == "node-2 is not being replaced"
+        assert model.replacement.undo("node-2", "kim", "", model.view()).reason == "nothing_to_undo"
         model.request(join_request(2, 77))
         assert "by itself" in str(model.replacement.undo("node-2", "kim", "", model.view()))
 

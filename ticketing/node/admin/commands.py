@@ -17,7 +17,7 @@ from ticketing.node.admin.preconditions import require_leader, require_member
 from ticketing.node.admin.queries import describe_announced
 from ticketing.node.admin.status import as_json, describe_resize
 from ticketing.node.bootstrap.disk_faults import DiskFaults
-from ticketing.node.errors import CannotError
+from ticketing.node.errors import CannotError, Refused
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership import resize
@@ -98,24 +98,28 @@ class Commands:
         coordinator = self._coordinator(name)
         view = coordinator.view()
         if command_id in view.members.undone:
-            raise CannotError("no_replace", "this command was undone; use a new id")
+            raise CannotError("no_replace", "this command was undone; use a new id", reason="already_undone")
         if command_id in view.members.used:
-            # `ticketing node replace` recognizes this case by the word "already".
-            raise CannotError("no_replace", f"this command has already replaced {name}")
+            # The `node replace` of 0.2.0 and earlier recognizes this case by the words "command" and "already".
+            raise CannotError(
+                "no_replace", f"this command has already replaced {name}", reason="already_replaced"
+            )
         for record in view.members.records:
             if record.place != name and not {record.client, record.peer, record.admin}.isdisjoint(addresses):
-                raise CannotError("no_replace", f"{record.place} uses these addresses; choose others")
+                raise CannotError(
+                    "no_replace", f"{record.place} uses these addresses; choose others", reason="invalid"
+                )
         known = coordinator.announced.get(name)
         if known is None or known.command_id != command_id:
             if (refusal := coordinator.replacement.refusal(name, view, now_ns, command_id)) is not None:
-                raise CannotError("no_replace", refusal)
+                raise CannotError("no_replace", refusal.text, reason=refusal.reason)
             known = coordinator.announced[name] = Announced(command_id, who, why, self._shell.wall_ns() // MS)
             fields = {"command": command_id, "who": who, "why": why, "addresses": list(addresses)}
             self._shell.log("audit", "replacement announced", of=name, **fields)
         return {"change": describe_announced(name, known)}
 
-    def undo(self, name: str, *, command_id: str, who: str, why: str) -> dict[str, Any]:
-        """Cancel a replacement before its swap.
+    def undo(self, name: str, *, command_id: str, who: str, why: str, generation: int = 0) -> dict[str, Any]:
+        """Cancel a replacement before its swap. With its `generation`, also exclude its installation for good.
 
         `command_id` is needed only if an earlier leader announced it and its process has not asked to join.
         """
@@ -123,12 +127,13 @@ class Commands:
         coordinator = self._coordinator(name)
         view, known = coordinator.view(), coordinator.announced.get(name)
         command_id = command_id or ("" if known is None else known.command_id)
-        proposal = coordinator.replacement.undo(name, who, why, view)
-        if isinstance(proposal, str) and command_id:
-            proposal = coordinator.replacement.undo_command(name, command_id, who, why, view)
-        refusal = proposal if isinstance(proposal, str) else coordinator.propose(proposal, now_ns)
-        if refusal is not None:
-            raise CannotError("no_undo", refusal)
+        if generation:
+            self._require_node_lists(view)
+        proposal = coordinator.replacement.undo(name, who, why, view, command_id, generation)
+        if isinstance(proposal, Refused):
+            raise CannotError("no_undo", proposal.text, reason=proposal.reason)
+        if (refusal := coordinator.propose(proposal, now_ns)) is not None:
+            raise CannotError("no_undo", refusal, reason="committing")
         coordinator.announced.pop(name, None)
         return {"undone": True}
 
@@ -148,20 +153,25 @@ class Commands:
         running = resize.open_resize(view)
         if running is not None:
             if not resize.is_reached(running.target, add, remove):
-                raise CannotError("no_resize", "another resize is in progress; finish it, or undo it first")
+                raise CannotError(
+                    "no_resize",
+                    "another resize is in progress; finish it, or undo it first",
+                    reason="resizing",
+                )
             return as_json({"resize": describe_resize(coordinator, now_ns)})
         self._require_stable(view, now_ns)
         if 0 < generation <= view.nodes.generation and resize.is_reached(view.nodes, add, remove):
             return as_json({"resize": models.Resize("done", "the voters have changed", generation, *names)})
         target = resize.planned_list(view, add, remove)
         if isinstance(target, str):
-            raise CannotError("no_resize", target)
+            raise CannotError("no_resize", target, reason="invalid")
         if generation != target.generation and (generation or not check):
             message = f"the next node list has generation {target.generation}, not {generation}; start the resize again"
-            raise CannotError("no_resize", message)
-        busy = coordinator.replacement.busy(view, now_ns)
-        if refusal := resize.start_refusal(view, now_ns) or (busy and f"one change at a time: {busy}"):
-            raise CannotError("no_resize", refusal)
+            raise CannotError("no_resize", message, reason="other_generation")
+        if (refusal := resize.start_refusal(view, now_ns)) is not None:
+            raise CannotError("no_resize", refusal.text, reason=refusal.reason)
+        if (busy := coordinator.replacement.busy(view, now_ns)) is not None:
+            raise CannotError("no_resize", f"one change at a time: {busy}", reason="busy")
         if not check:
             self._propose(coordinator, resize.plan_resize(target, who, why, view), now_ns)
         text = "the resize can start" if check else "the plan is being committed"
@@ -175,22 +185,25 @@ class Commands:
         if running is not None and (
             resize.is_proposed(running, view) or (running.remove and not running.planned)
         ):
-            raise CannotError(
-                "no_undo", "the voters are already changing; let the resize finish, then resize again"
-            )
+            message = "the voters are already changing; let the resize finish, then resize again"
+            raise CannotError("no_undo", message, reason="committing")
         self._require_stable(view, now_ns)
         if running is None and generation != following:
-            raise CannotError(
-                "no_undo", f"no resize is in progress; the nodes are {', '.join(view.nodes.names)}"
-            )
+            message = f"no resize is in progress; the nodes are {', '.join(view.nodes.names)}"
+            raise CannotError("no_undo", message, reason="nothing_to_undo")
         if running is not None and generation not in (0, running.target.generation):
-            raise CannotError("no_undo", "another resize is in progress; run `ticketing node list`")
-        if not all(
-            features.supports(member.incarnation, features.RESIZE) for member in view.configuration.members()
-        ):
-            raise CannotError("no_undo", "a node's version is too old to resize; upgrade every node first")
+            message = "another resize is in progress; run `ticketing node list`"
+            raise CannotError("no_undo", message, reason="other_generation")
+        self._require_node_lists(view)
         self._propose(coordinator, resize.undo_resize(following, who, why, view), now_ns)
         return {"undone": True}
+
+    @staticmethod
+    def _require_node_lists(view: ClusterView) -> None:
+        members = view.configuration.members()
+        if not all(features.supports(member.incarnation, features.RESIZE) for member in members):
+            message = "a node's version is too old to store a node list; upgrade every node first"
+            raise CannotError("no_undo", message, reason="old_version")
 
     @staticmethod
     def _require_stable(view: ClusterView, now_ns: int) -> None:

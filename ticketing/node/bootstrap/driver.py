@@ -9,6 +9,7 @@ from ticketing.node.bootstrap.journal import LeaseJournal
 from ticketing.node.bootstrap.messages import encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import DomainRecords
+from ticketing.node.bootstrap.state import takes_part
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.handshake import LinkPeer
@@ -53,7 +54,7 @@ class BootstrapDriver:
     def clock_within(self, name: str) -> bool | None:
         """Return whether a node's wall clock is within Δ of ours, or None if that is unknown."""
         for peer in self._peers.reachable():
-            if peer.place == name:
+            if peer.place == name and takes_part(peer, self._local.settings):
                 now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
                 return self._clock.within_delta(peer.facts.incarnation, now_ns, wall_ns)
         return None
@@ -69,6 +70,10 @@ class BootstrapDriver:
     def joining(self) -> bool:
         """Return whether this process is still writing the record of a domain that has accepted it."""
         return bool(self._local.joining_domain)
+
+    def retired(self) -> bool:
+        """Return whether a node list excludes this installation."""
+        return bool(self._local.retirement)
 
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""

@@ -32,6 +32,12 @@ class Cause(Enum):
     """`auto_recover`, with proof that the previous domain has ended."""
 
 
+def takes_part(peer: LinkPeer, settings: NodeSettings) -> bool:
+    """Return False for a replacement on another host that has not joined. It must not block the listed node."""
+    listed, facts = settings.node_list.find(peer.place), peer.facts
+    return listed is None or facts.generation <= listed.generation or facts.address == listed.peer
+
+
 class BootstrapHost(Protocol):
     """What the protocol needs to know from its node."""
 
@@ -49,6 +55,9 @@ class BootstrapHost(Protocol):
 
     def joining(self) -> bool:
         """Return whether this process is still writing the record of a domain that has accepted it."""
+
+    def retired(self) -> bool:
+        """Return whether a node list excludes this installation, which then only passes that list on."""
 
     def lease_bound(self) -> LeaseBound | None:
         """Return this node's bound for its current or last domain, if it has a valid one."""
@@ -128,14 +137,17 @@ class BootstrapState:
         if not up:
             self._up.pop(peer.place, None)
 
+    def _processes(self, name: str) -> list[LinkPeer]:
+        return [peer for peer in self._up.get(name, {}).values() if takes_part(peer, self.settings)]
+
     def peer(self, name: str) -> LinkPeer | None:
         """Return a node's process, if exactly one is up."""
-        up = self._up.get(name, {})
-        return next(iter(up.values())) if len(up) == 1 else None
+        up = self._processes(name)
+        return up[0] if len(up) == 1 else None
 
     def peers(self) -> list[LinkPeer]:
         """Return all linked peers in configuration order."""
-        return [peer for name in self.others for peer in self._up.get(name, {}).values()]
+        return [peer for name in self.others for peer in self._processes(name)]
 
     # --- obstacles
 
@@ -169,6 +181,8 @@ class BootstrapState:
         found = []
         if self.wall_ms < RELEASE_MS:
             found.append("its clock shows a date before 2026")
+        if self.host.retired():
+            found.append("was replaced or removed")
         if self.storing:
             found.append("is writing the initial state")
         if self.host.joining():
@@ -197,13 +211,13 @@ class BootstrapState:
         found = []
         own = self.settings.place
         for name in self.others:
-            up = self._up.get(name, {})
+            up = self._processes(name)
             if len(up) != 1:
                 found.append(
                     f"{name}: more than one process is up" if up else f"{name}: is not connected to {own}"
                 )
                 continue
-            (peer,) = up.values()
+            (peer,) = up
             if peer.facts.cluster != self.settings.cluster:
                 found.append(f"{name}: has a different configuration from {own}")
             if cause is Cause.RECOVERY and not features.supports(peer.facts.incarnation, features.TOKEN_MARK):

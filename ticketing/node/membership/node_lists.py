@@ -26,6 +26,8 @@ from ticketing.units import MS, SECOND
 REPEAT_NS = 2 * SECOND
 LEADERLESS_NS = 3 * SECOND
 """Longer than an election, which reopening the links would disturb."""
+HAND_OVER_NS = 3 * SECOND
+"""How long a process that starts as retired offers its list. After a power cut it may have the only copy."""
 ATTEMPTS_MAX = 16
 ATTEMPTS_KEPT_NS = 24 * 3600 * SECOND
 
@@ -72,10 +74,9 @@ class NodeLists:
         self._dismissed: set[int] = set()
         """Incarnations that were linked when the list retired them. They redial once, which is not worth a report."""
         self._repeat_ns = 0
-        self.retirement = ""
-        """Why this process must not run, or ""."""
+        self._exit_ns = shell.elapsed_ns() + HAND_OVER_NS
         self.on_changed: Callable[[int], None] = lambda _now_ns: None
-        """Called with the time after the list or `retirement` has changed."""
+        """Called with the time after the list or `local.retirement` has changed."""
         if self._is_settled(self._configured):
             self._settled = self._configured
         stored = local.settings.stored_nodes
@@ -89,6 +90,10 @@ class NodeLists:
     def config_outdated(self) -> bool:
         """Whether the configuration file has an older list than the one in use."""
         return self._configured.generation < self._local.settings.generation
+
+    def must_exit(self, now_ns: int) -> bool:
+        """Return whether this process started as retired and has had its chance to pass the list on."""
+        return bool(self._local.retirement) and now_ns >= self._exit_ns
 
     # --- sources
 
@@ -118,7 +123,12 @@ class NodeLists:
         self._local.settings = msgspec.structs.replace(
             settings, places=current.places, generation=current.generation, cluster=current.cluster
         )
-        if current.standalone or list_problem(configured) is not None or not self._is_settled(configured):
+        if (
+            current.standalone
+            or self._local.retirement
+            or list_problem(configured) is not None
+            or not self._is_settled(configured)
+        ):
             return
         known = self._settled
         if known is None or _generations(known) != _generations(configured):
@@ -136,17 +146,21 @@ class NodeLists:
 
     def _is_settled(self, configured: NodeList) -> bool:
         own = configured.find(self._local.spec.name)
-        prepared = self._settled is None and self._local.settings.operator_command is not None
-        return not prepared and (own is None or own.generation <= configured.generation)
+        if own is not None and own.generation:
+            return own.generation <= configured.generation
+        # Without a generation, only the operator's command shows that this node has yet to join.
+        return self._settled is not None or self._local.settings.operator_command is None
 
     def _take(self, nodes: NodeList) -> bool:
         """Use a list, or retire this process by it. Return False if it is not news."""
         own, generation = self._local.spec, self._local.settings.generation
-        if self.retirement or nodes.generation < generation + (self._settled is not None):
+        if nodes.generation < (generation if self._settled is None else self._settled.generation + 1):
             return False
-        if nodes.retires(own.name, own.generation, generation):
+        if nodes.retires(own.name, own.generation, generation, own.peer):
             self._settled = nodes
-            self.retirement = retirement_text(own.name, f"the node list of generation {nodes.generation}")
+            self._local.retirement = retirement_text(
+                own.name, f"the node list of generation {nodes.generation}"
+            )
             return True
         if nodes.find(own.name) is None:
             return False  # This node is yet to be added.
@@ -155,7 +169,7 @@ class NodeLists:
 
     def _use(self, nodes: NodeList) -> None:
         local, settings = self._local, self._local.settings
-        self._settled = nodes
+        self._settled, self._local.retirement = nodes, ""
         places = tuple(local.spec if spec.name == local.spec.name else spec for spec in nodes.nodes)
         digest = cluster_digest(
             places, delta_ms=settings.delta_ns // MS, first_token=settings.first_token_floor
@@ -188,9 +202,11 @@ class NodeLists:
             self.send_to(peer.facts.incarnation)
 
     def is_retired(self, facts: LinkIdentity) -> bool:
-        """Return whether a process belongs to an installation that was replaced or removed."""
+        """Return whether a process belongs to an installation that was replaced, abandoned or removed."""
         nodes = self._settled
-        return nodes is not None and nodes.retires(facts.place, facts.generation, facts.list_generation)
+        return nodes is not None and nodes.retires(
+            facts.place, facts.generation, facts.list_generation, facts.address
+        )
 
     def refused(self, facts: LinkIdentity, remote: str, now_ns: int) -> None:
         """Count an attempt of a retired installation. Older versions do not state their address."""
@@ -214,8 +230,8 @@ class NodeLists:
 def retirement_text(name: str, source: str) -> str:
     """Explain the exit of a retired installation."""
     return (
-        f"removed from the cluster: according to {source}, this installation of {name} was replaced or removed;"
-        " disable its service and delete its directory"
+        f"removed from the cluster: according to {source}, this installation of {name} was replaced or removed,"
+        " or its joining was cancelled; disable its service and delete its directory"
     )
 
 

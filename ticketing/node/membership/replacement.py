@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ticketing.node.errors import Refused
 from ticketing.node.membership.actions import (
     Action,
     Done,
@@ -47,6 +48,8 @@ REQUEST_VALID_NS = 3 * SECOND
 """A join request expires unless it is repeated within this time."""
 TRANSFER_AGAIN_NS = 2 * SECOND
 ANNOUNCEMENT_WAIT_NS = 5 * SECOND
+GENERATIONS_SKIPPED_MAX = 1_000
+"""How far an undo may raise the node list's generation, so that a mistake cannot use up the range."""
 RESIZING = "the cluster is being resized; finish or undo that first"
 
 
@@ -114,7 +117,10 @@ class Replacement:
             return self._accepted(record)
         if (denial := _unlisted(request, generation, view)) is not None:
             return _response(request, Verdict.DENIED, denial)
-        if request.operator and request.command_id in members.undone:
+        # An undo gives a host its listed installation back, but leaves the command in its state directory.
+        spec = NodeSpec(request.place, request.client, request.peer, request.admin, generation)
+        restored = view.nodes.generation > 0 and spec in view.nodes.nodes
+        if request.operator and request.command_id in members.undone and not restored:
             return _response(
                 request, Verdict.UNDONE, f"the replacement of {request.place} was undone by an operator"
             )
@@ -122,8 +128,8 @@ class Replacement:
             # It must exit, or it would obstruct the next bootstrap. But a new leader may yet get the announcement.
             verdict = Verdict.UNDONE if now_ns - view.since_ns >= ANNOUNCEMENT_WAIT_NS else Verdict.DENIED
             text = (
-                "this replacement was prepared for an earlier domain; delete its directory,"
-                f" or run `ticketing node replace --node {request.place}` and start it again"
+                "this replacement was prepared for an earlier domain;"
+                f" run `ticketing node replace --node {request.place}` and start it again, or cancel it with --undo"
             )
             return _response(request, verdict, text)
         for other in members.records:
@@ -158,61 +164,63 @@ class Replacement:
         while len(self._applied) > 16:
             del self._applied[next(iter(self._applied))]
 
-    def undo(self, name: str, who: str, why: str, view: ClusterView) -> ProposeChange | str:
-        """Return the proposal that cancels a replacement before its swap, or the reason why there is none."""
-        who, why = who[:TEXT_MAX], why[:TEXT_MAX]
+    def undo(
+        self, name: str, who: str, why: str, view: ClusterView, command_id: str = "", generation: int = 0
+    ) -> ProposeChange | Refused:
+        """Return the proposal that cancels a replacement before its swap.
+
+        `command_id` selects a replacement whose process has not asked to join. With the `generation` of its
+        installation, the proposal also makes a node list that excludes it, so that the undo outlives this domain.
+        """
+        who, why, configuration = who[:TEXT_MAX], why[:TEXT_MAX], view.configuration
         if not view.stable:
-            return (
-                "a membership change is being committed; retry in a moment (a swap can no longer be undone)"
-            )
-        configuration = view.configuration
-        for learner in replacing_learners(view):
-            record = view.members.find(learner)
-            if record is not None and record.place == name:
-                change = MembersChange(
-                    "undo", name, record.node_id, command_id=record.command_id, who=who, why=why
-                )
-                without = without_learner(configuration, learner)
-                return proposal(without, change, f"{name}: replacement by {learner} undone by {who}: {why}")
+            return Refused("committing", "a membership change is being committed; retry in a moment")
+        records = (view.members.find(learner) for learner in replacing_learners(view))
+        learner = next((record for record in records if record is not None and record.place == name), None)
         pending = self._pending.get(name)
-        if pending is None:
-            return f"{name} is not being replaced"
-        if not pending.request.operator:
-            return f"{name} is rejoining by itself; stop its process instead"
-        del self._pending[name]
-        change = MembersChange("undo", name, 0, command_id=pending.request.command_id, who=who, why=why)
-        return proposal(configuration, change, f"{name}: waiting replacement undone by {who}: {why}")
+        if generation:
+            if (refused := _cannot_exclude(name, generation, view)) is not None:
+                return refused
+            # The node's own restarted process may be joining meanwhile.
+            learner = learner if learner is not None and learner.command_id else None
+        if learner is not None:
+            command_id, configuration = learner.command_id, without_learner(configuration, learner.member)
+        elif pending is not None and pending.request.operator:
+            command_id = self._pending.pop(name).request.command_id
+        elif command_id in view.members.used and not generation:
+            return Refused(
+                "already_replaced", f"{name} was replaced by this command already; it cannot be undone"
+            )
+        elif command_id in view.members.undone and not generation:
+            return Refused("already_undone", f"this command for {name} was undone already")
+        elif not command_id and not generation:
+            rejoins = f"{name} is rejoining by itself; stop its process instead"
+            return Refused("nothing_to_undo", f"{name} is not being replaced" if pending is None else rejoins)
+        node_id = 0 if learner is None else learner.node_id
+        change = MembersChange("undo", name, node_id, command_id=command_id, who=who, why=why)
+        if generation:
+            nodes = NodeList(generation + 1, view.current_nodes().nodes)
+            change = ListChange("undo", name, node_id, command_id=command_id, who=who, why=why, nodes=nodes)
+        return proposal(configuration, change, f"{name}: replacement {command_id} undone by {who}: {why}")
 
-    def undo_command(
-        self, name: str, command_id: str, who: str, why: str, view: ClusterView
-    ) -> ProposeChange | str:
-        """Like `undo`, for a command whose process has not asked to join yet."""
-        who, why = who[:TEXT_MAX], why[:TEXT_MAX]
-        if not view.stable:
-            return "a membership change is being committed; retry in a moment"
-        if command_id in view.members.used:
-            return f"{name} was replaced by this command already: it can no longer be undone"
-        if command_id in view.members.undone:
-            return f"this command for {name} was undone already"
-        change = MembersChange("undo", name, 0, command_id=command_id, who=who, why=why)
-        return proposal(view.configuration, change, f"{name}: command {command_id} undone by {who}: {why}")
-
-    def refusal(self, name: str, view: ClusterView, now_ns: int, command_id: str = "") -> str | None:
+    def refusal(self, name: str, view: ClusterView, now_ns: int, command_id: str = "") -> Refused | None:
         """Return why an operator cannot start replacing this node now, or None. A running command can be repeated."""
         running = [(record.place, record.command_id) for record in view.members.records]
         running += [(each.request.place, each.request.command_id) for each in self._pending.values()]
         if command_id and (name, command_id) in running:
             return None
-        busy = RESIZING if open_resize(view) else self.busy(view, now_ns)
-        if busy is not None:
-            return f"one change at a time: {busy}"
+        if open_resize(view):
+            return Refused("resizing", f"one change at a time: {RESIZING}")
+        if (busy := self.busy(view, now_ns)) is not None:
+            return Refused("busy", f"one change at a time: {busy}")
         pending = self._pending.get(name)
         if pending is not None and self._by_operator(pending.request, view):
-            return f"another replacement of {name} is waiting; undo it first"
+            return Refused("other_replacement", f"another replacement of {name} is waiting; undo it first")
         old = view.members.voter_of(name, view.configuration)
         if old is None:
-            return f"{name} has no voter to replace"
-        return self._other_voter_missing(old.member, view, now_ns)
+            return Refused("invalid", f"{name} has no voter to replace")
+        missing = self._other_voter_missing(old.member, view, now_ns)
+        return None if missing is None else Refused("node_down", missing)
 
     # --- decisions
 
@@ -379,7 +387,7 @@ class Replacement:
         if name in self._pending and view.gone(learner, now_ns):
             return "its process exited and a new one wants to join"
         if peer.generation is not None and view.nodes.retires(name, peer.generation, 0):
-            return "its installation was replaced or removed"
+            return "the node list excludes its installation"
         old = view.members.voter_of(name, view.configuration)
         if old is None:
             return None if is_added(name, view) else f"{name} has no voter to replace"
@@ -588,7 +596,25 @@ def _unlisted(request: JoinRequest, generation: int, view: ClusterView) -> str |
         )
     if name not in view.nodes.names:
         return f"{name} is not a node of this cluster"
-    return f"this installation of {name} was replaced" if view.nodes.retires(name, generation, 0) else None
+    retired = view.nodes.retires(name, generation, 0)
+    return f"this installation of {name} was replaced or abandoned" if retired else None
+
+
+def _cannot_exclude(name: str, generation: int, view: ClusterView) -> Refused | None:
+    """Return why the node list cannot move past a node's installation of this generation, or None."""
+    listed, voter = view.nodes.find(name), view.members.voter_of(name, view.configuration)
+    peer = None if voter is None else view.peers.get(voter.member)
+    # A replacement that became an initial voter votes a moment before the list has it.
+    if (listed and listed.generation == generation) or (peer and peer.generation == generation):
+        return Refused(
+            "already_replaced", f"the new {name} already votes, so its replacement cannot be undone"
+        )
+    if generation < view.nodes.generation:
+        return Refused("already_undone", f"this replacement of {name} was undone already")
+    if generation > view.nodes.generation + GENERATIONS_SKIPPED_MAX:
+        text = f"generation {generation} is too far above the node list's, which is {view.nodes.generation}"
+        return Refused("invalid", text)
+    return Refused("resizing", RESIZING) if open_resize(view) else None
 
 
 def _list_after_swap(learner: MemberRecord, view: ClusterView) -> NodeList | None:

@@ -34,7 +34,7 @@ class MemberState:
 class LocalProcess:
     """Who this process is. It holds data only, and only `Node` assigns `member`."""
 
-    __slots__ = ("incarnation", "joining_domain", "member", "settings", "spec")
+    __slots__ = ("incarnation", "joining_domain", "member", "retirement", "settings", "spec")
 
     def __init__(self, settings: NodeSettings, incarnation: int) -> None:
         self.settings = settings
@@ -44,6 +44,8 @@ class LocalProcess:
         self.member: MemberState | None = None
         self.joining_domain = ""
         """The id of the domain that has accepted this process, while its record is being written."""
+        self.retirement = ""
+        """Why the node list excludes this installation, or "". Only `NodeLists` sets it."""
 
     @property
     def me(self) -> Member:

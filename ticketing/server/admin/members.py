@@ -49,6 +49,7 @@ class UndoBody(CommandBody):
     """The body of `DELETE /v1/members/{place}/replace`."""
 
     command_id: str = ""
+    generation: Generation = 0
 
 
 class NewNode(msgspec.Struct, forbid_unknown_fields=True):
@@ -133,6 +134,7 @@ class MemberRoutes:
             return self._node.operations.undo(
                 request.match_info["place"],
                 command_id=body.command_id,
+                generation=body.generation,
                 who=operator_of(request),
                 why=body.reason,
             )

@@ -56,6 +56,8 @@ def error_response(error: ApiError | CannotError) -> web.Response:
         status, body["hint"] = _NODE_ERRORS.get(error.code, (409, ""))
         if status == 421:
             body["leader"] = error.node
+        if error.reason:
+            body["reason"] = error.reason
     return json_response({"error": body}, status)
 
 
