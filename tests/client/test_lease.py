@@ -133,22 +133,22 @@ async def test_ambiguous_extension_uses_earliest_time_and_shortest_lease(new_ser
     ticket = await held(server, broker, lease=10)
     first = asyncio.ensure_future(ticket.extend(60))
     await server.next(frames.EXTEND)
-    await clock.advance(1, server)
+    await clock.advance(0.5, server)
     second = asyncio.ensure_future(ticket.extend(100))
     await server.next(frames.EXTEND)
-    await clock.advance(1, server)
+    await clock.advance(0.5, server)
     for session in server.open_sessions:
         if session is server.log[-1].session:
             session.send(frames.encode_extended(7, b"key"))
     assert await first is True
-    assert 56 < ticket.conservative_remaining() <= 60 * 0.998 - 2
+    assert 56 < ticket.conservative_remaining() <= 60 * 0.998 - 1
     assert not second.done()
     await run_pending()
     while not server.quiet:
         await server.next(frames.EXTEND)
     server.log[-1].extended()
     assert await second is True
-    assert ticket.conservative_remaining() <= 100 * 0.998 - 1
+    assert ticket.conservative_remaining() <= 100 * 0.998 - 0.5
     await release(server, ticket)
 
 

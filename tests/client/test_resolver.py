@@ -2,13 +2,17 @@
 
 import asyncio
 import socket
+import threading
 
 import pytest
 
 from tests.client.support.fake_server import Server, run_pending, stop_listening, until
 from tests.client.support.lock_table import FakeLockTable
+from tests.client.support.steps import failure
 from ticketing.client import TicketBroker
 from ticketing.client.net import resolver
+from ticketing.client.net.reasons import LookupFailed, LookupPending
+from ticketing.protocol import frames
 
 Places = list[tuple[str, int]]
 
@@ -29,6 +33,20 @@ def names(monkeypatch):
 
     monkeypatch.setattr(resolver, "_look_up", look_up)
     return known
+
+
+@pytest.fixture
+def name_server(names, monkeypatch):
+    """Lookups block while this event is clear."""
+    answering, look_up = threading.Event(), resolver._look_up
+
+    def slow(host, port, flags):
+        assert flags & socket.AI_NUMERICHOST or answering.wait(30)
+        return look_up(host, port, flags)
+
+    monkeypatch.setattr(resolver, "_look_up", slow)
+    yield answering
+    answering.set()
 
 
 def socket_address(server):
@@ -95,6 +113,82 @@ async def test_unknown_name_is_retried_during_the_wait(new_server, named_broker,
     assert await broker.wait_ready(0.05) is False
     names["locks.example"] = [socket_address(server)]
     assert await broker.wait_ready(5)
+
+
+async def test_try_lock_waits_for_a_slow_lookup(new_server, named_broker, names, name_server, clock):
+    server = await new_server()
+    FakeLockTable(server)
+    names["locks.example"] = [socket_address(server)]
+    broker = named_broker("locks.example:5225")
+    call = asyncio.ensure_future(broker.lock("key", wait=0).acquire())
+    short = asyncio.ensure_future(broker.lock("key", wait=2).acquire())
+    await clock.advance(15)
+    assert "the DNS lookup of locks.example has not finished" in str(await failure(short))
+    assert isinstance(broker.connection_errors()["locks.example:5225"], LookupPending)
+    name_server.set()
+    assert await (await call).release()
+
+
+@pytest.mark.parametrize("cause", ["no such name", "no answer within 20 s"])
+async def test_failed_lookup_is_named(named_broker, name_server, clock, cause):
+    broker = named_broker("locks.example:5225")
+    call = asyncio.ensure_future(broker.lock("key", wait=0).acquire())
+    if cause == "no such name":
+        name_server.set()
+    else:
+        await clock.advance(20.5)
+    assert f"the DNS lookup of locks.example failed: {cause}" in str(await failure(call))
+    assert isinstance(broker.connection_errors()["locks.example:5225"], LookupFailed)
+
+
+@pytest.mark.parametrize("trouble", ["slow", "failing"])
+@pytest.mark.parametrize("user", ["same loop", "background thread"])
+async def test_earlier_answer_is_used_in_a_dns_outage(
+    new_server, named_broker, names, name_server, trouble, user
+):
+    server = await new_server()
+    names["locks.example"] = [socket_address(server)]
+    name_server.set()
+    broker = named_broker("locks.example:5225")
+    assert await broker.wait_ready(5)
+    await until(lambda: len(server.open_sessions) == 2)
+    name_server.clear() if trouble == "slow" else names.pop("locks.example")
+    if user == "same loop":
+        for session in server.open_sessions:
+            session.end()
+        await until(lambda: server.connections == 4)
+    else:
+        assert await asyncio.to_thread(broker.wait_ready_sync, 10)
+
+
+async def test_ip_that_never_answers_does_not_delay_the_next_for_long(
+    new_server, named_broker, names, clock, monkeypatch
+):
+    server, loop = await new_server(), asyncio.get_running_loop()
+    names["locks.example"] = [("127.0.0.1", 1)] * 5 + [socket_address(server)]
+    connect, stuck = loop.sock_connect, []
+
+    async def drop_packets(sock, address):
+        if address[1] == 1:
+            stuck.append(sock)
+            await asyncio.Event().wait()
+        await connect(sock, address)
+
+    monkeypatch.setattr(loop, "sock_connect", drop_packets)
+    assert await named_broker("locks.example:5225").wait_ready(2)
+    await until(lambda: len(server.open_sessions) == 2 and all(sock.fileno() < 0 for sock in stuck))
+
+
+@pytest.mark.parametrize("followers_know", [True, False])
+async def test_first_try_lock_finds_the_third_node_behind_one_name(
+    new_server, named_broker, names, followers_know
+):
+    leader = await new_server()
+    FakeLockTable(leader)
+    followers = [await new_server(leader=leader.address if followers_know else None) for _ in range(2)]
+    names["locks.example"] = [socket_address(server) for server in (*followers, leader)]
+    async with named_broker("locks.example:5225").lock("key", wait=0):
+        assert [request.opcode for request in leader.log] == [frames.Q]
 
 
 async def test_ipv6_literal_connects(named_broker):

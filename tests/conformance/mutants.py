@@ -39,7 +39,7 @@ MUTANTS = (
     Mutant(
         "silent-session-kept-for-a-minute",
         "a_session_silent_for_ten_seconds_is_lost",
-        "client/net/session.py",
+        "client/net/health.py",
         "SILENCE_NS = 10 * SECOND",
         "SILENCE_NS = 60 * SECOND",
     ),
@@ -291,9 +291,9 @@ MUTANTS = (
     Mutant(
         "no-first-connection-wait",
         "the_wait_for_the_first_connection_is_bounded",
-        "client/net/pool.py",
-        "STARTUP_S = 3.0",
-        "STARTUP_S = 0.0",
+        "client/net/search.py",
+        "SEARCH_NS = 3 * SECOND",
+        "SEARCH_NS = 0",
     ),
     Mutant(
         "no-redial",
@@ -334,8 +334,8 @@ MUTANTS = (
         "watch-stays-with-a-silent-leader",
         "a_watch_follows_the_leader",
         "client/net/dispatcher.py",
-        "session.inspections.give_up()\n            if session in",
-        "if session in",
+        "if elsewhere or dead or session.retired_ns:",
+        "if dead or session.retired_ns:",
     ),
     Mutant(
         "adopted-without-a-confirmed-extension",

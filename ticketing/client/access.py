@@ -6,13 +6,16 @@ import os
 import ssl
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ticketing.client import arguments, tls
 from ticketing.client.errors import InvalidInputError, TicketError
 from ticketing.client.telemetry import ClientLogger
 from ticketing.client.tls import TlsMode
 from ticketing.inputs.values import token_spellings
+
+if TYPE_CHECKING:
+    from ticketing.inputs.client_file import ConnectionFlags
 
 
 class Configured(NamedTuple):
@@ -32,9 +35,11 @@ class ClusterAccess:
         """Spellings of the client token, in the order in which they are tried."""
         self._mode = tls.absolute(configured.tls)
         self._ca_signature = _signature(self._mode)
-        self.tls = tls.context(configured.tls, logger.logger)
+        self.tls = tls.context(configured.tls, logger)
         self.read_config: Callable[[], Configured] | None = None
         """Reads `client.toml` again, or raises `TicketError`."""
+        self.resolved: dict[tuple[str, int], list[Any]] = {}
+        """The latest DNS answer for each host and port."""
         self._logger = logger
         self._problem = ""
 
@@ -44,7 +49,7 @@ class ClusterAccess:
         signature = _signature(mode)
         if signature != self._ca_signature:
             try:
-                self.tls = tls.context(mode, self._logger.logger)
+                self.tls = tls.context(mode, self._logger)
             except TicketError as error:
                 self._report(error)
             else:
@@ -62,7 +67,7 @@ class ClusterAccess:
             mode = tls.absolute(configured.tls)
             if mode != self._mode and mode not in (None, tls.OFF, tls.INSECURE):  # never a weaker mode
                 signature = _signature(mode)
-                self.tls = tls.context(mode, self._logger.logger)
+                self.tls = tls.context(mode, self._logger)
                 self._mode, self._ca_signature = mode, signature
         except TicketError as error:
             self._report(error)
@@ -96,9 +101,15 @@ def _signature(mode: TlsMode) -> tuple[int, ...] | None:
 
 
 class ConfigFile:
-    """The configuration that `from_config` found. Later changes of directory or environment do not affect it."""
+    """A configuration that can be read again. Later changes of directory or environment do not affect it."""
 
-    def __init__(self, path: str | os.PathLike[str] | None, overrides: dict[str, Any]) -> None:
+    def __init__(
+        self,
+        path: str | os.PathLike[str] | None,
+        overrides: dict[str, Any],
+        flags: ConnectionFlags | None = None,
+    ) -> None:
+        self._flags = flags
         self.warnings: tuple[object, ...] = ()
         self.found_file = False
         self._path = None if path is None else os.fspath(path)
@@ -112,8 +123,9 @@ class ConfigFile:
         from ticketing.inputs.client_file import ConnectionFlags, find_access
         from ticketing.inputs.problems import ConfigError
 
+        flags = (self._flags or ConnectionFlags())._replace(config=self._path)
         try:
-            found = find_access(ConnectionFlags(config=self._path), self._environment, self._directory)
+            found = find_access(flags, self._environment, self._directory)
         except ConfigError as error:
             problems = [each._replace(key="") if each.key == "--config" else each for each in error.problems]
             hint = "pass the path of a valid client.toml, or set TICKETING_CONFIG or TICKETING_ADDRS"

@@ -32,6 +32,7 @@ from ticketing.units import SECOND
 Seconds = float | timedelta
 """A number of seconds (int or float) or a `timedelta`."""
 
+_DIRECT_MAX = 64
 _MICROSECOND = timedelta(microseconds=1)
 
 
@@ -131,6 +132,14 @@ def permit_limit(limit: object) -> int:
     if type(limit) is not int or not 1 <= limit <= PERMITS_MAX:
         raise invalid("limit", limit, allowed, f"expected {allowed}, not {limit!r}")
     return limit
+
+
+def direct_connections(count: object) -> int:
+    """Validate the limit on direct connections."""
+    allowed = f"an integer from 0 to {_DIRECT_MAX}"
+    if type(count) is not int or not 0 <= count <= _DIRECT_MAX:
+        raise invalid("direct_connections", count, allowed, f"expected {allowed}, not {count!r}")
+    return count
 
 
 def nanoseconds(name: str, value: object) -> int:

@@ -29,11 +29,11 @@ from ticketing.client.lease import LeaseState
 from ticketing.client.lock import Lock
 from ticketing.client.lock_call import LockOptions
 from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.reasons import CloseReason, LookupPending
 from ticketing.client.net.requests import Acquire, Extension
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.net.session import CloseReason
 from ticketing.client.runtime import Runtime, Work
-from ticketing.client.settings import Settings
+from ticketing.client.settings import DIRECT_CONNECTIONS, Settings
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
 from ticketing.client.threads import GlobalLock
 from ticketing.client.ticket import Ticket, note_origin
@@ -63,6 +63,7 @@ class TicketBroker:
         logger: logging.Logger | None = None,
         allow_future_domain: bool = False,
         on_event: OnEvent | None = None,
+        direct_connections: int = DIRECT_CONNECTIONS,
         clock: Clock = best_effort_elapsed_ns,
     ) -> None:
         """Validate the options without connecting.
@@ -76,6 +77,8 @@ class TicketBroker:
             logger: Defaults to the logger `ticketing.client`.
             allow_future_domain: Accept a domain dated more than 60 days ahead of this machine's clock.
             on_event: Receives an `Event` for each wait, hold, extension and session.
+            direct_connections: The most extra connections (0 to 64) that this process opens to the leader while
+                its blocking calls are frequent. They make those calls faster, but each uses a session on the leader.
             clock: Replaces the elapsed clock in tests.
 
         Raises:
@@ -90,6 +93,7 @@ class TicketBroker:
             logger=ClientLogger(logger),
             clock=clock,
             events=EventEmitter(on_event, logger) if on_event is not None else None,
+            direct_connections=arguments.direct_connections(direct_connections),
         )
         self._domains = DomainTracker(allow_future_domain)
         self._closed = False
@@ -120,10 +124,14 @@ class TicketBroker:
         file = ConfigFile(path, {name: options.pop(name) for name in Configured._fields if name in options})
         broker = cls(**file.read()._asdict(), **options)
         if file.found_file:
-            broker._settings.access.read_config = file.read
+            broker._follow(file)
         for warning in file.warnings:
             broker._settings.logger.warning("%s", warning)
         return broker
+
+    def _follow(self, file: ConfigFile) -> None:
+        """Read this configuration again whenever a connection fails."""
+        self._settings.access.read_config = file.read
 
     def __repr__(self) -> str:
         return f"<TicketBroker {', '.join(self._settings.access.addresses)}>"
@@ -146,14 +154,18 @@ class TicketBroker:
         return self._domains.current
 
     def connection_errors(self) -> dict[str, CloseReason]:
-        """Return the latest `(kind, detail)` failure of each configured address that has no session."""
+        """Return the latest `(kind, detail)` failure of each configured address that has no session.
+
+        An unfinished DNS lookup is listed too, even for an address that only a leader hint named.
+        """
         pools = [each.pool for each in self._runtime.dispatchers()] if self._runtime else []
         connected = {session.address for pool in pools for session in pool.sessions}
         return {
             connection.address: error
             for pool in pools
             for connection in pool.connections
-            if connection.configured and connection.address not in connected and (error := connection.error)
+            if connection.address not in connected and (error := connection.error)
+            if connection.configured or isinstance(error, LookupPending)
         }
 
     def lock(

@@ -29,7 +29,9 @@ class Verdict(Enum):
     OLDER = "older"
     """It must not be used."""
     REFUSED = "refused"
-    """It duplicates the current first token or has an implausible date. Close the session."""
+    """It duplicates the current first token. Close the session."""
+    AHEAD = "ahead"
+    """It has an implausible date. Close the session."""
 
 
 class DomainTracker:
@@ -39,7 +41,7 @@ class DomainTracker:
         self.current: str | None = None
         """`<first token>.<16 hex digits>`, or None before the first contact."""
         self.reason = ""
-        """Why the latest verdict was REFUSED."""
+        """Why the latest verdict was REFUSED or AHEAD."""
         self._first_token = 0
         self._standalone = False
         self._allow_ahead = allow_ahead
@@ -76,7 +78,7 @@ class DomainTracker:
                 f"the domain {domain} is dated more than 60 days ahead of this machine; check this machine's "
                 "clock, and if it is right, set `allow_future_domain` to accept the cluster"
             )
-            return Verdict.REFUSED
+            return Verdict.AHEAD
         if self.current is None:
             verdict = Verdict.CURRENT
         elif first_token == self._first_token:

@@ -175,7 +175,9 @@ class LeaseState:
     def new_extension(self, lease_s: int, deadline_ns: int) -> Extension:
         """Build an extension whose outcome updates this state, even if its caller is cancelled."""
         self._longest_s = max(self._longest_s, lease_s)
-        return Extension(self.token, self.key, self.domain, deadline_ns, lease_s, self._on_extension)
+        request = Extension(self.token, self.key, self.domain, deadline_ns, lease_s, self._on_extension)
+        request.needed_by_ns = self.end_ns
+        return request
 
     def _on_extension(self, request: Retryable, outcome: int) -> None:
         assert isinstance(request, Extension)

@@ -13,6 +13,9 @@ from ticketing.client.telemetry import ClientLogger, EventEmitter
 from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text
 
+DIRECT_CONNECTIONS = 8
+"""The default limit per process. Each is a session on the leader, and further threads share the background loop."""
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -23,6 +26,7 @@ class Settings:
     logger: ClientLogger
     clock: Clock
     events: EventEmitter | None
+    direct_connections: int = DIRECT_CONNECTIONS
 
     def hello(self) -> bytes:
         """Return the program name, host and current process ID, which operators see as the lock holder."""

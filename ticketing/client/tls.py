@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ticketing.client.arguments import invalid
 from ticketing.client.errors import TicketError, TicketErrorKind
+from ticketing.client.telemetry import ClientLogger
 
 OFF = "off"
 SYSTEM_ROOTS = "system-roots"
@@ -17,7 +18,7 @@ TlsMode = str | Path | None
 """`off` (also None), `system-roots`, `insecure-skip-verify`, or the path of a CA file."""
 
 
-def context(mode: TlsMode, logger: Logger) -> ssl.SSLContext | None:
+def context(mode: TlsMode, logger: Logger | ClientLogger) -> ssl.SSLContext | None:
     """Return the TLS context for a mode, or None for plain TCP. An unusable CA file raises kind `io`."""
     if mode is None or mode == OFF:
         return None

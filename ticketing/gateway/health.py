@@ -72,6 +72,6 @@ class Readiness:
         if banner.leaderless:
             return f"{address}: no leader serves; run `ticketing status`"
         domains = DomainTracker(self._settings.allow_future_domain)
-        if domains.observe(banner) is Verdict.REFUSED:
+        if domains.observe(banner) is Verdict.AHEAD:
             return f"{address}: {with_flag_names(domains.reason)}"
         return ""

@@ -44,6 +44,8 @@ class Access(NamedTuple):
     warnings: tuple[Problem, ...] = ()
     sources: tuple[tuple[str, str], ...] = ()
     """The source of `addrs`, `token` and `tls`: a flag, a variable, a file or `default`."""
+    flags: ConnectionFlags | None = None
+    """The flags that these settings were found with, so that they can be read again."""
 
     @property
     def token_from(self) -> str:
@@ -103,6 +105,7 @@ def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Pa
         file,
         written.warnings,
         sources,
+        flags,
     )
 
 

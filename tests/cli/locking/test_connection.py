@@ -1,6 +1,7 @@
 """What `acquire` reports when it cannot connect. The retry loop is tested with the client library."""
 
 import asyncio
+import os
 import socket
 import ssl
 import time
@@ -15,9 +16,10 @@ from tests.client.support.threaded_server import ThreadedServer
 from ticketing.cli.errors import CommandFailed, ExitCode
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, TicketError
+from ticketing.client.net import resolver
 from ticketing.client.net.pool import AUTH_FAILED
 from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.inputs.client_file import Access
+from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
 
 
 @pytest.mark.parametrize("source", ["--token-file", "TICKETING_TOKEN", "/etc/ticketing/client.toml"])
@@ -117,3 +119,60 @@ def test_domain_dated_ahead_names_the_flag_that_accepts_it(isolated, run_cli, li
         assert run_cli(name, "--addr", node.address, "--allow-future-domain", *words)[0] == code
     finally:
         node.stop()
+
+
+@pytest.mark.parametrize("source", ["client.toml", "--token-file", "a pipe"])
+def test_command_reads_its_files_again_when_it_reconnects(isolated, tmp_path, source):
+    old, new = ThreadedServer(), ThreadedServer()
+    old.server.tokens, new.server.tokens = ("first",), ("first" if source == "a pipe" else "second",)
+    config, secret = tmp_path / "client.toml", tmp_path / "token"
+
+    def write(server, token):
+        config.write_text(
+            f'addrs = ["{server.address}"]\ntoken = "{token if source == config.name else "?"}"\n'
+        )
+        secret.write_text(token)
+
+    async def reconnect():
+        async with open_broker(access) as broker:
+            assert await broker.wait_ready(10)
+            write(new, "second")
+            await asyncio.to_thread(old.stop)
+            await asyncio.to_thread(new.wait_until, lambda: new.server.open_sessions)
+
+    write(old, "first")
+    reader, writer = os.pipe()
+    os.write(writer, b"first")
+    os.close(writer)
+    token_file = {"--token-file": str(secret), "a pipe": f"/dev/fd/{reader}"}.get(source)
+    try:
+        access = find_access(ConnectionFlags(config=str(config), token_file=token_file), {}, tmp_path)
+        asyncio.run(reconnect())
+    finally:
+        os.close(reader)
+        new.stop()
+
+
+@pytest.mark.parametrize("name_exists", [True, False])
+def test_slow_lookup_is_awaited_and_a_failed_one_is_named(isolated, run_cli, monkeypatch, name_exists):
+    node, look_up = ThreadedServer(), resolver._look_up
+
+    def slow(host, port, flags):
+        if flags & socket.AI_NUMERICHOST:
+            return look_up(host, port, flags)
+        time.sleep(0.6)
+        if not name_exists:
+            raise socket.gaierror(socket.EAI_NONAME, "no such name")
+        return look_up("127.0.0.1", port, flags)
+
+    monkeypatch.setattr(resolver, "_look_up", slow)
+    try:
+        code, _, err = run_cli(
+            "acquire", "k", "--wait", "0", "--addr", node.address.replace("127.0.0.1", "n.test")
+        )
+    finally:
+        node.stop()
+    assert code == (0 if name_exists else 7)
+    assert name_exists or (
+        "DNS lookup of n.test failed" in err and "resolv.conf" in err and "form" not in err
+    )

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import threading
+import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +15,7 @@ import pytest
 
 from tests.client.support.threaded_server import ThreadedServer
 from tests.client.test_tls import certificate, server_context
-from ticketing import Counters, InsufficientLease, LockTimeout, TicketBroker, TicketError
+from ticketing import Counters, InsufficientLease, InvalidInputError, LockTimeout, TicketBroker, TicketError
 from ticketing.client.futures import post
 from ticketing.client.net import direct
 from ticketing.protocol import frames
@@ -24,15 +25,16 @@ from ticketing.protocol import frames
 def timing(monkeypatch):
     """Dial at once, and let nothing depend on the machine's speed."""
     monkeypatch.setattr(direct, "DIAL_AFTER_CALLS", 1)
-    monkeypatch.setattr(direct, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(direct, "SECOND", 0)
     monkeypatch.setattr(direct, "PATIENCE_MS", 10_000)
     monkeypatch.setattr(direct, "TICK_S", 60)
 
 
 @pytest.fixture
-def broker(threaded):
-    with TicketBroker([threaded.address], on_event=Counters()) as broker:
+def broker(threaded, request):
+    with TicketBroker(
+        [threaded.address], on_event=Counters(), direct_connections=getattr(request, "param", 1)
+    ) as broker:
         yield broker
 
 
@@ -116,8 +118,21 @@ def test_occasional_calls_open_no_connection(threaded, broker, monkeypatch):
     assert newest(broker) is None
 
 
-def test_threads_get_a_connection_each_up_to_the_limit(threaded, broker, pool, monkeypatch):
-    monkeypatch.setattr(direct, "CONNECTIONS_MAX", 2)
+@pytest.mark.parametrize("broker", [0], indirect=True)
+def test_direct_connections_can_be_turned_off(broker):
+    for _ in range(5):
+        pair(broker)
+    assert newest(broker) is None
+
+
+@pytest.mark.parametrize("count", [-1, 65, 1.0, True, None])
+def test_invalid_number_of_direct_connections_is_refused(count):
+    with pytest.raises(InvalidInputError, match="direct_connections"):
+        TicketBroker(["127.0.0.1:1"], direct_connections=count)
+
+
+@pytest.mark.parametrize("broker", [2], indirect=True)
+def test_threads_get_a_connection_each_up_to_the_limit(threaded, broker, pool):
     first, respond = lent(threaded, broker), threaded.server.answer
     seen = intercept(threaded, frames.Q)
     calls = [pool.submit(pair, broker, "one")]
@@ -251,10 +266,51 @@ def test_acquire_does_not_overtake_a_background_release(threaded, broker, pool):
 
 def test_block_is_extended_and_an_idle_connection_is_closed(threaded, broker, monkeypatch):
     monkeypatch.setattr(direct, "TICK_S", 0.1)
-    monkeypatch.setattr(direct, "IDLE_TICKS", 4)
+    monkeypatch.setattr(direct, "REVIEW_TICKS", 4)
     session = lent(threaded, broker)
     with broker.lock("key", lease=2, auto_extend=True):
         threaded.wait_until(lambda: threaded.server.log[-1].opcode == frames.EXTEND and session.lost)
+
+
+def test_barely_used_connection_is_closed_and_a_busy_one_is_kept(threaded, broker, monkeypatch):
+    monkeypatch.setattr(direct, "REVIEW_TICKS", 1)
+    lent(threaded, broker)
+    connection, loop = newest(broker), broker._runtime.shared.loop
+    for blocks in (direct.KEEP_AFTER_USES, 1):
+        assert not connection._unwanted
+        for _ in range(blocks):
+            pair(broker)
+        post(loop, connection._tick)
+        broker.wait_ready_sync(5)
+    pair(broker)
+    post(loop, connection._tick)
+    threaded.wait_until(connection.session.closed.done)
+
+
+@pytest.mark.parametrize("where", ["lent", "on the loop"])
+def test_connection_that_missed_a_keep_alive_gets_no_request(threaded, where):
+    skipped = [0]
+    with TicketBroker([threaded.address], clock=lambda: time.monotonic_ns() + skipped[0]) as broker:
+        session = lent(threaded, broker)
+        if where == "on the loop":
+            post(broker._runtime.shared.loop, newest(broker)._recall)
+            broker.wait_ready_sync(5)
+        session.cut()
+        skipped[0] = 5 * 10**9
+        for _ in range(3):
+            assert pair(broker, wait=0)
+        assert frames.CANCEL not in [request.opcode for request in threaded.server.log]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("opcode", [frames.Q, frames.RELEASE])
+def test_block_completes_when_every_connection_dies_under_it(threaded, broker, monkeypatch, opcode):
+    session = lent(threaded, broker)
+    monkeypatch.setattr(direct, "PATIENCE_MS", 25)
+    seen = intercept(threaded, opcode, lambda _: threaded.server.cut())
+    assert pair(broker, wait=9)  # less than the silence that closes a session
+    assert seen[0].session is session
+    assert threaded.locks.holder(b"key") is None
 
 
 @contextlib.contextmanager

@@ -368,7 +368,7 @@ async def test_socket_is_tracked_before_it_connects(new_server):
 
         async def watched(sock, address):
             dispatcher = dispatcher_of(broker)
-            known.append(any(one._socket is sock for one in dispatcher.pool.connections))
+            known.append(any(sock in one._sockets for one in dispatcher.pool.connections))
             await connect(sock, address)
 
         patch.setattr(loop, "sock_connect", watched)

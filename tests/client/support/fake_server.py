@@ -140,6 +140,8 @@ class ServerSession(asyncio.Protocol):
         self.lost = False
         self.mute = False
         """Drop all outgoing bytes."""
+        self.deaf = False
+        """Drop all incoming bytes."""
         self.hello = b""
         self.clock_samples = []
         self._decoder = RequestDecoder()
@@ -171,7 +173,13 @@ class ServerSession(asyncio.Protocol):
         if not server.silent:
             transport.write(banner)
 
+    def cut(self):
+        """Drop the bytes in both directions, as a NAT does that has forgotten the connection."""
+        self.deaf = self.mute = True
+
     def data_received(self, data):
+        if self.deaf:
+            return
         if not self.open:
             assert self._handshake is not None
             self._handshake.feed(data)
@@ -284,6 +292,12 @@ class Server:
         for session in list(self.sessions):
             if session.open:
                 session.send(data)
+
+    def cut(self):
+        """Cut the established connections, and return them."""
+        for session in self.open_sessions:
+            session.cut()
+        return self.open_sessions
 
     def keep_alive(self):
         self.broadcast(frames.KEEPALIVE)

@@ -103,8 +103,7 @@ async def a_late_reply_to_an_earlier_attempt_is_valid(ctx: Context) -> None:
     # Both results are correct: the lock was released, and then it was not held.
     await release.answer()
     await asyncio.sleep(0.3)
-    for session in (first.session, second.session):
-        assert session.open
+    assert second.session.open  # The first one may have been replaced.
     again = broker.acquire()
     (await server.next(ACQUIRE)).answer("B")
     assert await again.kind() == "busy"

@@ -10,6 +10,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.cli.arguments import client_access
@@ -17,14 +18,17 @@ from ticketing.cli.errors import CommandFailed, ExitCode, say
 from ticketing.cli.locking.explain import describe_holder, describe_state, show_wait, with_diagnosis
 from ticketing.cli.output import printable
 from ticketing.client import KeyState, LockConflict, LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing.client.access import ConfigFile
+from ticketing.client.net.reasons import DNS_HINT, DomainAhead, LookupFailed, LookupPending
 from ticketing.inputs.client_file import Access, ConnectionFlags
 
 CONNECT_S = 5.0
-"""The least time allowed for reaching a leader, because connecting and elections are not waiting for the lock."""
+"""The least time allowed for reaching a leader, because connecting and elections are not waiting for the lock.
+
+It starts after the DNS lookups, which have their own limit.
+"""
 
 _POLL_S = 0.25
-_DATED_AHEAD = "days ahead"
-"""The library reports a domain that is dated ahead as a protocol error with these words."""
 _STATUS_HINT = "run `ticketing status` to see the cause and the next step"
 _FAILURES = {
     "busy": (
@@ -77,6 +81,7 @@ async def open_broker(
     """Yield a broker, and turn a `TicketError` from the block into `CommandFailed`. Only `debug` shows its log."""
     logger = logging.getLogger("ticketing.cli")
     logger.disabled = not debug
+    broker = None
     try:
         broker = TicketBroker(
             list(access.addrs),
@@ -86,11 +91,12 @@ async def open_broker(
             logger=logger,
             allow_future_domain=allow_future_domain,
         )
+        _follow_files(broker, access)
         async with contextlib.aclosing(broker):
             yield broker
     except TicketError as error:
-        if error.kind in ("protocol", "not_connected") and _DATED_AHEAD in str(error):
-            raise _dated_ahead(str(error)) from error
+        if broker and error.kind in ("protocol", "not_connected") and (ahead := _dated_ahead(broker)):
+            raise ahead from error
         code, hint = _FAILURES.get(error.kind, (ExitCode.FAILURE, ""))
         if error.kind == "auth" and access.token_from:
             hint = f"check that the client token from {access.token_from} belongs to this cluster and was not rotated"
@@ -100,21 +106,37 @@ async def open_broker(
         raise failure from error
 
 
+def _follow_files(broker: TicketBroker, access: Access) -> None:
+    """Let a long job pick up a rotated client token, a new CA or new addresses."""
+    flags = access.flags
+    if flags is None or not (access.file or flags.token_file):
+        return
+    fixed = {}
+    if flags.token_file and not Path(flags.token_file).is_file():  # A pipe can be read only once.
+        flags, fixed = flags._replace(token_file=None), {"token": access.token}
+    broker._follow(ConfigFile(access.file, fixed, flags))
+
+
 async def wait_for_leader(
     broker: TicketBroker, access: Access, within_s: float | None = None, *, quiet: bool = False
 ) -> None:
     """Wait for a session with a serving leader: for `within_s`, and at least `CONNECT_S` if a node may respond."""
     started_s, within_s = time.monotonic(), CONNECT_S if within_s is None else within_s
+    connecting_since_s = started_s
     while not await broker.wait_ready(_POLL_S):
-        waited_s = time.monotonic() - started_s
+        now_s = time.monotonic()
         # A refusal can be listed before `wait_ready` raises it, and must not be reported as an outage.
         errors = broker.connection_errors()
         down = {addr for addr, error in errors.items() if error.kind not in ("auth_failed", "protocol")}
-        if any(_DATED_AHEAD in error.detail for error in errors.values()):
+        if ahead := _dated_ahead(broker):
+            raise ahead
+        if any(isinstance(error, LookupPending) for error in errors.values()):
+            connecting_since_s = now_s
+            continue
+        overdue = now_s - connecting_since_s >= CONNECT_S
+        if now_s - started_s >= within_s and (overdue or down >= set(access.addrs)):
             raise _unreachable(broker, access)
-        if waited_s >= within_s and (waited_s >= CONNECT_S or down >= set(access.addrs)):
-            raise _unreachable(broker, access)
-        if waited_s >= CONNECT_S and not quiet:
+        if overdue and not quiet:
             quiet = True
             failure = _unreachable(broker, access)
             say(f"Still waiting: {failure}\nhint: {failure.hint}")
@@ -189,17 +211,18 @@ def _not_acquired(access: Access, request: LockRequest, state: KeyState | None) 
     return failure if cause else with_diagnosis(failure, access)
 
 
-def _dated_ahead(message: str) -> CommandFailed:
-    return CommandFailed(
-        message, ExitCode.UNREACHABLE, hint="if this machine's clock is right, add --allow-future-domain"
-    )
+def _dated_ahead(broker: TicketBroker) -> CommandFailed | None:
+    hint = "if this machine's clock is right, add --allow-future-domain"
+    for error in broker.connection_errors().values():
+        if isinstance(error, DomainAhead):
+            return CommandFailed(error.detail, ExitCode.UNREACHABLE, hint=hint)
+    return None
 
 
 def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
+    if ahead := _dated_ahead(broker):
+        return ahead
     errors = broker.connection_errors()
-    for error in errors.values():
-        if _DATED_AHEAD in error.detail:
-            return _dated_ahead(error.detail)
     details = "".join(
         f"\n  {addr}: {errors[addr].detail if addr in errors else 'not serving'}" for addr in access.addrs
     )
@@ -209,6 +232,8 @@ def _unreachable(broker: TicketBroker, access: Access) -> CommandFailed:
             ExitCode.REFUSED,
             hint=f"check the CA from {access.tls_from}; `ticketing cert show` lists expiry dates",
         )
+    if all(isinstance(errors.get(addr), LookupFailed) for addr in access.addrs):
+        return CommandFailed(f"cannot resolve any node's name{details}", ExitCode.UNREACHABLE, hint=DNS_HINT)
     failure = CommandFailed(
         f"cannot reach a serving leader{details}",
         ExitCode.UNREACHABLE,

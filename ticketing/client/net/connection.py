@@ -1,4 +1,4 @@
-"""Keep one session open to one address, and reconnect with back-off when it closes."""
+"""Keep one session open to one address. Reconnect with back-off when it closes, and at once when it is in doubt."""
 
 from __future__ import annotations
 
@@ -9,14 +9,16 @@ import random
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 
-from ticketing.client.net.resolver import Resolver, SocketAddress
-from ticketing.client.net.session import STEP_NS, CloseReason, Session
+from ticketing.client.net.reasons import CloseReason, LookupFailed, LookupPending
+from ticketing.client.net.resolver import ResolveError, Resolver, SocketAddress
+from ticketing.client.net.session import STEP_NS, Session
 from ticketing.client.settings import Settings
 from ticketing.client.threads import disconnect_descriptor
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.frames import AUTH_FAILED
-from ticketing.units import SECOND
+from ticketing.units import NEVER_NS, SECOND
 
 BACKOFF_MIN_S = 0.1
 BACKOFF_MAX_S = 3.2
@@ -24,6 +26,8 @@ SHORT_SESSION_NS = SECOND
 """A shorter session does not reset the back-off."""
 REDIAL = "redial"
 """A session that is closed with this kind is replaced at once."""
+NEXT_IP_S = 0.25
+"""A host's next IP address is tried as well if none has connected after this time."""
 _STEP_S = STEP_NS / SECOND
 
 
@@ -67,24 +71,24 @@ class Connection:
         self.address = address
         self.node = address
         """The node that the latest session reached."""
-        self.attempted = False
-        """The first attempt has succeeded or failed."""
+        self.failed = False
+        """An attempt has failed since the search for the leader began."""
         self.session: Session | None = None
-        self.error: CloseReason | None = None
-        """Why the last attempt or session failed. None while a session is open."""
         self.failures = 0
         """Consecutive attempts that produced no session."""
+        self.resolver = Resolver(*split_address(address), settings.access.resolved, settings.clock)
         self._loop = loop
         self._settings = settings
         self._new_session = new_session
         self._on_down = on_down
-        self._host, port = split_address(address)
-        self._resolver = Resolver(self._host, port)
+        self._error: CloseReason | None = None
+        self._older: list[Session] = []
+        """Sessions that came into doubt. All but the last have been replaced."""
         self._backoff = Backoff()
         self._rotation = number
         self._tokens = settings.access.tokens
         self._spelling = 0
-        self._socket: socket.socket | None = None
+        self._sockets: list[socket.socket] = []
         self._pending: asyncio.Task[Session] | asyncio.TimerHandle | None = None
         self._established = self._stopped = False
 
@@ -92,6 +96,18 @@ class Connection:
     def configured(self) -> bool:
         """Whether the address comes from the configuration, and not from a leader hint."""
         return self.address in self._settings.access.addresses
+
+    @property
+    def attempted(self) -> bool:
+        """Whether the address has been tried since the search for the leader began."""
+        return self.failed or (self.session is not None and self.session.open)
+
+    @property
+    def error(self) -> CloseReason | None:
+        """Why there is no session: the latest failure, or else an unfinished lookup."""
+        if self._error is None and self.resolver.blocked_until_ns == NEVER_NS:
+            return LookupPending("io", f"the DNS lookup of {self.resolver.host} has not finished")
+        return self._error
 
     @property
     def has_old_token(self) -> bool:
@@ -106,10 +122,28 @@ class Connection:
         )
 
     def dial(self) -> None:
-        """Start an attempt."""
-        if not self._stopped:
-            self._pending = self._loop.create_task(self._open_session(), name=f"ticketing {self.address}")
-            self._pending.add_done_callback(self._dialled)
+        """Start an attempt, unless the session that it would replace has recovered."""
+        if self._stopped:
+            return
+        old = self._older[-1] if self._older else None
+        if old is not None and old.open and not (old.retired_ns or old.health.in_doubt):
+            self.session, self._established = self._older.pop(), True
+            self._pending = self._error = None
+            return
+        self._pending = self._loop.create_task(self._open_session(), name=f"ticketing {self.address}")
+        self._pending.add_done_callback(self._dialled)
+
+    def replace_if_in_doubt(self) -> None:
+        """Dial a replacement. The old session stays open, because it may work and the dial may fail."""
+        session = self.session
+        if session is None or not session.open or not session.health.in_doubt:
+            return
+        self._settings.logger.info("%s: the connection may be dead; opening another", self.address)
+        self._older = [*(each for each in self._older if each.open), session]
+        self.session, self._established = None, False
+        self._rotation -= 1  # the same IP address, because the others may be other nodes
+        self._backoff.reset()
+        self.dial()
 
     def skip_backoff(self) -> None:
         """Dial now if the connection is pausing between attempts."""
@@ -119,33 +153,40 @@ class Connection:
 
     def mark_established(self, node: str) -> None:
         """Record that the pool accepted the session."""
-        self._established = self.attempted = True
+        self._established = True
         self.node = node
-        self.error = None
+        self._error = None
+        if self._older and self._older[-1].open and not self._older[-1].retired_ns:
+            self._older[-1].retire()
 
     def stop(self) -> list[asyncio.Future[Session] | asyncio.Future[None]]:
         """Close the session and stop reconnecting. The returned futures complete when the socket is closed."""
         self._stopped = True
         if self._pending is not None:
             self._pending.cancel()
-        if self.session is not None:
-            self.session.close("closed", "the client closed the connection", flush=True)
-        closing = (self._pending, self.session and self.session.disconnected)
+        sessions = [session for session in (*self._older, self.session) if session is not None]
+        for session in sessions:
+            session.close("closed", "the client closed the connection", flush=True)
+        closing = (self._pending, *(session.disconnected for session in sessions))
         return [future for future in closing if isinstance(future, asyncio.Future)]
 
     def drop_socket(self) -> None:
-        """Give up this process's reference to the socket without using the loop or sending anything."""
+        """Give up this process's references to the sockets without using the loop or sending anything."""
         self._stopped = True
-        if self._socket is not None:
-            disconnect_descriptor(self._socket.fileno())
+        for sock in self._sockets:
+            disconnect_descriptor(sock.fileno())
 
     def _dialled(self, task: asyncio.Task[Session]) -> None:
         if task.cancelled():  # `asyncio.run` cancels all tasks when it ends, which is no failure to report
             self._down(CloseReason("closed", "the attempt was cancelled"), logging.DEBUG)
         elif (error := task.exception()) is None:
-            task.result().closed.add_done_callback(lambda closed: self._down(closed.result()))
+            task.result().closed.add_done_callback(partial(self._closed, task.result()))
         else:
             self._down(_dial_failure(error))
+
+    def _closed(self, session: Session, closed: asyncio.Future[CloseReason]) -> None:
+        if session is self.session:  # else its replacement is open or on its way
+            self._down(closed.result())
 
     def _down(self, reason: CloseReason, level: int = 0) -> None:
         if self._stopped:
@@ -154,7 +195,7 @@ class Connection:
             self._backoff.reset()
         self.failures = 0 if self._established else self.failures + 1
         self._established = False
-        self.session = self._socket = None
+        self.session = None
         if reason.kind != REDIAL:
             self._settings.access.reload()
         if reason.kind == AUTH_FAILED:
@@ -163,8 +204,8 @@ class Connection:
             self.failures = 0
             self.dial()
             return
-        self.error = reason
-        self.attempted = True
+        self._error = reason
+        self.failed = self.failures > 0
         pause = self._backoff.pause_s()
         level = level or (logging.WARNING if self.failures <= 1 else logging.INFO)
         self._settings.logger.log(level, "%s: %s; retrying in %.1f s", self.address, reason.detail, pause)
@@ -174,7 +215,7 @@ class Connection:
     async def _open_session(self) -> Session:
         sock = await self._connect_any()
         if self.has_old_token:
-            self._tokens, self._spelling, self.error = self._settings.access.tokens, 0, None
+            self._tokens, self._spelling, self._error = self._settings.access.tokens, 0, None
         session = self.session = self._new_session(self.address, self._tokens[self._spelling])
         tls = self._settings.access.current_tls()
         try:
@@ -183,7 +224,7 @@ class Connection:
                     lambda: session,
                     sock=sock,
                     ssl=tls,
-                    server_hostname=self._host if tls else None,
+                    server_hostname=self.resolver.host if tls else None,
                     ssl_shutdown_timeout=1 if tls else None,
                 )
         except BaseException:
@@ -193,25 +234,36 @@ class Connection:
         return session
 
     async def _connect_any(self) -> socket.socket:
-        """Try the host's IP addresses one after another, within one step's time in total."""
-        async with asyncio.timeout(_STEP_S):
-            found = await self._resolver.addresses()
-            # The next attempt, and a second connection to the same host, start with a different address.
-            first = self._rotation % len(found)
-            self._rotation += 1
-            *others, last = found[first:] + found[:first]
-            for target in others:
-                try:
-                    async with asyncio.timeout(_STEP_S / min(len(found), 4)):
-                        return await self._connect(target)
-                except OSError:  # includes TimeoutError
-                    continue
-            return await self._connect(last)
+        """Connect to the host's IP addresses in turn, without waiting long for one, and return the first socket."""
+        found = await self.resolver.addresses()
+        # The next attempt, and a second connection to the same host, start with a different address.
+        untried = [(self._rotation + step) % len(found) for step in range(len(found))]
+        self._rotation += 1
+        attempts: dict[asyncio.Task[socket.socket], int] = {}
+        try:
+            async with asyncio.timeout(_STEP_S):
+                while True:
+                    if untried:
+                        index = untried.pop(0)
+                        attempts[self._loop.create_task(self._connect(found[index]))] = index
+                    done, _ = await asyncio.wait(
+                        attempts, timeout=NEXT_IP_S if untried else None, return_when=asyncio.FIRST_COMPLETED
+                    )
+                    for attempt in done:
+                        index = attempts.pop(attempt)
+                        if attempt.exception() is None or not (attempts or untried):
+                            self._rotation = index + 1
+                            return attempt.result()
+        finally:
+            for attempt in attempts:
+                if not (attempt.cancel() or attempt.cancelled() or attempt.exception()):
+                    attempt.result().close()
 
     async def _connect(self, target: SocketAddress) -> socket.socket:
         family, address = target
         # asyncio disables Nagle's algorithm only if the socket names IPPROTO_TCP.
-        sock = self._socket = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        self._sockets = [*(each for each in self._sockets if each.fileno() >= 0), sock]
         try:
             sock.setblocking(False)
             await self._loop.sock_connect(sock, address)
@@ -225,6 +277,8 @@ class Connection:
 
 
 def _dial_failure(error: BaseException) -> CloseReason:
+    if isinstance(error, ResolveError):
+        return LookupFailed("io", str(error))
     if isinstance(error, TimeoutError):
         return CloseReason("io", f"no connection within {_STEP_S:.0f} s")
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -37,11 +37,11 @@ PATIENCE_MS = 25
 """How long a caller waits for its response. It notices a leader change only afterwards."""
 TICK_S = 0.5
 """The loop takes back a connection that was unused for one tick, and closes it if its borrower stalls for two."""
-IDLE_TICKS = 120
+REVIEW_TICKS = 20
+KEEP_AFTER_USES = 100
+"""A connection that carried fewer requests between two reviews saves too little to occupy a session on the leader."""
 DIAL_AFTER_CALLS = 16
 """Only this many blocking calls within a second are worth a connection."""
-CONNECTIONS_MAX = 8
-"""Each is a session on the leader. Further threads share the background loop."""
 CROWD = 5
 """With this many releases open on the loop, callers skip direct connections: its batched writes are faster."""
 CROWD_SKIPS = 256
@@ -67,7 +67,11 @@ class DirectConnection:
         """Sent releases that no borrower waits for, by frame."""
         self._collector = DeadlineTimer(dispatcher.loop, dispatcher.clock, self._collect)
         self._decoder = ReplyDecoder()
-        self._uses = self._uses_seen = self._quiet_ticks = 0
+        self._uses = self._uses_seen = self._uses_reviewed = self._ticks = self._quiet_ticks = 0
+        self._borrowed_ns = 0
+        self._doubted = False
+        self._unwanted = False
+        """It is lent no more, and closes once it is idle."""
         self.accepted = False
         tls, host = dispatcher.settings.access.current_tls(), split_address(leader.address)[0]
         self.transport = SocketTransport(dispatcher.loop, self.session, leader.peer(), tls, host)
@@ -80,10 +84,12 @@ class DirectConnection:
         """Return whether the connection suits its new borrower. If not, the loop takes it back."""
         dispatcher = self._dispatcher
         self._uses += 1
+        now = self._borrowed_ns = dispatcher.clock()
         data = self._receive(0) if self._unconfirmed else b""
         # Read first: an acquire would be indeterminate on a connection that has already closed.
         if (
-            not data
+            not (data or self._unwanted)
+            and now < self.session.health.trusted_until_ns
             and dispatcher.pool.leader_session is self._leader
             and (
                 claim is None
@@ -111,7 +117,7 @@ class DirectConnection:
                 and self._pop_request()
             ):
                 request.outcome, request.state = opcode, FINISHED
-                self._free.append(self)
+                self._check_in()
                 return True
         post(self._dispatcher.loop, self._take_back, data)
         return False
@@ -124,7 +130,7 @@ class DirectConnection:
         data = self._receive(PATIENCE_MS) if self.transport.send(frame) else b""
         if data == frame and self._pop_request():  # "released" echoes the request
             request.resolve(RELEASED)
-            self._free.append(self)
+            self._check_in()
         elif not post(self._dispatcher.loop, self._take_back, data):
             request.resolve(UNANSWERED)
 
@@ -159,6 +165,10 @@ class DirectConnection:
                 self._unconfirmed.pop(frame, None)
                 data = data.replace(frame, b"", 1)
         return data
+
+    def _check_in(self) -> None:
+        self.session.health.confirm(self._borrowed_ns)  # the response is more recent than that
+        self._free.append(self)
 
     def _pop_request(self) -> Acquire | Retryable | None:
         try:
@@ -195,7 +205,9 @@ class DirectConnection:
             self._dispatcher.adopt(self.session, request)
 
     def _is_current(self) -> bool:
-        return self.session.open and self._dispatcher.pool.leader_session is self._leader
+        return (
+            self.session.open and not self._unwanted and self._dispatcher.pool.leader_session is self._leader
+        )
 
     def _recall(self) -> bool:
         """Take the connection back if no caller has it."""
@@ -249,9 +261,13 @@ class DirectConnection:
         self._uses_seen = uses
         if self._lent and self._quiet_ticks and not self._recall() and self._quiet_ticks > 1:
             self.close("its borrower has stalled")
-        outdated = self._dispatcher.pool.leader_session is not self._leader
-        if not self._lent and self.session.is_idle and (outdated or self._quiet_ticks >= IDLE_TICKS):
-            self.close("it is no longer needed")
+        self._ticks += 1
+        if self._ticks % REVIEW_TICKS == 0:
+            self._unwanted |= uses - self._uses_reviewed < KEEP_AFTER_USES
+            self._uses_reviewed = uses
+        if self.accepted and not (self._lent or self._is_current() or self.session.retired_ns):
+            self._unwanted = True
+            self.session.retire()
 
     def session_opened(self, session: Session, leader: str | None) -> None:  # noqa: ARG002 - the pool knows the leader
         """Accept the session if it reached the same node. A load balancer may have chosen another."""
@@ -262,6 +278,25 @@ class DirectConnection:
         self._dispatcher.other_sessions.append(session)
         if (events := self._dispatcher.settings.events) is not None:
             events.emit(EventKind.SESSION_OPENED, b"", session.address)
+
+    def health_changed(self, session: Session) -> None:
+        """Give up a connection that is in doubt. The pool's session serves its callers, and busy ones open another."""
+        dispatcher = self._dispatcher
+        if not self._doubted:
+            self._doubted = self._unwanted = True
+            dispatcher.settings.logger.info(
+                "%s: a direct connection may be dead; closing it", session.address
+            )
+            if session.acquires():
+                dispatcher.pool.attempt_timed_out(
+                    session
+                )  # a new session shows at once whether the node is up
+        dispatcher.follow_leader(session)
+
+    def attempt_timed_out(self, session: Session) -> None:
+        """Give up this connection, and let the pool doubt its own."""
+        self._dispatcher.pool.attempt_timed_out(session)
+        self.health_changed(session)
 
     def session_closed(self, session: Session) -> None:
         """Take over the borrower's request. The socket is shut down by now, so no later request can be sent."""
@@ -321,7 +356,7 @@ class DirectPool:
         for connection in self.connections:
             if not self._free:  # one at a time, so that spare connections become idle and close
                 connection.lend()
-        if self._free or len(self.connections) >= CONNECTIONS_MAX:
+        if self._free or len(self.connections) >= dispatcher.settings.direct_connections:
             return
         now = dispatcher.clock()
         if now >= self._count_until_ns:

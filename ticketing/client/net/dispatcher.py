@@ -7,7 +7,9 @@ import contextlib
 
 from ticketing.client.domain import DomainTracker
 from ticketing.client.futures import running_loop
+from ticketing.client.net.health import DOUBT_NS
 from ticketing.client.net.pool import ConnectionPool
+from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
     ABANDONED,
     CLOSED,
@@ -22,7 +24,7 @@ from ticketing.client.net.requests import (
     Retryable,
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
-from ticketing.client.net.session import FLUSH_S, CloseReason, Session, SessionListener
+from ticketing.client.net.session import FLUSH_S, Session, SessionListener
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.settings import Settings
 from ticketing.protocol.frames import AUTH_FAILED, CANCEL, RELEASE, UNSUPPORTED
@@ -50,7 +52,6 @@ class Dispatcher:
         """Acquires are refused. Releases and extensions work until `retries` stops."""
         self._timer = DeadlineTimer(loop, self.clock, self._expire)
         self._changed = asyncio.Event()
-        self._starting = True
         self._leader_session: Session | None = None
 
     def new_session(self, address: str, token: str, listener: SessionListener | None = None) -> Session:
@@ -61,20 +62,23 @@ class Dispatcher:
         """Send an acquire, hold it until a session is available, or fail it."""
         pool = self.pool
         request.session = None
+        session = pool.leader_session
+        if not self.closing and (session is None or (now or self.clock()) >= session.health.trusted_until_ns):
+            pool.start()
+            session = pool.choose(leader_only=request.leader_only)
         if self.closing:
             request.settle(CLOSED)
-        elif session := pool.leader_session or pool.choose(leader_only=request.leader_only):
+        elif session is not None:
             if request.claim and not session.supports(request.claim):
                 request.settle(UNSUPPORTED)
             else:
                 session.submit(request, now)
         elif pool.refusal is not None:
             request.settle(REFUSED)
-        elif request.wait_end_ns or pool.starting:
+        elif request.wait_end_ns or pool.search.is_active():
             request.first_ns = request.first_ns or self.clock()
             self.waiting[request] = None
             self._timer.wake_by(request.wait_end_ns or NEVER_NS)
-            pool.start()
         else:
             request.settle(NO_SESSION)
 
@@ -152,18 +156,23 @@ class Dispatcher:
 
     def _pool_changed(self) -> None:
         self._changed.set()
-        was_starting, self._starting = self._starting, self.pool.starting
-        if self.closing or self.pool.has_usable_session or self.pool.refusal or was_starting:
+        pool = self.pool
+        # Releases go first, so that a caller's next try-acquire does not find its own lock.
+        self.retries.resume()
+        previous, self._leader_session = self._leader_session, pool.leader_session
+        if self._leader_session is not previous or any(each.health.in_doubt for each in pool.sessions):
+            self.follow_leader(*pool.sessions, *self.other_sessions)
+        if self.closing or pool.has_usable_session or pool.refusal:
             waiting, self.waiting = self.waiting, {}
             for request in sorted(waiting, key=lambda request: request.first_ns):
                 self.submit(request)
-        self.retries.resume()
-        previous, self._leader_session = self._leader_session, self.pool.leader_session
-        if self._leader_session is not None and self._leader_session is not previous:
-            self.follow_leader(*self.pool.sessions, *self.other_sessions)
+        elif not pool.search.is_active():
+            for request in [request for request in self.waiting if not request.wait_end_ns]:
+                del self.waiting[request]
+                request.settle(NO_SESSION)
 
     def follow_leader(self, *sessions: Session) -> None:
-        """Move the requests of those sessions that reach another node than the leader.
+        """Move the requests of those sessions that reach another node than the leader, or whose connection is dead.
 
         A partitioned leader sends no `V`, and its response timeout is longer than the new leader waits for repeats.
         A waiting `Lock` request is therefore cancelled at the new leader, so that its call can repeat it.
@@ -172,11 +181,16 @@ class Dispatcher:
         if leader is None:
             return
         self.retries.repeat_at(leader.node)
-        for session in [
-            each for each in sessions if each.node != leader.node and each.extended and each.open
-        ]:
-            session.inspections.give_up()
-            if session in self.other_sessions:
+        heard_ns = max(each.health.heard_ns for each in self.pool.sessions if each.node == leader.node)
+        for session in [each for each in sessions if each.extended and each.open]:
+            elsewhere = session.node != leader.node
+            # If the node had stalled, its other sessions would be just as silent.
+            dead = session.health.in_doubt and heard_ns >= session.health.heard_ns + DOUBT_NS
+            if elsewhere or dead or session.retired_ns:
+                session.inspections.give_up()
+            if not (elsewhere or dead):
+                continue
+            if elsewhere and session in self.other_sessions:
                 session.mark_superseded()  # the pool does this for its own
             for request in session.acquires():
                 if request.claim and request.wait_end_ns and request.state == SENT:
@@ -187,7 +201,7 @@ class Dispatcher:
         earliest = NEVER_NS
         for request in list(self.waiting):
             if not request.wait_end_ns:
-                continue  # a try-acquire waits until the pool has started
+                continue  # a try-acquire waits until the search for the leader ends
             if now >= request.wait_end_ns:
                 del self.waiting[request]
                 request.settle(WAIT_OVER)

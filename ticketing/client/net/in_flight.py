@@ -168,6 +168,7 @@ class InFlight:
             self._listener.send(request)
             for other in duplicates:
                 other.session = None
+                other.attempts += 1  # it shared the attempt
                 self._listener.send(other)
 
     def drain(self) -> list[Retryable]:

@@ -11,8 +11,10 @@ from typing import Any
 
 from ticketing.client.domain import DomainTracker, Verdict
 from ticketing.client.net.connection import Connection
+from ticketing.client.net.reasons import CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
-from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, CloseReason, Session
+from ticketing.client.net.search import LeaderSearch
+from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, Session
 from ticketing.client.settings import Settings
 from ticketing.client.telemetry import EventKind
 from ticketing.client.tls import verified
@@ -21,8 +23,6 @@ from ticketing.protocol.fields import address_problem, split_address
 from ticketing.protocol.frames import AUTH_FAILED
 from ticketing.protocol.handshake import PROTOCOL
 
-STARTUP_S = 3.0
-"""How long a try-acquire may wait for the pool's first connection to the leader."""
 HINTED_MAX = 8
 """Limit on connections to addresses that come from leader hints instead of the configuration."""
 HINTED_FAILURES_MAX = 5
@@ -43,13 +43,12 @@ class ConnectionPool:
         """`on_change` is called whenever the usable sessions, the refusal or the domain may have changed."""
         self.connections: list[Connection] = []
         self.sessions: list[Session] = []
-        """Sessions that completed the handshake, oldest first."""
+        """Sessions that completed the handshake, in order of preference: oldest first, but last after a timeout."""
         self.leader: str | None = None
         """The address in the latest leader hint."""
         self.leader_session: Session | None = None
-        self.starting = True
-        """The first search for the leader has not finished."""
-        self._startup_timer: asyncio.TimerHandle | None = None
+        """The session to the leader, unless it is in doubt."""
+        self.search = LeaderSearch(loop, settings.clock, self.connections, on_change)
         self._redialer = Redialer(loop, self.connections)
         self._loop = loop
         self._settings = settings
@@ -65,18 +64,17 @@ class ConnectionPool:
         """Dial the configured addresses, unless that has been done."""
         if self.connections or self._stopped:
             return
-        self._startup_timer = self._loop.call_later(STARTUP_S, self._end_startup)
         addresses = self._settings.access.addresses
         # A single address gets a spare connection, because one socket can fail unnoticed.
         for address in addresses * 2 if len(addresses) == 1 else addresses:
             self._connect(address)
+        self.search.leader_missing(hopeless=False)
 
     def stop(self) -> list[asyncio.Future[Any]]:
         """Close all connections. The returned futures complete when the sockets are closed."""
         self._stopped = True
         self._redialer.stop()
-        if self._startup_timer is not None:
-            self._startup_timer.cancel()
+        self.search.stop()
         return [future for connection in self.connections for future in connection.stop()]
 
     def drop_sockets(self) -> None:
@@ -117,7 +115,10 @@ class ConnectionPool:
         return refusal is not None and refusal.kind == AUTH_FAILED
 
     def choose(self, *, leader_only: bool) -> Session | None:
-        """Return the leader's session, or else the next session that might be the leader's."""
+        """Return the leader's session, or else the next session that might be the leader's. None is in doubt."""
+        now = self._settings.clock()
+        for session in list(self.sessions):
+            session.check_health(now)
         if self.leader_session is not None:
             return self.leader_session
         usable = [session for session in self._candidates if not (leader_only and session.extended)]
@@ -126,9 +127,25 @@ class ConnectionPool:
         self._rotation += 1
         return usable[self._rotation % len(usable)]
 
+    def last_resort(self, *, repeat: bool) -> Session | None:
+        """Return a session to the leader that is in doubt, for a release, extension or cancel.
+
+        A `repeat` waits for the replacement instead, unless dialling it has failed.
+        """
+        failed = {each.address for each in self.connections if each.error}
+        usable = [
+            each for each in self.sessions if self._is_usable(each) and (each.address in failed or not repeat)
+        ]
+        return next((each for each in usable if each.role == LEADING or not each.extended), None)
+
     def describe_problems(self) -> str:
         """Explain why the leader is unreachable, as a suffix for an error message."""
         found = [f"{each.address}: {error.detail}" for each in self.connections if (error := each.error)]
+        found += [
+            f"{each.address}: the node has stopped responding"
+            for each in self.sessions
+            if each.health.in_doubt and not each.retired_ns
+        ]
         if self.leader is not None and all(self.leader != each.address for each in self.connections):
             found.append(f"the leader is {self.leader}; add it to the broker's addresses")
         return f" ({'; '.join(dict.fromkeys(found))})" if found else ""
@@ -193,6 +210,19 @@ class ConnectionPool:
                     other.clear_superseded()
         self._update()
 
+    def health_changed(self, session: Session) -> None:  # noqa: ARG002
+        """Avoid a session that is in doubt, or use it again."""
+        self._update()
+
+    def attempt_timed_out(self, session: Session) -> None:
+        """Doubt every session to that node. Whatever dropped one connection has probably dropped the others."""
+        now = self._settings.clock()
+        for other in {session, *self.sessions}:
+            if other.node == session.node:
+                other.doubt(now)
+        self.sessions.sort(key=lambda each: each is session)
+        self._update()
+
     def session_closed(self, session: Session) -> None:
         """Remove a session."""
         if session in self.sessions:
@@ -210,7 +240,9 @@ class ConnectionPool:
             return False
         before = self._domains.current
         verdict = self._domains.observe(session.banner)
-        if verdict is Verdict.REFUSED:
+        if verdict is Verdict.AHEAD:
+            session.close_for(DomainAhead(PROTOCOL, self._domains.reason))
+        elif verdict is Verdict.REFUSED:
             session.close(PROTOCOL, self._domains.reason)
         elif verdict is Verdict.NEWER:
             self._settings.logger.warning(
@@ -270,26 +302,25 @@ class ConnectionPool:
             self._disconnect(hinted[0])
 
     def _is_usable(self, session: Session) -> bool:
-        if not session.open or self._domains.is_over(session.domain):
+        if not session.open or session.retired_ns or self._domains.is_over(session.domain):
             return False
         if session.extended:
             return session.domain is not None or session.banner.standalone
         return self._domains.current is None
 
     def _update(self) -> None:
-        usable = list(filter(self._is_usable, self.sessions))
+        for connection in self.connections:
+            connection.replace_if_in_doubt()
+        usable = [each for each in self.sessions if self._is_usable(each) and not each.health.in_doubt]
         leaders = [session for session in usable if session.role == LEADING]
         self.leader_session = max(leaders, key=lambda session: session.node == self.leader, default=None)
         self._candidates = [session for session in usable if session.role == UNKNOWN]
-        if self.is_ready or self._stopped:
+        if self.is_ready or self._stopped or not self.connections:
             self._redialer.stop()
+            self.search.stop()
         else:
             self._redialer.search(self.leader)
-        all_attempted = self.connections and all(each.attempted for each in self.connections)
-        if self.is_ready or (all_attempted and self.leader is None):
-            self.starting = False
-        self._on_change()
-
-    def _end_startup(self) -> None:
-        self.starting = False
+            # Behind one name or a load balancer, the nodes that were not reached may know more.
+            unseen = any(each.is_indirect for each in self.connections)
+            self.search.leader_missing(hopeless=not self.sessions or (self.leader is None and not unseen))
         self._on_change()

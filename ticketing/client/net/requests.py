@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ticketing.client.futures import complete
+from ticketing.client.net.health import Health
 from ticketing.protocol.frames import DENIED, EXTEND, NO_OPTIONS, Options
-from ticketing.units import RATE_PER_MILLE, SECOND
+from ticketing.units import NEVER_NS, RATE_PER_MILLE, SECOND
 
 # States of an acquire.
 QUEUED = 0
@@ -42,6 +43,7 @@ class Carrier(Protocol):
     domain: str | None
     extended: bool
     paused: bool
+    health: Health
 
     def abandon(self, request: Acquire, cancel: Retryable) -> None:
         """Cancel a sent acquire."""
@@ -246,6 +248,8 @@ class Extension(Retryable):
     """A clock reading from before the latest attempt was written."""
     start_ns: int
     """Set with the response: the new lease started no earlier than this."""
+    needed_by_ns = NEVER_NS
+    """When the current lease ends, if the client knows."""
 
     def __init__(
         self,

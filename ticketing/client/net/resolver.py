@@ -1,4 +1,4 @@
-"""Resolve a host name again for every connection attempt.
+"""Resolve a host name again for every connection attempt, without letting a slow name server cost a lease.
 
 Lookups run on a daemon thread. The loop's executor would delay interpreter exit while a name server is down.
 """
@@ -13,9 +13,23 @@ from typing import Any
 
 from ticketing.client.futures import complete
 from ticketing.client.threads import start_thread
+from ticketing.clock import Clock
+from ticketing.units import NEVER_NS
 
 SocketAddress = tuple[int, Any]
 """An address family and the argument for `connect`."""
+Answers = dict[tuple[str, int], list[SocketAddress]]
+"""The latest successful lookup of each host and port. All threads of a broker share one."""
+
+LOOKUP_S = 20.0
+"""Each dead name server costs the system's resolver 5 s, and it asks up to three."""
+REFRESH_S = 0.25
+"""How long an attempt waits for a new answer if it has an earlier one."""
+_ANSWERS_MAX = 256
+
+
+class ResolveError(OSError):
+    """A host name could not be resolved. The message names it."""
 
 
 def _look_up(host: str, port: int, flags: int) -> list[SocketAddress]:
@@ -27,33 +41,57 @@ def _look_up(host: str, port: int, flags: int) -> list[SocketAddress]:
 class Resolver:
     """Resolves one name, with at most one lookup in progress."""
 
-    __slots__ = ("_host", "_pending", "_port")
-
-    def __init__(self, host: str, port: int) -> None:
-        self._host = host
-        self._port = port
+    def __init__(self, host: str, port: int, answers: Answers, clock: Clock) -> None:
+        self.host = host
+        self.blocked_until_ns = 0
+        """When the latest wait for a first answer ended. `NEVER_NS` during that wait."""
+        self._name = host, port
+        self._answers = answers
+        self._clock = clock
         self._pending: asyncio.Future[list[SocketAddress] | OSError] | None = None
 
     async def addresses(self) -> list[SocketAddress]:
-        """Return all addresses in the system's order, or raise OSError."""
+        """Return all addresses in the system's order, or raise `ResolveError`.
+
+        If the lookup is slow or fails, return the earlier answer. The node has probably not moved.
+        """
         try:
-            return _look_up(self._host, self._port, socket.AI_NUMERICHOST)
+            return _look_up(*self._name, socket.AI_NUMERICHOST)
         except socket.gaierror:
             pass
         except UnicodeError as error:  # an empty or overlong label
-            raise OSError(f"{self._host!r} is not a valid host name: {error}") from error
+            raise ResolveError(f"{self.host!r} is not a valid host name: {error}") from error
+        if earlier := self._answers.get(self._name):
+            found = await self._wait(REFRESH_S)
+            return earlier if isinstance(found, OSError) else found
+        self.blocked_until_ns = NEVER_NS
+        try:
+            found = await self._wait(LOOKUP_S)
+        finally:
+            self.blocked_until_ns = self._clock()
+        if isinstance(found, OSError):
+            raise ResolveError(f"the DNS lookup of {self.host} failed: {found.strerror or found}")
+        return found
+
+    async def _wait(self, within_s: float) -> list[SocketAddress] | OSError:
+        """Wait for a lookup. One that takes too long continues, and serves a later attempt."""
         if self._pending is None or self._pending.done():
             future = asyncio.get_running_loop().create_future()
-            start_thread(partial(self._resolve, future), "ticketing-resolve")
+            try:
+                start_thread(partial(self._resolve, future), "ticketing-resolve")
+            except RuntimeError as error:
+                return OSError(str(error))
             self._pending = future
-        # If this attempt times out, the next one reuses the lookup.
-        found = await asyncio.shield(self._pending)
-        if isinstance(found, OSError):
-            raise found
-        return found
+        done, _ = await asyncio.wait([self._pending], timeout=within_s)
+        return done.pop().result() if done else TimeoutError(f"no answer within {within_s:g} s")
 
     def _resolve(self, future: asyncio.Future[list[SocketAddress] | OSError]) -> None:
         try:
-            complete(future, _look_up(self._host, self._port, 0))
+            found = _look_up(*self._name, 0)
         except OSError as error:
             complete(future, error)
+            return
+        if len(self._answers) >= _ANSWERS_MAX:  # leader hints can name any number of hosts
+            self._answers.clear()
+        self._answers[self._name] = found
+        complete(future, found)

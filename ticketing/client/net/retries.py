@@ -119,7 +119,12 @@ class RetryQueue:
             # A replaced domain never returns, so none of its grants is held.
             self.finish(request, NOT_HELD)
             return
-        session = self._pool.leader_session or self._pool.choose(leader_only=True)
+        pool = self._pool
+        session = (
+            pool.leader_session
+            or pool.choose(leader_only=True)
+            or pool.last_resort(repeat=request.attempts > 0)
+        )
         if session is not None and (session.extended or request.opcode == RELEASE):
             session.submit(request, now)
         elif self._pool.token_refused:
@@ -131,7 +136,7 @@ class RetryQueue:
     def resume(self) -> None:
         """Try the held requests again after the sessions or the domain changed."""
         if (
-            not (self._pool.is_ready or self._pool.token_refused)
+            not (self._pool.is_ready or self._pool.token_refused or self._pool.last_resort(repeat=True))
             and self._resumed_in == self._domains.current
         ):
             return
@@ -141,9 +146,14 @@ class RetryQueue:
             self.send(request)
 
     def repeat_at(self, leader: str) -> None:
-        """Repeat the requests that other nodes have not answered. A lease can end before an attempt times out."""
+        """Repeat the requests that wait on other nodes or in doubt. A lease can end before an attempt times out."""
         for request in list(self.open):
-            if (session := request.session) is not None and session.extended and session.node != leader:
+            session = request.session
+            if (
+                session is not None
+                and session.extended
+                and (session.node != leader or session.health.in_doubt)
+            ):
                 session.forget(request)
                 request.fatal = False
                 self.send(request)

@@ -10,10 +10,12 @@ import asyncio
 import os
 from collections.abc import Iterator
 from struct import Struct
-from typing import NamedTuple, Protocol, cast
+from typing import Protocol, cast
 
+from ticketing.client.net.health import DOUBT_NS, SILENCE_NS, Health
 from ticketing.client.net.in_flight import InFlight, RetryListener
 from ticketing.client.net.inspections import Inspections, Response
+from ticketing.client.net.reasons import CloseReason
 from ticketing.client.net.requests import (
     ABANDONED,
     NO_SESSION,
@@ -59,14 +61,16 @@ from ticketing.units import MS, NEVER_NS, SECOND
 
 STEP_NS = 3 * SECOND
 """Timeout for each of TCP connect, TLS, banner and first line."""
-SILENCE_NS = 10 * SECOND
-"""Close a session that is silent for this long. Servers write at least every 3 s."""
 RESPONSE_NS = 5 * SECOND
 """Timeout for the response to an acquire, counted from the end of its wait."""
 SUPERSEDED_NS = 2 * SECOND
 """Timeout for the response to an acquire once another node is reported as the leader."""
 ATTEMPT_NS = 3 * SECOND // 2
 """Timeout for one attempt of a retryable request."""
+ATTEMPT_MIN_NS = 250 * MS
+"""An attempt to extend gets a third of the remaining lease, but at least this."""
+RECHECK_NS = 500 * MS
+"""How often a session that is in doubt or was replaced is looked at again."""
 CANCEL_NS = 3 * SECOND
 """Close the session if it does not answer the cancel of its own acquire in this time."""
 QUEUE_SCAN_NS = 50 * MS
@@ -92,13 +96,6 @@ LEADING = 1
 FOLLOWER = 2
 
 
-class CloseReason(NamedTuple):
-    """Why a session or connection attempt failed. `kind` is an error kind, `tls`, `M` or the server's `E` reason."""
-
-    kind: str
-    detail: str
-
-
 class SessionListener(Protocol):
     """Receives what a session learns about its node."""
 
@@ -113,6 +110,12 @@ class SessionListener(Protocol):
 
     def check_domain(self, session: Session) -> bool:
         """The node sent its first grant, which proves that its domain is serving."""
+
+    def health_changed(self, session: Session) -> None:
+        """The session is in doubt, or no longer is. This is repeated while the doubt lasts."""
+
+    def attempt_timed_out(self, session: Session) -> None:
+        """A release, extension or cancel got no response in time."""
 
     def session_closed(self, session: Session) -> None:
         """The session closed."""
@@ -162,6 +165,9 @@ class Session(asyncio.BufferedProtocol):
         self.disconnected: asyncio.Future[None] | None = None
         """Completes after `closed`, when the transport has closed. None if there never was a transport."""
         self.opened_ns = NEVER_NS
+        self.health = Health()
+        self.retired_ns = 0
+        """When `retire` was called, or 0."""
         self._listener = listener
         self._dispatcher = dispatcher
         self._retries = retries
@@ -180,7 +186,6 @@ class Session(asyncio.BufferedProtocol):
         self._acquires: dict[int, Acquire] = {}
         self._in_flight = InFlight(retries)
         self.inspections = Inspections(loop)
-        self._received_ns = 0
         self._step_by_ns = self._superseded_by_ns = NEVER_NS
         self._timer = DeadlineTimer(loop, self._clock, self._check_deadlines)
         self._granted_once = False
@@ -235,10 +240,18 @@ class Session(asyncio.BufferedProtocol):
         if self.closed.done():
             return
         now = self._clock()
-        self._received_ns = now
+        health = self.health
         if not self.open:
             self._continue_handshake(data, now)
-            return
+        elif now < health.trusted_until_ns:
+            health.confirm(now)
+            self._handle(data, now)
+        else:
+            health.heard(now, data)
+            self._handle(data, now)
+            self._report_health(now)
+
+    def _handle(self, data: bytes, now: int) -> None:
         decoder = self._decoder
         if data == frames.KEEPALIVE:
             self._send_clock_sample()
@@ -290,10 +303,11 @@ class Session(asyncio.BufferedProtocol):
         self.node = banner.node_address or self.address
         self.open = True
         self.opened_ns = now
+        self.health.confirm(now)
         if self.extended and self._hello:
             self._transport.write(encode_hello(self._hello))
         self._send_clock_sample()  # also tells the node that this client understands `D`
-        self._timer.wake_by(now + SILENCE_NS)
+        self._timer.wake_by(now + DOUBT_NS)
         self._listener.session_opened(self, handshake.leader)
         if handshake.rest and self.open:
             self.data_received(handshake.rest)
@@ -364,11 +378,13 @@ class Session(asyncio.BufferedProtocol):
                 assert isinstance(item, Retryable)
                 if item.session is not self or not self._in_flight.register(item, now):
                     continue
-                item.response_due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
                 item.attempts += 1
                 if isinstance(item, Extension):
+                    third_ns = (item.needed_by_ns - now) // 3
+                    item.response_due_ns = now + min(max(third_ns, ATTEMPT_MIN_NS), ATTEMPT_NS)
                     parts.append(frames.encode_extend(item.ident, item.lease, item.key))
                 else:
+                    item.response_due_ns = now + (CANCEL_NS if item.fatal else ATTEMPT_NS)
                     parts.append(_pack_id(item.opcode, item.ident) + item.key + b"\n")
             if item.response_due_ns < earliest:
                 earliest = item.response_due_ns
@@ -458,8 +474,7 @@ class Session(asyncio.BufferedProtocol):
 
     def resume(self) -> None:
         """Check the deadlines again."""
-        self._received_ns = self._clock()
-        self._timer.wake_by(self._received_ns + SILENCE_NS)
+        self._timer.wake_by(self.health.trusted_until_ns)
 
     def adopt(self, request: Acquire | Retryable) -> None:
         """Await the response to a request that another thread has written to this open session."""
@@ -558,6 +573,34 @@ class Session(asyncio.BufferedProtocol):
     def _uncorrelated(self, opcode: int, key: bytes) -> None:
         self.close(PROTOCOL, f"response '{chr(opcode)}' for '{escaped(key)}' matches no request")
 
+    # --- Health
+
+    def check_health(self, now: int) -> None:
+        """Doubt the session if it has missed a keep-alive. After a freeze, a caller can run before the timer."""
+        if self.open and 0 < self.health.trusted_until_ns <= now:
+            self.health.check(now)
+            self._report_health(now)
+
+    def doubt(self, now: int) -> None:
+        """Doubt the session, because its node has not answered an attempt. The caller acts on that."""
+        self.health.attempt_timed_out(now)
+        self._timer.wake_by(now + RECHECK_NS)
+
+    def _report_health(self, now: int) -> None:
+        if self.open:
+            self._timer.wake_by(now + RECHECK_NS)
+            self._listener.health_changed(self)
+
+    def retire(self) -> None:
+        """Take no more requests, and close when the open ones are finished."""
+        self.retired_ns = self._clock()
+        self._timer.wake_by(self.retired_ns)
+
+    def _is_finished(self, now: int) -> bool:
+        # A repeated release can still succeed here, and only this session would say so.
+        late_response = self._in_flight.expects_response and now < self.retired_ns + RESPONSE_NS
+        return self.is_idle and not late_response
+
     # --- Deadlines
 
     def mark_superseded(self) -> None:
@@ -584,10 +627,17 @@ class Session(asyncio.BufferedProtocol):
             else:
                 self._timer.wake_by(self._step_by_ns)
             return
-        if now >= self._received_ns + SILENCE_NS:
+        health = self.health
+        if now >= health.heard_ns + SILENCE_NS:
             self.close("io", f"the server was silent for {SILENCE_NS // SECOND} s")
             return
-        next_ns = min(self._received_ns + SILENCE_NS, self._check_acquires(now))
+        health.looked(now)
+        if health.in_doubt:
+            self._report_health(now)
+        if self.retired_ns and self._is_finished(now):
+            self.close("closed", "the session was replaced")
+        next_ns = now + RECHECK_NS if health.in_doubt or self.retired_ns else health.trusted_until_ns
+        next_ns = min(next_ns, health.heard_ns + SILENCE_NS, self._check_acquires(now))
         if self.paused:
             next_ns = min(next_ns, self._check_queue(now))
         if self.open:
@@ -630,7 +680,10 @@ class Session(asyncio.BufferedProtocol):
             if request.fatal:
                 self.close("io", f"no response to a cancel of '{escaped(request.key)}'")
                 return NEVER_NS
-        self._in_flight.retry(late)
+        if late:
+            self._listener.attempt_timed_out(self)
+            # The listener may have moved some of them to another session.
+            self._in_flight.retry([request for request in late if request.session is self])
         return earliest
 
     def forget(self, request: Retryable) -> None:
@@ -641,9 +694,12 @@ class Session(asyncio.BufferedProtocol):
 
     def close(self, kind: str, detail: str, *, flush: bool = False) -> None:
         """Close the session and hand its requests back. With `flush`, buffered bytes may still reach the server."""
+        self.close_for(CloseReason(kind, detail), flush=flush)
+
+    def close_for(self, reason: CloseReason, *, flush: bool = False) -> None:
+        """Like `close`, for a reason that exists already."""
         if self.closed.done():
             return
-        reason = CloseReason(kind, detail)
         self.closed.set_result(reason)
         self.open = False
         self._timer.stop()

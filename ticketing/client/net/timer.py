@@ -6,16 +6,19 @@ import asyncio
 from collections.abc import Callable
 
 from ticketing.clock import Clock
-from ticketing.units import NEVER_NS, SECOND
+from ticketing.units import MS, NEVER_NS, SECOND
 
 SCAN_NS = 2_000
 """Minimum pause between deadline scans, per item scanned. It bounds the CPU share of scanning."""
+_LATE_NS = 50 * MS
+_READ_FIRST_S = 0.001
 
 
 class DeadlineTimer:
     """Calls back at or after the earliest requested time on the elapsed clock.
 
     The loop's clock may stop during suspend, so the callback must check its deadlines against the reading it gets.
+    After a freeze the loop reads its sockets first, because the awaited responses may be waiting there.
     """
 
     __slots__ = ("_callback", "_clock", "_handle", "_loop", "at_ns")
@@ -40,10 +43,13 @@ class DeadlineTimer:
         delay = max(0, deadline_ns - self._clock()) / SECOND
         self._handle = self._loop.call_later(delay, self._fire)
 
-    def _fire(self) -> None:
+    def _fire(self, has_read: bool = False) -> None:
+        now = self._clock()
+        if now - self.at_ns > _LATE_NS and not has_read:
+            self._handle = self._loop.call_later(_READ_FIRST_S, self._fire, True)
+            return
         self._handle = None
         deadline, self.at_ns = self.at_ns, NEVER_NS
-        now = self._clock()
         if now < deadline:
             self.wake_by(deadline)
         else:

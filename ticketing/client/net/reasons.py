@@ -1,0 +1,35 @@
+"""Why a session or connection attempt failed. Subclasses mark the causes that commands treat specially."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+DNS_HINT = (
+    "check the name servers in /etc/resolv.conf and the configured host names; "
+    "under Compose or Kubernetes, a node's name resolves only while its container runs"
+)
+
+
+class CloseReason(NamedTuple):
+    """Why a session or connection attempt failed. `kind` is an error kind, `tls`, `M` or the server's `E` reason."""
+
+    kind: str
+    detail: str
+
+
+class LookupFailed(CloseReason):
+    """The host name could not be resolved. The kind is `io`."""
+
+    __slots__ = ()
+
+
+class LookupPending(CloseReason):
+    """The first lookup of the host name is slow, and may still succeed. The kind is `io`."""
+
+    __slots__ = ()
+
+
+class DomainAhead(CloseReason):
+    """The cluster's domain is dated too far ahead of this machine's clock. The kind is `protocol`."""
+
+    __slots__ = ()
