@@ -22,6 +22,7 @@ from ticketing.locks.table.restore import BadSnapshot
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMAT, SnapshotHeader
 from ticketing.node.bootstrap import messages as bootstrap_messages
 from ticketing.node.clock import messages as clock_messages
+from ticketing.node.leader.summaries import QueueSummary, decode_summary, encode_summary
 from ticketing.node.membership import messages as membership_messages
 from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.node.peers.handshake import FORMAT as LINK_FORMAT
@@ -270,6 +271,13 @@ def test_sets_and_permits_match_their_golden_file() -> None:
     restored = receiver.step()
     assert restored is not None
     assert (restored.checksum(), restored.table.held.groups) == (expected["checksum"], 2)
+
+
+def test_queue_summary_matches_its_golden_file() -> None:
+    frame = bytes.fromhex(json.loads((FORMATS / "queues.json").read_text())["frame"])
+    summary = QueueSummary(DOMAIN, 8, True, True, {b"seat": [1_000, 1 << 63], "ключ".encode(): []})
+    assert decode_summary(frame[HEADER.size :]) == summary
+    assert encode_frame(PeerKind.QUEUES, encode_summary(summary)) == frame
 
 
 def test_the_state_files_of_format_1_are_read() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
+from ticketing.node.leader.summaries import ReceivedSummary
 from ticketing.protocol.fields import SHARED
 
 KEY = b"queue"
@@ -29,6 +30,11 @@ def change_leader_under_a_queue(scenario) -> None:
         waiters.append(rng.choice(clients).start(call()))
         world.run(world.now + 20 * MS)
     outer, blocked = _queue_on_a_key_with_room(scenario, clients)
+    summarised = world.chance(0.7)
+    if not summarised:
+        _lead_like_an_older_version(scenario)
+    slow = rng.choice(clients)
+    slow.freeze()
     old = scenario.leader()
     how = rng.choice(("transfer", "stop", "kill", "partition"))
     world.say(old.name, "leader change", how)
@@ -45,10 +51,13 @@ def change_leader_under_a_queue(scenario) -> None:
     deadline_ns = world.now + 10 * S
     while world.now < deadline_ns and not _serves_instead(scenario.leader(), old):
         world.run(world.now + MS)
-    # The release and a newcomer race with the returning waiters.
+    world.after(world.between(0, 80 * MS), slow.thaw)
+    # The release and two newcomers race with the returning waiters. The second newcomer finds room on its key.
     nested = _nest(scenario, clients, outer, blocked[0])
     clients[0].release(holder)
     waiters.append(clients[0].start(call()))
+    if summarised:
+        blocked.append(rng.choice(clients).start(Call(blocked[-1].keys, blocked[-1].limit, lease=30)))
     world.after(S, lambda: clients[0].release(holder))  # The first release may have gone to the old leader.
     scenario.until(lambda: nested.outcome, 5 * S)
     if not nested.token:
@@ -83,8 +92,16 @@ def _queue_on_a_key_with_room(scenario, clients) -> tuple[Call, list[Call]]:
     for call in blocked:
         rng.choice(clients).start(call)
         world.run(world.now + 20 * MS)
-    world.run(world.now + 120 * MS)  # A younger call counts as a new request at the next leader.
     return outer, blocked
+
+
+def _lead_like_an_older_version(scenario) -> None:
+    """Send no summaries, so that the next leader must guess which keys had waiters."""
+    sender = scenario.leader().node.leadership.summaries
+    sender._linked, sender._informed = list, set()
+    scenario.world.run(scenario.world.now + 120 * MS)  # The guess takes a younger call for a new request.
+    for process in scenario.running():
+        process.node.leadership._inherited = ReceivedSummary()
 
 
 def _nest(scenario, clients, outer: Call, first: Call) -> Call:

@@ -10,6 +10,7 @@ from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCom
 from ticketing.node.bootstrap.messages import decode_bootstrap
 from ticketing.node.bootstrap.recovery import decode_report
 from ticketing.node.clock import messages as clock_messages
+from ticketing.node.leader.summaries import decode_summary
 from ticketing.node.membership.messages import decode_membership, decode_stop
 from ticketing.node.peers.framing import PeerKind
 from ticketing.node.router import DOMAIN_TAG_BYTES
@@ -27,6 +28,7 @@ DECODERS = {
     PeerKind.SNAPSHOT: snapshots.decode,
     PeerKind.RECOVERY: decode_report,
     PeerKind.LEAVE: decode_stop,
+    PeerKind.QUEUES: decode_summary,
 }
 
 

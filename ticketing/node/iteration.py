@@ -161,6 +161,8 @@ class Iteration:
             if (self.work_left or self.committed_left) and leader.serving:
                 # Commands must be proposed in the iteration whose clock gate allowed them.
                 leader.propose(now_ns)
+            if leader.lock_manager.awaited.new_queues and self._leadership.summaries is not None:
+                self._leadership.summaries.send_added()
             self.work_left |= leader.end_iteration()
 
     def execute(self, member: MemberState, output: Output, now_ns: int) -> bool:

@@ -18,6 +18,7 @@ from ticketing.node.clock import messages as clock_messages
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.iteration import Iteration
 from ticketing.node.leader.state import gate_open
+from ticketing.node.leader.summaries import decode_summary
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.address_book import AddressBook
 from ticketing.node.membership.join_requests import JoinRequests
@@ -167,6 +168,8 @@ class PeerRouter:
         self._peers.send(peer.facts.incarnation, PeerKind.TOKENS, self._tokens.report(new_link=True))
         now_ns, member = self._shell.elapsed_ns(), self._local.member
         self._node_lists.send_to(peer.facts.incarnation)
+        if self._leadership.summaries is not None:
+            self._leadership.summaries.link_up(peer.facts.incarnation, now_ns)
         self._clock.watch(peer.facts.incarnation, now_ns)
         self.probe_clocks(now_ns)
         if member is not None and (identity := _identify(peer, member)) is not None:
@@ -310,6 +313,8 @@ class PeerRouter:
                 self._tokens.receive(peer.place, payload)
             case PeerKind.NODES:
                 self._node_lists.receive(payload, now_ns)
+            case PeerKind.QUEUES:
+                self._leadership.summary_received(decode_summary(payload), now_ns)
             case PeerKind.LEAVE:
                 self._stop_message(peer, decode_stop(payload), now_ns)
 

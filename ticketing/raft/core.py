@@ -168,6 +168,11 @@ class Raft:
         return self._election.heard_ns
 
     @property
+    def leader_heard_term(self) -> int:
+        """The term of the leader that `leader_heard_ns` refers to."""
+        return self._election.heard_term
+
+    @property
     def transferring(self) -> Member | None:
         """The target of the leadership transfer in progress."""
         leader_state = self._election.leader_state

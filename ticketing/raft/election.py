@@ -47,6 +47,7 @@ class Election:
         "barriers_lost",
         "deadline_ns",
         "heard_ns",
+        "heard_term",
         "leader",
         "leader_state",
         "role",
@@ -58,7 +59,7 @@ class Election:
         self.leader: Member | None = None
         self.leader_state: LeaderState | None = None
         self.barriers_lost: list[int] = []
-        self.heard_ns = 0
+        self.heard_ns = self.heard_term = 0
         self._votes: dict[Member, bool] = {}
         self._log_needed = False
         """We refused a vote because our log is newer, and have heard no leader since."""
@@ -78,7 +79,7 @@ class Election:
         assert self.leader is None or self.leader == leader, (term, self.leader, leader)
         self.role = _FOLLOWER
         self.leader = leader
-        self.heard_ns = now_ns
+        self.heard_ns, self.heard_term = now_ns, term
         self._log_needed = False
         self._restart_timer(now_ns)
 

@@ -67,6 +67,8 @@ class Harness:
         new_term: bool = False,
         now: int = 100 * S,
         heard_ns: int = 0,
+        queues: dict[bytes, list[int]] | None = None,
+        exact: bool = False,
     ) -> None:
         self.table = table or LockTable(FIRST_TOKEN)
         self.stats = LockStats()
@@ -78,7 +80,7 @@ class Harness:
         self.log: list[list[LockCommand]] = []
         """Entries that were proposed and not applied yet."""
         self._barriers = 0
-        self.lock_manager.open(self.now if new_term else 0, heard_ns)
+        self.lock_manager.open(self.now if new_term else 0, heard_ns, queues or {}, exact=exact)
         self.lock_manager.groups.level = 2
         self.budget = budget
         self.reserve = budget

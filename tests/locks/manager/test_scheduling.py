@@ -117,7 +117,7 @@ def test_callers_that_give_up_after_the_longest_wait_do_not_keep_a_key_paused(cl
     for seconds in (0.3, gap_s):
         harness.wait(seconds)
         harness.run()
-    assert (b"k" in harness.lock_manager.keys.paused) == pauses
+    assert (b"k" in harness.lock_manager.pauses.keys) == pauses
 
 
 # --- key sets

@@ -83,7 +83,7 @@ class Run:
                     _, keys, _, order = run.requests[change.owner]
                     assert run.manager.gate_open
                     for key in keys:
-                        assert key not in run.manager.keys.paused
+                        assert key not in run.manager.pauses.keys
                         in_order = all(run.requests[other.owner][3] >= order for other in run.queue(key))
                         assert in_order or change.owner in run.nested, "overtaken"
                 super().append(command)
@@ -236,7 +236,7 @@ class Run:
         if (
             manager.gate_open
             and self.allowed[0]
-            and not (harness.log or manager.proposals.has_pending or manager.keys.paused)
+            and not (harness.log or manager.proposals.has_pending or manager.pauses.keys)
         ):
             for key in NAMES:
                 for head in self.queue(key)[:1]:
@@ -272,7 +272,7 @@ def test_invariants_hold_and_nothing_is_left(seed):
         )
     )
     assert not any(
-        (manager.keys.states, manager.keys.free_count, manager.keys.paused, manager.groups.pending)
+        (manager.keys.states, manager.keys.free_count, manager.pauses.keys, manager.groups.pending)
     )
     assert not any(
         (manager.waiting, manager._waiters.copies, manager._waiters._sorted, manager.groups.in_flight)

@@ -38,6 +38,7 @@ class LockClient:
         self.name = name
         self.pending: list[Attempt] = []
         self.generating = False
+        self._frozen = False
         self._addresses, self._next_session = addresses, next_session
         self._sessions: dict[str, Session] = {}
         self._leader = None
@@ -58,6 +59,14 @@ class LockClient:
         call.until_ns = min(call.until_ns, self.world.now)
         self._releases.append(call)
         self._end_outer(call)
+        self._send_pending()
+
+    def freeze(self) -> None:
+        """Send nothing until `thaw`, like a client that is slow to reach a new leader."""
+        self._frozen = True
+
+    def thaw(self) -> None:
+        self._frozen = False
         self._send_pending()
 
     def _end_outer(self, call: Call) -> None:
@@ -109,7 +118,7 @@ class LockClient:
 
     def _send_pending(self) -> None:
         session = self._sessions.get(self._leader)
-        if session is None or not session.leads:
+        if session is None or not session.leads or self._frozen:
             return
         now_ns, out = self.clock.elapsed_ns(), []
         while self._releases:

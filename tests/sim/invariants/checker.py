@@ -401,7 +401,7 @@ class Invariants:
         """
         asked_again = owner if process.node.settings.legacy_resend else 0
         state = lead.lock_manager.keys.states.get(change.key)
-        if state is None or change.key in lead.lock_manager.keys.paused:
+        if state is None or change.key in lead.lock_manager.pauses.keys:
             return
         waiter = state.first
         while waiter is not None and waiter.group is None:

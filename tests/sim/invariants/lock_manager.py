@@ -216,7 +216,7 @@ class ManagerChecks:
         if (
             state.key in manager._table.held
             or manager.groups.is_shared(state.key)
-            or state.key in manager.keys.paused
+            or state.key in manager.pauses.keys
             or not manager.gate_open
             or budget_left(manager)[0] < COMMAND_BYTES
         ):

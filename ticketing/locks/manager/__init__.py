@@ -5,6 +5,7 @@
 - `admission`: proposes, queues or refuses a new acquire.
 - `cancellations`, `expiry`, `step_down`: handle cancels, expired leases and the end of leadership.
 - `scheduler`: decides the next command for a key. `KeyScheduler.settle` is the one decision point.
+- `pauses`, `awaited`: keep queue order across leaders, by pausing keys and by listing them for the next leader.
 - `active_keys`, `wait_queue`, `groups`, `quotas`, `resend`: hold the working state, made of `keystate` records.
 - `proposals`, `barriers`, `replies`: collect the output of one event-loop iteration.
 

@@ -6,12 +6,6 @@ from collections import OrderedDict
 
 from ticketing.locks.manager.keystate import KeyState
 from ticketing.locks.manager.session import ManagerSession
-from ticketing.units import MS, SECOND
-
-PAUSE_NS = 250 * MS
-"""How long a key is not granted while older waiters may be on their way back."""
-PAUSE_BACKOFF_NS = 10 * SECOND
-"""How long a key does not pause again after nobody returned. Callers that give up would otherwise keep it paused."""
 
 
 class ActiveKeys:
@@ -25,9 +19,6 @@ class ActiveKeys:
         """Keys whose release, revocation or extension waits for budget, oldest first."""
         self.deferred_grants: dict[KeyState, None] = OrderedDict()
         """Free keys whose grant waits for budget or for the clock gate, oldest first."""
-        self.paused: OrderedDict[bytes, int] = OrderedDict()
-        """Names that are not granted for now because an older waiter may return, with the end of each pause."""
-        self._backoff: OrderedDict[bytes, int] = OrderedDict()
         self._watchers: dict[ManagerSession, dict[KeyState, None]] = {}
 
     def activate(self, key: bytes, free: bool = False) -> KeyState:
@@ -65,26 +56,6 @@ class ActiveKeys:
                 queue[state] = None
             state.deferred_in = queue
 
-    def pause(self, key: bytes, until_ns: int) -> None:
-        """Grant nothing on this name until then. Times must not decrease, and a running pause is never prolonged."""
-        self.paused.setdefault(key, until_ns)
-
-    def pause_for_renewal(self, key: bytes, now_ns: int) -> None:
-        """Pause a name whose first waiter has timed out and may ask again."""
-        if self._backoff.get(key, 0) <= now_ns:
-            self.pause(key, now_ns + PAUSE_NS)
-
-    def end_pauses(self, now_ns: int, limit: int) -> dict[KeyState, None]:
-        """End up to `limit` pauses that are over, and return the keys to settle."""
-        _pop_due(self._backoff, now_ns, limit)
-        resumed: dict[KeyState, None] = {}
-        for key, until_ns in _pop_due(self.paused, now_ns, limit):
-            if state := self.states.get(key):
-                resumed[state] = None
-                if state.first is not None and state.first.read_ns < until_ns - PAUSE_NS:
-                    self._backoff[key] = now_ns + PAUSE_BACKOFF_NS
-        return resumed
-
     def watch(self, state: KeyState, session: ManagerSession | None) -> None:
         """Have `pop_watchers(session)` return this key. A key watches at most one session."""
         previous, state.watched = state.watched, session
@@ -101,10 +72,3 @@ class ActiveKeys:
         for state in states:
             state.watched = None
         return states
-
-
-def _pop_due(deadlines: OrderedDict[bytes, int], now_ns: int, limit: int) -> list[tuple[bytes, int]]:
-    due: list[tuple[bytes, int]] = []
-    while deadlines and len(due) < limit and next(iter(deadlines.values())) <= now_ns:
-        due.append(deadlines.popitem(last=False))
-    return due

@@ -10,6 +10,7 @@ from ticketing.locks.manager.fronts import QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import FREEING, RESERVED, Group, KeyState, Waiter
+from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
@@ -47,6 +48,7 @@ class Admission:
         groups: GroupGrants,
         quotas: HeldQuotas,
         cancellations: Cancellations,
+        pauses: Pauses,
         limits: ManagerLimits,
     ) -> None:
         self.probes: list[ManagerSession] = []
@@ -63,6 +65,7 @@ class Admission:
         self._groups = groups
         self._quotas = quotas
         self._cancelled_by_token = cancellations.by_token_name
+        self._pauses = pauses
         self._limits = limits
 
     def admit(self, waiter: Waiter, key: bytes, now_ns: int, age_ns: int = 0) -> None:
@@ -80,9 +83,8 @@ class Admission:
             self._replies.over_quota(waiter, key, "busy_max_held")
             return
         if age_ns:
-            self._scheduler.pause_if_returning(
-                waiter.group.keys if waiter.group else (key,), now_ns - age_ns, now_ns
-            )
+            names = waiter.group.keys if waiter.group else (key,)
+            self._pauses.returned(names, waiter.first_us, now_ns - age_ns, now_ns)
         if waiter.holds and not (waiter.wait or waiter.group) and self._may_pass(key):
             waiter.group = Group(
                 (key,), 0
@@ -93,7 +95,7 @@ class Admission:
         keys, scheduler, groups = self._keys, self._scheduler, self._groups
         held = self._held.get(key)
         shared = held is None and (key in self._held.semaphores or key in groups.pending)
-        contended = held is not None or shared or key in keys.states or key in keys.paused
+        contended = held is not None or shared or key in keys.states or key in self._pauses.keys
         if contended and held is None and (limit := groups.conflict(key, None)) is not None:
             self._replies.conflict(waiter, key, limit)
             return

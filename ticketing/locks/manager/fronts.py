@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.keystate import KeyState, Waiter
+from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies
@@ -27,13 +27,13 @@ class QueueFronts:
 
     def __init__(
         self,
-        keys: ActiveKeys,
+        pauses: Pauses,
         waiters: WaitQueues,
         proposals: ProposalBuffer,
         quotas: HeldQuotas,
         replies: Replies,
     ) -> None:
-        self._keys = keys
+        self._pauses = pauses
         self._waiters = waiters
         self._cancelling = proposals.cancelling
         self._quotas = quotas
@@ -114,7 +114,7 @@ class QueueFronts:
         if waiter.op == frames.W and waiter.wait == WAIT_MAX and not waiter.session.ended:
             for each in waiter.entries:
                 if each.ahead is None and each.state is not None:
-                    self._keys.pause_for_renewal(each.state.key, now_ns)
+                    self._pauses.pause_for_renewal(each.state.key, now_ns)
         return self.time_out(waiter, "timeout")
 
     def time_out(self, waiter: Waiter, reason: str) -> KeyState:

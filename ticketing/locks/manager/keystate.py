@@ -62,6 +62,7 @@ class Waiter:
         "behind",
         "due_ahead",
         "due_behind",
+        "first_us",
         "group",
         "holds",
         "lease",
@@ -95,6 +96,8 @@ class Waiter:
         """Identifies the owner across all client tokens. Replies and grants carry `owner`."""
         self.read_ns = read_ns
         """Elapsed time, sampled after the request's bytes were read."""
+        self.first_us = 0
+        """When the call began by the client's clock, or 0 without `W`. It identifies the call across its requests."""
         self.rank = 0
         """The position by which every queue is sorted. To save memory, it stays 0 while no other request competes."""
         self.group: Group | None = None

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 
 from ticketing.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, Revoke
 from ticketing.locks.manager import views
 from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.admission import Admission, ManagerLimits
+from ticketing.locks.manager.awaited import AwaitedKeys
 from ticketing.locks.manager.backlogs import Backlogs
 from ticketing.locks.manager.barriers import BarrierQueue
 from ticketing.locks.manager.cancellations import Cancellations
@@ -31,6 +32,7 @@ from ticketing.locks.manager.keystate import (
     Waiter,
 )
 from ticketing.locks.manager.passing import Passing
+from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.proposals import ProposalBuffer
 from ticketing.locks.manager.quotas import HeldQuotas
 from ticketing.locks.manager.replies import Replies, grants_in
@@ -90,14 +92,18 @@ class LockManager:
         self._resends = resends = Resends(keys, waiters, barriers) if legacy_resend else None
         self._quotas = quotas = HeldQuotas(table.held)
         self.groups = groups = GroupGrants(table.held, keys, proposals, quotas, limits.keys)
-        self._fronts = fronts = QueueFronts(keys, waiters, proposals, quotas, replies)
+        self.pauses = pauses = Pauses(keys, waiters, groups)
+        self.awaited = AwaitedKeys(keys, waiters, groups, pauses.keys)
+        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies)
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
             table, keys, waiters, proposals, backlogs, replies, resends, groups, quotas, stats
         )
         self._passing = Passing(table, waiters)
-        rule = GrantRule(keys, fronts, groups, self._passing)
-        self._scheduler = KeyScheduler(table.held, keys, fronts, rule, groups, backlogs, commands, resends)
+        rule = GrantRule(pauses, fronts, groups, self._passing)
+        self._scheduler = KeyScheduler(
+            table.held, keys, fronts, rule, groups, backlogs, commands, resends, pauses
+        )
         self._cancellations = Cancellations(waiters, proposals, fronts)
         self._admission = Admission(
             table,
@@ -112,6 +118,7 @@ class LockManager:
             groups,
             quotas,
             self._cancellations,
+            pauses,
             limits,
         )
         self.expiry = LeaseExpiry(table, keys, proposals, self._scheduler)
@@ -127,14 +134,19 @@ class LockManager:
         self._drops_left = DROPS_PER_SLICE  # shared, because many sessions can end in one iteration
         self._tries_to_refuse = 0
 
-    def open(self, now_ns: int, heard_ns: int = 0) -> None:
+    def open(self, now_ns: int, heard_ns: int, queues: Mapping[bytes, Sequence[int]], *, exact: bool) -> None:
         """Start accepting requests, once the first entry of this term is applied. Repeated calls do nothing.
 
-        `heard_ns` is when this node last heard from the previous leader, or 0.
+        Args:
+            now_ns: The current time.
+            heard_ns: When this node last heard from the previous leader, or 0.
+            queues: The keys that had waiters there, each with the `first_us` of its calls if they are known.
+            exact: No other key had waiters.
+
         """
         if not self._first_token:
             self._first_token = self._table.next_token
-            self._scheduler.begin_term(self._first_token, now_ns, heard_ns)
+            self.pauses.begin_term(self._first_token, now_ns, heard_ns, queues, exact)
 
     @property
     def gate_open(self) -> bool:
@@ -163,7 +175,7 @@ class LockManager:
             except ValueError:
                 self._replies.unsupported(waiter, keys[0])
                 return
-            key = keys[0]
+            key, waiter.first_us = keys[0], first_us
             if options is not None:
                 waiter.holds, waiter.note = options.holds, options.note
             if first_us < now_us and wait:
@@ -189,7 +201,7 @@ class LockManager:
                 self.barriers.add(request)
                 return
             if type(held) is LockRecord:
-                if state is None and now_ns >= self._scheduler.pause_until_ns:  # Nobody waits or may return.
+                if state is None and now_ns >= self.pauses.guess_until_ns:  # Nobody waits or may return.
                     proposed = self._commands.propose_end(
                         self.keys.activate(key), held, None, request, now_ns
                     )
@@ -441,8 +453,8 @@ class LockManager:
             due_ns = min(due_ns, self._inspections.next_due_ns())
         if self._passing.rechecks:
             due_ns = min(due_ns, self._passing.next_due_ns)
-        if keys.paused:
-            due_ns = min(due_ns, next(iter(keys.paused.values())))
+        if self.pauses.keys:
+            due_ns = min(due_ns, next(iter(self.pauses.keys.values())))
         return due_ns
 
     @property
@@ -470,7 +482,7 @@ class LockManager:
         self._settle_touched(touched, now_ns)
         for waiter in self._waiters.overdue(now_ns, TIMEOUTS_PER_SLICE):
             self.keys.drop_if_idle(self._fronts.wait_over(waiter, now_ns))
-        self._settle_touched(self.keys.end_pauses(now_ns, KEYS_PER_SLICE), now_ns)
+        self._settle_touched(self.pauses.end_due(now_ns, KEYS_PER_SLICE), now_ns)
         self._settle_unblocked(now_ns)
         if self._inspections.open:
             self._inspections.run_due(now_ns, self.proposals.wall_ms)

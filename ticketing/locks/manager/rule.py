@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.keystate import KeyState, Waiter
 from ticketing.locks.manager.passing import Passing
+from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.table.record import LockRecord
 
 # Results of `GrantRule.decide`.
@@ -22,8 +22,8 @@ LATER: Final = 2
 class GrantRule:
     """Decides who is granted a key. It proposes nothing."""
 
-    def __init__(self, keys: ActiveKeys, fronts: QueueFronts, groups: GroupGrants, passing: Passing) -> None:
-        self._paused = keys.paused
+    def __init__(self, pauses: Pauses, fronts: QueueFronts, groups: GroupGrants, passing: Passing) -> None:
+        self._paused = pauses.keys
         self._fronts = fronts
         self._groups = groups
         self._passing = passing

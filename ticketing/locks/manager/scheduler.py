@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from ticketing.locks.commands import ANY_RENEWAL
-from ticketing.locks.manager.active_keys import PAUSE_NS, ActiveKeys
+from ticketing.locks.manager.active_keys import ActiveKeys
 from ticketing.locks.manager.backlogs import Backlogs, names_holder
 from ticketing.locks.manager.fronts import UNDECIDED, QueueFronts
 from ticketing.locks.manager.groups import GroupGrants
 from ticketing.locks.manager.key_commands import KeyCommands
 from ticketing.locks.manager.keystate import EXTEND, NOTHING, REVOKE, KeyState, Request, Waiter
+from ticketing.locks.manager.pauses import Pauses
 from ticketing.locks.manager.resend import Resends
 from ticketing.locks.manager.rule import GRANT, GrantRule
 from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.record import GroupRecord, LockRecord
 from ticketing.protocol.fields import SHARED
-from ticketing.units import MS, SECOND
 
 BATCHED_PER_SLICE = 1_024
 """How many readers or permits one slice grants behind the first of their queue."""
-WAITED_NS: Final = 50 * MS
-"""A call that began this long before the previous leader was last heard from had probably queued there."""
-HEARD_MAX_NS: Final = 5 * SECOND
-"""If no leader was heard from for this long, the time says nothing about when the queues were lost."""
 
 
 class KeyScheduler:
@@ -39,11 +33,10 @@ class KeyScheduler:
         backlogs: Backlogs,
         commands: KeyCommands,
         resends: Resends | None,
+        pauses: Pauses,
     ) -> None:
         self.gate_open = False
         """The clock gate. While it is closed, no command grants a key."""
-        self.pause_until_ns = 0
-        """The end of the pause at the start of this term."""
         self._held = held
         self._keys = keys
         self._fronts = fronts
@@ -52,37 +45,12 @@ class KeyScheduler:
         self._backlogs = backlogs
         self._commands = commands
         self._resends = resends
-        self._inherited_below = 0
-        self._queued_before_ns = 0
+        self._pauses = pauses
         self._batched_left = BATCHED_PER_SLICE
 
     def begin_slice(self) -> None:
         """Renew the allowance for granting several requests on one key."""
         self._batched_left = BATCHED_PER_SLICE
-
-    # --- the pause after a leader change
-
-    def begin_term(self, first_token: int, now_ns: int, heard_ns: int) -> None:
-        """Give the waiters of the previous leader, last heard from at `heard_ns`, time to return."""
-        self._inherited_below, self.pause_until_ns = first_token, now_ns + PAUSE_NS
-        recent = heard_ns and now_ns - heard_ns < HEARD_MAX_NS
-        self._queued_before_ns = heard_ns - WAITED_NS if recent else now_ns
-
-    def pause_if_returning(self, keys: tuple[bytes, ...], began_ns: int, now_ns: int) -> None:
-        """Pause the keys of a call that waited at the previous leader, because older waiters may follow it."""
-        if now_ns < self.pause_until_ns and began_ns < self._queued_before_ns:
-            for key in keys:
-                self._keys.pause(key, self.pause_until_ns)
-
-    def _pause_inherited(self, held: LockRecord) -> None:
-        keys, limit = (held.keys, held.limit) if isinstance(held, GroupRecord) else ((held.key,), 0)
-        if not limit or self._groups.is_full(
-            keys[0], limit
-        ):  # With room to spare, it was probably not awaited.
-            for key in keys:
-                self._keys.pause(key, self.pause_until_ns)
-
-    # --- deciding
 
     def settle(self, state: KeyState, now_ns: int) -> None:
         """Decide what a key with nothing in flight does next.
@@ -189,8 +157,8 @@ class KeyScheduler:
 
         Any other waiter is granted after the command is applied. Returns False if the command has to wait.
         """
-        if now_ns < self.pause_until_ns and held.token < self._inherited_below:
-            self._pause_inherited(held)
+        if now_ns < self._pauses.guess_until_ns:
+            self._pauses.guess_from_end(held)
         waiter = None
         if type(held) is GroupRecord:
             # A revocation can fail, and a permit's waiter cannot be put back. A set is never handed over.
@@ -202,7 +170,7 @@ class KeyScheduler:
             if (
                 waiter is not None
                 and waiter is not UNDECIDED
-                and (waiter.group or state.key in self._keys.paused)
+                and (waiter.group or state.key in self._pauses.keys)
             ):
                 waiter = None
         return waiter is not UNDECIDED and self._commands.propose_end(

@@ -49,6 +49,8 @@ class WaitQueues:
         """The keys that have a `try_waiter`."""
         self.unblocked: OrderedDict[KeyState, None] = OrderedDict()
         """Keys for the manager to settle in its next slice, such as those that a waiting set or permit has left."""
+        self.new_queues: dict[KeyState, None] = {}
+        """The keys that have gained a first waiter. `AwaitedKeys` empties this."""
         self.by_held_token: dict[int, dict[Waiter, None]] = {}
         """Nested requests by each fencing token that their caller holds."""
         self.nested_on: dict[KeyState, int] = {}
@@ -109,7 +111,7 @@ class WaitQueues:
         self.add(states[0], waiter, age_ns)
         for state in states[1:]:
             copy = Waiter(waiter.session, waiter.op, waiter.wait, waiter.lease, waiter.owner, waiter.read_ns)
-            copy.state, copy.group, copy.rank = state, group, waiter.rank
+            copy.state, copy.group, copy.rank, copy.first_us = state, group, waiter.rank, waiter.first_us
             group.waiters.append(copy)
             self._link_key(state, copy)
             if waiter.holds:
@@ -193,6 +195,8 @@ class WaitQueues:
         if not count & (count - 1):
             self.by_length[count.bit_length() - 1].pop(state, None)
             self.by_length[count.bit_length()][state] = None
+            if count == 1:
+                self.new_queues[state] = None
 
     def _unlink_key(self, state: KeyState, waiter: Waiter) -> None:
         ahead, behind = waiter.ahead, waiter.behind

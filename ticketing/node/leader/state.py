@@ -89,9 +89,8 @@ class ServingLeader:
         self._gate_open = self.lock_manager.gate_open
 
     def serve(self, now_ns: int, wall_ns: int) -> None:
-        """Start or resume handling requests."""
+        """Start or resume handling requests. The lock manager must be open."""
         self.serving = True
-        self.lock_manager.open(now_ns, self.raft.leader_heard_ns)
         self.begin_iteration(now_ns, wall_ns)
 
     def pause(self) -> None:

@@ -11,6 +11,7 @@ from ticketing.node.bootstrap.records import DomainRecords
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.leader.state import ServingLeader
+from ticketing.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.liveness import ClusterView
 from ticketing.node.membership.stop_approval import PendingStops
@@ -57,6 +58,9 @@ class Leadership:
         self.leader: ServingLeader | None = None
         self.coordinator: Coordinator | None = None
         """Set together with `leader`, except on a standalone node."""
+        self.summaries: SummarySender | None = None
+        """Set once `leader` has begun to serve."""
+        self._inherited = ReceivedSummary()
         self.stats = LockStats()
         """Accumulated over all terms in which this process was leader."""
         self.closing: list[tuple[LockManager, list[ManagerSession]]] = []
@@ -91,6 +95,7 @@ class Leadership:
             leader.update_budget()
             ready = ready and raft.confirmed
             if ready and not leader.serving:
+                self._open(member, leader, now_ns)
                 leader.serve(*read_together(self._shell.elapsed_ns, self._shell.wall_ns))
                 clients.requests.serve()
                 deferred = clients.requests.drain()
@@ -100,6 +105,8 @@ class Leadership:
                 clients.requests.defer()
             elif quarantined:
                 clients.requests.redirect()
+        if self.summaries is not None:
+            self.summaries.tick(now_ns)
         mute = leader is not None and not raft.confirmed
         if mute or clients.output.mute:
             # Another node may have led in the meantime, so recheck buffered grants before sending them.
@@ -140,6 +147,23 @@ class Leadership:
         )
         self._shell.log("info", "leading", message="Elected leader.", term=member.raft.term)
 
+    def _open(self, member: MemberState, leader: ServingLeader, now_ns: int) -> None:
+        """Open the lock manager with what is known of the previous leader's queues, unless it is open."""
+        if self.summaries is None:
+            manager, inherited = leader.lock_manager, self._inherited
+            exact = inherited.is_exact(member, now_ns)
+            manager.open(now_ns, member.raft.leader_heard_ns, inherited.queues(member), exact=exact)
+            self.summaries = SummarySender(self._peers, manager, member.state.domain.domain_id, leader.term)
+
+    def summary_received(self, summary: QueueSummary, now_ns: int) -> None:
+        """Store a leader's summary. Its last one can arrive after this node has begun to serve."""
+        member, inherited = self._local.member, self._inherited
+        if member is not None:
+            inherited.receive(member, summary)
+            if self.leader is not None and inherited.is_exact(member, now_ns):
+                self.leader.lock_manager.pauses.expect(inherited.queues(member), now_ns)
+                self.leader.due_ns = 0
+
     def step_down_if_deposed(self, member: MemberState, now_ns: int) -> None:
         """Step down at once, so that a deposed leader decides nothing in the rest of this iteration."""
         if self.leader is not None and not member.raft.leads(self.leader.term):
@@ -150,7 +174,9 @@ class Leadership:
         if self.leader is None:
             return
         manager, clients = self.leader.lock_manager, self._clients
-        self.leader = self.coordinator = None
+        if self.summaries is not None:
+            self.summaries.send_last(now_ns)
+        self.leader = self.coordinator = self.summaries = None
         self.synced_term = -1
         unconfirmed = clients.output.take_grants() if clients.output.mute else []
         clients.output.mute = False

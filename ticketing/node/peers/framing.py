@@ -39,6 +39,7 @@ class PeerKind(IntEnum):
     TOKENS = 8
     NODES = 9
     DISK = 12
+    QUEUES = 13
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

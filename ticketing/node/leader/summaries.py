@@ -1,0 +1,136 @@
+"""Tell the followers which keys have waiters, so that the next leader pauses only those.
+
+Summaries travel outside the log and are advisory. A missing or wrong one can cost queue order or 250 ms, but never
+safety. See docs/internals/scheduling.md#pause.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import msgspec
+
+from ticketing.locks.manager.awaited import KEYS_MAX
+from ticketing.locks.manager.manager import LockManager
+from ticketing.node.peers.framing import PeerKind
+from ticketing.node.peers.links import Peers
+from ticketing.node.state.local import MemberState
+from ticketing.units import MS, SECOND
+
+REFRESH_NS = 1 * SECOND
+FRESH_NS = 300 * MS
+"""A leader that was silent for longer may have queued requests meanwhile.
+
+This is enough for the election after a transfer or an exit, and less than the election timeout.
+"""
+
+
+class QueueSummary(msgspec.Struct, frozen=True, array_like=True):
+    """Keys that have waiters at the leader of one term. The field order is a released format."""
+
+    domain_id: str
+    term: int
+    replaces: bool
+    """False if the keys add to the previous summary."""
+    complete: bool
+    """No other key has waiters."""
+    queues: dict[bytes, list[int]]
+    """By key: the `first` field of each waiting call if the leader has stepped down, or else an empty list."""
+
+
+encode_summary = msgspec.msgpack.Encoder().encode
+decode_summary = msgspec.msgpack.Decoder(QueueSummary).decode
+
+
+class SummarySender:
+    """Keeps every linked peer's summary up to date during one leader term."""
+
+    def __init__(self, peers: Peers, manager: LockManager, domain_id: str, term: int) -> None:
+        self._peers = peers
+        self._awaited, self._pauses = manager.awaited, manager.pauses
+        self._domain_id, self._term = domain_id, term
+        self._refresh_ns = 0
+        self._complete = False
+        self._informed: set[int] = set()
+        """The incarnations that have been sent every change since the last refresh."""
+
+    def send_added(self) -> None:
+        """Send the keys that have gained a waiter."""
+        added = self._awaited.take_added()
+        if added or (self._complete and self._awaited.overflowed):
+            self._complete &= not self._awaited.overflowed
+            payload = self._encode({key: [] for key in added}, replaces=False)
+            self._informed = {
+                peer for peer in sorted(self._informed) if self._peers.send(peer, PeerKind.QUEUES, payload)
+            }
+
+    def tick(self, now_ns: int) -> None:
+        """Drop idle keys when that is due, and send the whole summary to each peer that lacks it."""
+        if now_ns >= self._refresh_ns:
+            guess_until_ns = self._pauses.guess_until_ns  # The summary is incomplete until then.
+            self._refresh_ns = guess_until_ns if now_ns < guess_until_ns else now_ns + REFRESH_NS
+            self._awaited.refresh()
+            self._complete = self._is_complete(now_ns)
+            self._informed.clear()
+        if lacking := [peer for peer in self._linked() if peer not in self._informed]:
+            payload = self._encode({key: [] for key in self._awaited.keys}, replaces=True)
+            self._informed.update(
+                peer for peer in lacking if self._peers.send(peer, PeerKind.QUEUES, payload)
+            )
+
+    def link_up(self, incarnation: int, now_ns: int) -> None:
+        """Send the whole summary, because changes may have been lost with the previous link."""
+        self._informed.discard(incarnation)
+        self.tick(now_ns)
+
+    def send_last(self, now_ns: int) -> None:
+        """List the waiting calls. Call this just before the lock manager steps down."""
+        queues = self._awaited.queues()
+        self._complete = self._is_complete(now_ns)
+        payload = self._encode(queues, replaces=True)
+        for peer in self._linked():
+            self._peers.send(peer, PeerKind.QUEUES, payload)
+
+    def _is_complete(self, now_ns: int) -> bool:
+        return not self._awaited.overflowed and now_ns >= self._pauses.guess_until_ns
+
+    def _linked(self) -> list[int]:
+        return [peer.facts.incarnation for peer in self._peers.reachable()]
+
+    def _encode(self, queues: dict[bytes, list[int]], *, replaces: bool) -> bytes:
+        return encode_summary(QueueSummary(self._domain_id, self._term, replaces, self._complete, queues))
+
+
+class ReceivedSummary:
+    """What the most recent leader has said about its queues."""
+
+    def __init__(self) -> None:
+        self._summary = QueueSummary("", 0, True, False, {})
+
+    def receive(self, member: MemberState, summary: QueueSummary) -> None:
+        """Merge a message, unless it is from another domain or an earlier term."""
+        known = self._of(member)
+        if summary.domain_id != member.state.domain.domain_id or summary.term < known.term:
+            return
+        queues, complete = {}, summary.complete
+        if not summary.replaces:
+            queues, complete = known.queues, complete and known.complete and summary.term == known.term
+        room = KEYS_MAX - len(queues)
+        queues.update(islice(summary.queues.items(), room))
+        complete = complete and len(summary.queues) <= room
+        self._summary = QueueSummary(summary.domain_id, summary.term, True, complete, queues)
+
+    def queues(self, member: MemberState) -> dict[bytes, list[int]]:
+        """Return the reported keys, each with its calls if they are known."""
+        return self._of(member).queues
+
+    def is_exact(self, member: MemberState, now_ns: int) -> bool:
+        """Return whether `queues` has every key that had waiters when the previous leader's term ended."""
+        summary, raft = self._of(member), member.raft
+        fresh = now_ns - raft.leader_heard_ns < FRESH_NS
+        return summary.complete and summary.term == raft.leader_heard_term and fresh
+
+    def _of(self, member: MemberState) -> QueueSummary:
+        if self._summary.domain_id != member.state.domain.domain_id:
+            self._summary = QueueSummary(member.state.domain.domain_id, 0, True, False, {})
+        return self._summary
