@@ -1,0 +1,335 @@
+import type { Client } from "./client.js";
+import { Backoff } from "./core/backoff.js";
+import type { Answer, Grant } from "./core/decoder.js";
+import { brokerClosed, denied, LockTimeoutError, quote, TicketError } from "./core/errors.js";
+import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
+import { grantEnd } from "./core/lease.js";
+import type { Stamp } from "./core/table.js";
+import type { AcquireCaller, Session } from "./net/session.js";
+import { RETRY_MS, type Retry } from "./retrier.js";
+import { Alarm, keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { now } from "./runtime/clock.js";
+import { randomId } from "./runtime/ids.js";
+import { onAbort } from "./runtime/waiting.js";
+import { type Terms, Ticket } from "./ticket.js";
+
+export interface Demand extends Terms, Omit<AcquireFields, "keys"> {
+  readonly waitMs: number;
+  readonly minWorkBudgetMs: number;
+  readonly signal: AbortSignal | undefined;
+}
+
+const REPLY_MS = 5000;
+const DISPLACED_REPLY_MS = 2000;
+const CANCEL_MS = 3000;
+const UNSENT_MAX = 100_000;
+
+interface Sent {
+  readonly name: "sent";
+  readonly session: Session;
+  readonly owner: bigint;
+  readonly stamp: Stamp;
+  readonly waitS: number;
+  /** Whether the call's wait outlasts this request's. */
+  readonly partial: boolean;
+  /** When another node was named as the leader. */
+  displacedAt: number;
+}
+
+type Phase =
+  /** No session can take the request. */
+  | { readonly name: "unsent" }
+  /** Backing off, or waiting for the caller's own unconfirmed release. */
+  | { readonly name: "paused" }
+  | Sent
+  /** The request was lost. The next one must wait for the cancel, or both could be granted. */
+  | { readonly name: "cancelling"; readonly cancel: Retry; readonly reason: string }
+  | { readonly name: "done" };
+
+const PAUSED: Phase = { name: "paused" };
+
+/** Resolves to a ticket, or to undefined if the leader answered that the wait ran out. */
+export function acquire(client: Client, demand: Demand): Promise<Ticket | undefined> {
+  return new Promise((resolve, reject) => {
+    demand.signal?.throwIfAborted();
+    if (client.closed) throw brokerClosed();
+    new Acquisition(client, demand, resolve, reject).start();
+  });
+}
+
+/** One call's series of requests. At most one of them can be granted at any time. */
+class Acquisition implements AcquireCaller {
+  readonly #began = now();
+  readonly #deadline: number;
+  readonly #isTry: boolean;
+  readonly #alarm = new Alarm((time) => this.#ring(time));
+  #phase = PAUSED;
+  #repeats = 0;
+  #backoff: Backoff | undefined;
+  #unsubscribe: (() => void) | undefined;
+
+  constructor(
+    private readonly client: Client,
+    private readonly demand: Demand,
+    private readonly resolve: (ticket: Ticket | undefined) => void,
+    private readonly reject: (reason: unknown) => void,
+  ) {
+    this.#deadline = this.#began + demand.waitMs;
+    this.#isTry = demand.waitMs === 0;
+  }
+
+  start(): void {
+    const { client, demand } = this;
+    const { signal } = demand;
+    keepProcessAlive();
+    client.telemetry.emit("asked", demand.keys[0]);
+    client.closeObservers.add(this.#brokerClosing);
+    if (signal) this.#unsubscribe = onAbort(signal, () => this.#fail(signal.reason));
+    this.#ask(this.#began);
+  }
+
+  answered(answer: Answer, time: number): void {
+    const sent = this.#phase;
+    if (sent.name !== "sent") {
+      // The call ended while the session was delivering this reply.
+      if (answer.type === "granted")
+        this.client.discard(answer.token, answer.key, this.client.cluster.domain);
+      return;
+    }
+    this.#enter(PAUSED);
+    if (answer.type === "granted") this.#granted(answer, sent, time);
+    else if (answer.type === "notLeader") this.#askAgain(true);
+    else if (answer.type !== "timeout") this.#fail(refusalError(answer, this.demand));
+    else if (sent.partial) this.#ask(now());
+    else this.#succeed(undefined);
+  }
+
+  sessionLost(reason: TicketError): void {
+    if (this.#phase.name === "sent") this.#recover(this.#phase, reason.message);
+  }
+
+  leaderChanged(elsewhere: boolean): void {
+    const sent = this.#phase;
+    if (sent.name !== "sent") return;
+    if (elsewhere && !this.#isTry) {
+      // The new leader keeps a returning waiter's position only briefly, so the old one's reply is not awaited.
+      this.#recover(sent, "another node became the leader");
+    } else {
+      sent.displacedAt = elsewhere ? Math.min(sent.displacedAt, now()) : Infinity;
+      this.#alarm.set(replyDue(sent));
+    }
+  }
+
+  #enter(phase: Phase, alarmAt?: number): void {
+    const { observers } = this.client.cluster;
+    if (phase.name === "unsent") observers.add(this.#clusterChanged);
+    else if (this.#phase.name === "unsent") observers.delete(this.#clusterChanged);
+    this.#phase = phase;
+    if (alarmAt === undefined) this.#alarm.clear();
+    else this.#alarm.set(alarmAt);
+  }
+
+  readonly #clusterChanged = (): void => {
+    if (this.#phase.name === "unsent") this.#ask(now());
+  };
+
+  #ask(time: number): void {
+    const { client, demand } = this;
+    const { cluster } = client;
+    const before = this.#phase;
+    const session = this.#repeats > 0 ? cluster.leaderSession(time) : cluster.anySession(time);
+    // Choosing a session can notify the observers, which may have moved this call on.
+    if (this.#phase !== before) return;
+    const deadline = this.#isTry ? (session ? Infinity : cluster.graceEnd(time)) : this.#deadline;
+    if (cluster.refusal) {
+      this.#fail(cluster.refusal);
+    } else if (time >= deadline) {
+      if (session) this.#succeed(undefined);
+      else this.#fail(this.#unreachable());
+    } else if (session) {
+      const release = client.releaseInTheWay(demand.keys, demand.limit, !this.#isTry, session);
+      if (release) this.#holdBack(release.ended, deadline);
+      else this.#send(session, time);
+    } else if (before.name !== "unsent" && cluster.observers.size > UNSENT_MAX) {
+      this.#fail(
+        new TicketError("busy", `${UNSENT_MAX} calls already wait for a connection: ${cluster.explain()}`),
+      );
+    } else {
+      this.#enter({ name: "unsent" }, deadline);
+    }
+  }
+
+  #holdBack(released: Promise<unknown>, deadline: number): void {
+    const phase: Phase = { name: "paused" };
+    this.#enter(phase, deadline);
+    released.then(() => this.#phase === phase && this.#ask(now()));
+  }
+
+  #send(session: Session, time: number): void {
+    const { demand } = this;
+    const leftS = this.#isTry ? 0 : Math.ceil((demand.waitMs - (time - this.#began)) / 1000);
+    const waitS = Math.min(WAIT_S_MAX, leftS);
+    const owner = randomId();
+    const frame = encodeAcquire(demand, owner, waitS, this.#began, time);
+    const stamp = session.sendAcquire(frame, owner, demand.keys[0], demand.limit, this, time);
+    const sent: Sent = {
+      name: "sent",
+      session,
+      owner,
+      stamp,
+      waitS,
+      partial: leftS > waitS,
+      displacedAt: Infinity,
+    };
+    this.#enter(sent, replyDue(sent));
+  }
+
+  #askAgain(afterRefusal: boolean): void {
+    if (this.#repeats++ === 0) {
+      this.#ask(now());
+    } else if (this.#isTry) {
+      this.#fail(this.#unreachable());
+    } else if (afterRefusal) {
+      this.#backoff ??= new Backoff(10, 200);
+      this.#enter(PAUSED, Math.min(this.#deadline, now() + this.#backoff.next()));
+    } else {
+      this.#ask(now());
+    }
+  }
+
+  #ring(time: number): void {
+    const phase = this.#phase;
+    if (phase.name === "cancelling") this.#fail(this.#indeterminate(phase.reason));
+    else if (phase.name !== "sent") this.#ask(now());
+    else if (time < replyDue(phase)) this.#alarm.set(replyDue(phase));
+    else phase.session.fail("the reply to an acquire is overdue");
+  }
+
+  #granted({ token, key, slot, waitedMs }: Grant, { session, stamp }: Sent, time: number): void {
+    const { client, demand } = this;
+    client.cluster.granted(session);
+    const domain = session.domain?.text;
+    const end = grantEnd(stamp.at, time, waitedMs, demand.leaseS * 1000);
+    if (end > time && end - time >= demand.minWorkBudgetMs && this.#phase === PAUSED) {
+      this.#succeed(new Ticket(client, demand, { token, slot, domain, end }));
+      return;
+    }
+    client.discard(token, key, domain);
+    const left = `only ${Math.max(0, Math.floor(end - time))} ms of its lease were left`;
+    const message = `the grant of ${quote(key)} was given back: ${left}; ask again, or use a longer lease`;
+    this.#fail(new TicketError("insufficient_lease", message));
+  }
+
+  /** The request may have been granted, but its reply will not be read. */
+  #recover(sent: Sent, reason: string): void {
+    if (this.#isTry) {
+      this.#fail(this.#indeterminate(reason));
+      return;
+    }
+    this.#enter(PAUSED);
+    const cancel = this.#cancel(sent, undefined, Math.max(this.#deadline, now() + RETRY_MS), (error) => {
+      if (this.#phase.name !== "cancelling") return;
+      this.#enter(PAUSED);
+      if (error) this.#fail(error.kind === "io" ? this.#indeterminate(reason) : error);
+      else this.#askAgain(false);
+    });
+    if (this.#phase === PAUSED) this.#enter({ name: "cancelling", cancel, reason }, this.#deadline);
+    else cancel.limit(now() + RETRY_MS);
+  }
+
+  #cancel(
+    { session, owner }: Sent,
+    via: Session | undefined,
+    until: number,
+    then: (error?: TicketError) => void,
+  ): Retry {
+    const { client } = this;
+    const [key] = this.demand.keys;
+    session.abandon(owner);
+    return client.retrier.submit({
+      request: { op: "cancel", id: owner, key },
+      domain: session.domain?.text,
+      until,
+      via,
+      settle(result) {
+        const error = result instanceof TicketError ? result : undefined;
+        if (error && error.kind !== "denied") client.warnBlocked(key, error);
+        then(error);
+      },
+    });
+  }
+
+  /** Takes back a request that nobody waits for any more. */
+  #withdraw(sent: Sent): void {
+    // Closing the session drops the request from the queue, but also all other waiters, so it is the last resort.
+    const lastResort = new Alarm(() =>
+      sent.session.fail(`a cancel was unanswered for ${CANCEL_MS / 1000} s`),
+    );
+    lastResort.set(now() + CANCEL_MS);
+    this.#cancel(sent, sent.session, now() + RETRY_MS, () => lastResort.clear());
+  }
+
+  readonly #brokerClosing = (): void => {
+    this.#fail(this.#phase.name === "sent" ? this.#indeterminate("the broker was closed") : brokerClosed());
+  };
+
+  #succeed(ticket: Ticket | undefined): void {
+    if (this.#finish(ticket ? "acquired" : "failed", ticket ? "" : "timeout")) this.resolve(ticket);
+  }
+
+  #fail(reason: unknown): void {
+    const phase = this.#phase;
+    const cancelled = this.demand.signal?.aborted || !(reason instanceof TicketError);
+    if (!this.#finish("failed", cancelled ? "cancelled" : reason.kind)) return;
+    if (phase.name === "sent") this.#withdraw(phase);
+    else if (phase.name === "cancelling") phase.cancel.limit(now() + RETRY_MS);
+    this.reject(reason);
+  }
+
+  #finish(event: "acquired" | "failed", detail: string): boolean {
+    if (this.#phase.name === "done") return false;
+    this.#enter({ name: "done" });
+    this.#unsubscribe?.();
+    this.client.closeObservers.delete(this.#brokerClosing);
+    this.client.telemetry.emit(event, this.demand.keys[0], detail, now() - this.#began);
+    letProcessExit();
+    return true;
+  }
+
+  #unreachable(): TicketError {
+    const message = `cannot lock ${quote(this.demand.keys[0])}: ${this.client.cluster.explain()}`;
+    return this.#isTry ? new TicketError("not_connected", message) : new LockTimeoutError(message);
+  }
+
+  #indeterminate(reason: string): TicketError {
+    return new TicketError(
+      "indeterminate",
+      `the request for ${quote(this.demand.keys[0])} got no reply: ${reason}; it is being cancelled, so ask again`,
+    );
+  }
+}
+
+function replyDue({ stamp, waitS, displacedAt }: Sent): number {
+  return Math.min(stamp.at + waitS * 1000 + REPLY_MS, displacedAt + DISPLACED_REPLY_MS);
+}
+
+function refusalError(answer: Answer, { keys }: Demand): TicketError {
+  const refused = `cannot lock ${keys.map(quote).join(", ")}`;
+  if (answer.type === "denied") return denied(keys);
+  if (answer.type === "unsupported") {
+    return new TicketError(
+      "unsupported",
+      `${refused}: a node is too old for this request; finish the upgrade`,
+    );
+  }
+  if (answer.type === "conflict") {
+    const use =
+      answer.limit === 0 ? "a lock" : `a semaphore${answer.limit ? ` with limit ${answer.limit}` : ""}`;
+    const remedy = answer.limit ? "use that limit, or set allowOtherLimits" : "use another name";
+    return new TicketError("conflict", `${refused}: the name is in use as ${use}; ${remedy}`);
+  }
+  return new TicketError(
+    "busy",
+    `${refused}: the leader refused because of a quota, a capacity limit or unsafe clocks; try again later`,
+  );
+}

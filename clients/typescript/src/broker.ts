@@ -1,0 +1,262 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import { hostname } from "node:os";
+import { basename } from "node:path";
+import { acquire, type Demand } from "./acquire.js";
+import { Client } from "./client.js";
+import {
+  checkDuration,
+  checkFlag,
+  checkFunction,
+  checkKey,
+  checkLease,
+  checkOptions,
+  checkToken,
+  invalid,
+} from "./core/checks.js";
+import { brokerClosed, TicketError } from "./core/errors.js";
+import { AT_ONCE, encodeHello } from "./core/frames.js";
+import type { KeyState } from "./core/state.js";
+import { DEFAULT_MS, HOLD_OPTIONS, heldTickets, lockDemand, semaphoreDemand, tryDemand } from "./demand.js";
+import { lead } from "./election.js";
+import { adopt, explainTimeout, inspect, watch } from "./inspection.js";
+import { Access } from "./net/access.js";
+import { findConfig } from "./net/config.js";
+import type { ConnectionSettings } from "./net/settings.js";
+import type {
+  Abortable,
+  BrokerOptions,
+  ConfigOptions,
+  HoldOptions,
+  LeadOptions,
+  LockOptions,
+  ReadyOptions,
+  SemaphoreOptions,
+  WatchOptions,
+} from "./options.js";
+import { keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { now } from "./runtime/clock.js";
+import { Telemetry } from "./runtime/telemetry.js";
+import { onAbort, within } from "./runtime/waiting.js";
+import type { Ticket } from "./ticket.js";
+
+/** One key, or up to 16 keys that are granted together. */
+export type Keys = string | readonly string[];
+export type Work<T> = (ticket: Ticket) => T | PromiseLike<T>;
+
+const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
+
+/** How `fromConfig` tells the constructor where the settings came from. */
+const sources = new WeakMap<BrokerOptions, () => Promise<ConnectionSettings>>();
+
+/**
+ * The connections to one cluster. Create one for the whole process.
+ *
+ * A failed call rejects with a `TicketError`, and an aborted one with its signal's reason.
+ */
+export class TicketBroker {
+  readonly #client: Client;
+
+  /**
+   * Starts to connect in the background.
+   *
+   * @throws TicketError `invalid_input`, or `io` for an unusable CA file.
+   */
+  constructor(options: BrokerOptions) {
+    checkOptions(options, BROKER_OPTIONS);
+    const { name = "", logger, onEvent } = options;
+    if (typeof name !== "string") throw invalid("name", name, "a string");
+    if (onEvent !== undefined) checkFunction("onEvent", onEvent);
+    if (logger !== undefined)
+      for (const level of ["info", "warn"] as const) checkFunction(`logger.${level}`, logger?.[level]);
+    const telemetry = new Telemetry(logger, onEvent);
+    this.#client = new Client({
+      access: new Access(options, sources.get(options), telemetry),
+      hello: encodeHello(`${name || basename(process.argv[1] ?? "node")} ${hostname()} ${process.pid}`),
+      allowFutureDomain: checkFlag("allowFutureDomain", options.allowFutureDomain, false),
+      telemetry,
+    });
+  }
+
+  /**
+   * Creates a broker from `client.toml` and the `TICKETING_*` variables, which it finds as the command does.
+   * It reads the file again before each connection attempt, and so picks up a new token, CA or address list.
+   *
+   * @throws TicketError `invalid_input` for a missing or invalid file, or `io` for an unusable CA file.
+   */
+  static async fromConfig(options: ConfigOptions = {}): Promise<TicketBroker> {
+    checkOptions(options, ["path", ...BROKER_OPTIONS]);
+    const { path, ...rest } = options;
+    if (path !== undefined && typeof path !== "string") throw invalid("path", path, "a string");
+    const read = await findConfig(path, rest);
+    const complete = { ...rest, ...(await read()) };
+    sources.set(complete, read);
+    return new TicketBroker(complete);
+  }
+
+  /** The lifetime of the cluster that the broker follows, once it has reached one. */
+  get domain(): string | undefined {
+    return this.#client.cluster.domain;
+  }
+
+  /**
+   * Waits in the queue of a key or key set. The call keeps its position through a leader change.
+   * The ticket is extended until it is released, so use `await using`, `withLock` or `finally`.
+   *
+   * @throws LockTimeoutError The wait ran out.
+   */
+  async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
+    const demand = lockDemand(keys, options);
+    return (await acquire(this.#client, demand)) ?? this.#timedOut(demand, options.inside);
+  }
+
+  /** Like `lock` with `waitMs: 0`, but resolves to null if a key is in use. An unreachable cluster is still an error. */
+  async tryLock(keys: Keys, options: Omit<LockOptions, "waitMs"> = {}): Promise<Ticket | null> {
+    return (await acquire(this.#client, tryDemand(keys, options))) ?? null;
+  }
+
+  /**
+   * Runs `work` under a lock, releases it, and returns the result. An error from `work` precedes any other.
+   *
+   * @throws LeaseLostError The lease was lost before `work` ended.
+   */
+  withLock<T>(keys: Keys, work: Work<T>): Promise<T>;
+  withLock<T>(keys: Keys, options: LockOptions, work: Work<T>): Promise<T>;
+  async withLock<T>(keys: Keys, second: LockOptions | Work<T>, third?: Work<T>): Promise<T> {
+    const [options, work] = typeof second === "function" ? [{}, second] : [second, third as Work<T>];
+    checkFunction("work", work);
+    return hold(await this.lock(keys, options), work);
+  }
+
+  /** Like `lock`, for one of the `limit` permits of a semaphore. */
+  async semaphore(name: string, options: SemaphoreOptions): Promise<Ticket> {
+    const demand = semaphoreDemand(name, options);
+    return (await acquire(this.#client, demand)) ?? this.#timedOut(demand, options.inside);
+  }
+
+  /** Like `withLock`, for one of the `limit` permits of a semaphore. */
+  async withSemaphore<T>(name: string, options: SemaphoreOptions, work: Work<T>): Promise<T> {
+    checkFunction("work", work);
+    return hold(await this.semaphore(name, options), work);
+  }
+
+  /**
+   * Campaigns for `key`, and runs `work` while this process holds it. The signal that `work` gets aborts when the lease
+   * is lost or `options.signal` aborts. After a loss, the call waits for `work` to end and campaigns again.
+   *
+   * It resolves when `options.signal` has aborted or `work` has returned with the lease intact. It rejects if `work`
+   * throws without having been told to stop, or if the cluster refuses the broker.
+   */
+  async lead(
+    key: string,
+    options: LeadOptions,
+    work: (ticket: Ticket, signal: AbortSignal) => unknown,
+  ): Promise<void> {
+    checkOptions(options, ["leaseMs", "note", "signal"]);
+    checkFunction("work", work);
+    keepProcessAlive();
+    await lead(() => this.lock(key, { ...options, waitMs: Infinity }), work, options.signal).finally(
+      letProcessExit,
+    );
+  }
+
+  /**
+   * Returns a key's holders and the number of its waiters, without taking a lock.
+   *
+   * @throws TicketError `not_connected` if no leader answers in five seconds.
+   */
+  async inspect(key: string, options: Abortable = {}): Promise<KeyState> {
+    checkOptions(options, ["signal"]);
+    return inspect(this.#client, checkKey(key), options);
+  }
+
+  /** Yields a key's state now and after each change of holders, through outages. A slow reader skips to the newest. */
+  async *watch(key: string, options: WatchOptions = {}): AsyncGenerator<KeyState, void, undefined> {
+    checkOptions(options, ["since", "signal"]);
+    const { since, signal } = options;
+    if (since !== undefined && (typeof since !== "bigint" || since < 0n || since > AT_ONCE)) {
+      throw invalid("since", since, "the version of a key state");
+    }
+    yield* watch(this.#client, checkKey(key), since, signal);
+  }
+
+  /**
+   * Takes over a grant that another process has detached, and restarts its lease with at least the old length.
+   *
+   * @throws LeaseLostError The grant has ended.
+   */
+  async adopt(key: string, token: bigint, options: HoldOptions = {}): Promise<Ticket> {
+    checkOptions(options, HOLD_OPTIONS);
+    return adopt(this.#client, checkKey(key), checkToken(token), {
+      leaseS: options.leaseMs === undefined ? undefined : checkLease(options.leaseMs),
+      autoExtend: checkFlag("autoExtend", options.autoExtend, true),
+      confirmRelease: checkFlag("confirmRelease", options.confirmRelease, true),
+      signal: options.signal,
+    });
+  }
+
+  /**
+   * Waits for a connection to the leader. Other calls do not need this; use it to fail early at start-up.
+   *
+   * @throws TicketError `not_connected` after the timeout, or the reason why the cluster refuses the broker.
+   */
+  async waitReady(options: ReadyOptions = {}): Promise<void> {
+    checkOptions(options, ["timeoutMs", "signal"]);
+    const timeoutMs = checkDuration("timeoutMs", options.timeoutMs ?? DEFAULT_MS, 0, Infinity);
+    const { signal } = options;
+    const { cluster, closeObservers } = this.#client;
+    let check = () => {};
+    const ready = new Promise<void>((resolve, reject) => {
+      check = () => {
+        if (signal?.aborted) reject(signal.reason);
+        else if (this.#client.closed) reject(brokerClosed());
+        else if (cluster.leaderSession(now())) resolve();
+        else if (cluster.refusal) reject(cluster.refusal);
+      };
+    });
+    const unsubscribe = onAbort(signal, check);
+    for (const observers of [cluster.observers, closeObservers]) observers.add(check);
+    keepProcessAlive();
+    check();
+    await within(timeoutMs, ready, () => {
+      throw new TicketError("not_connected", `the broker is not ready: ${cluster.explain()}`);
+    }).finally(() => {
+      unsubscribe();
+      for (const observers of [cluster.observers, closeObservers]) observers.delete(check);
+      letProcessExit();
+    });
+  }
+
+  /**
+   * Ends all waits, gives pending releases up to five seconds, and disconnects.
+   * Held tickets are not released, because their work may still run. They are no longer extended.
+   */
+  close(): Promise<void> {
+    return this.#client.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  async #timedOut({ keys }: Demand, inside: unknown): Promise<never> {
+    throw await explainTimeout(this.#client, keys, heldTickets(inside));
+  }
+}
+
+async function hold<T>(ticket: Ticket, work: Work<T>): Promise<T> {
+  let result: T;
+  keepProcessAlive();
+  try {
+    // Other callers that were granted in the same turn may have blocked the event loop.
+    if (ticket.lost) throw ticket.signal.reason;
+    result = await work(ticket);
+  } catch (error) {
+    await ticket[Symbol.asyncDispose]().catch(() => {});
+    throw error;
+  } finally {
+    letProcessExit();
+  }
+  await ticket[Symbol.asyncDispose]();
+  return result;
+}

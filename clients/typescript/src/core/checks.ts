@@ -1,0 +1,82 @@
+/** Checks of arguments. They take `unknown`, because JavaScript callers have no compiler. */
+
+import { InvalidInputError, quote } from "./errors.js";
+import { KEY_BYTES_MAX, LEASE_S_MAX, TOKEN_LIMIT } from "./frames.js";
+
+const KEYS_MAX = 16;
+const LIMIT_MAX = 10_000;
+const NOTE_BYTES_MAX = 256;
+
+export function invalid(field: string, value: unknown, range: string): InvalidInputError {
+  return new InvalidInputError(field, quote(value), range);
+}
+
+export function checkKey(key: unknown): string {
+  // UTF-8 has no encoding for a lone surrogate, so two such keys could become one.
+  if (typeof key === "string" && /^[^ \r\n\p{Cs}]+$/u.test(key) && Buffer.byteLength(key) <= KEY_BYTES_MAX) {
+    return key;
+  }
+  throw invalid("key", key, `1 to ${KEY_BYTES_MAX} bytes of UTF-8 without spaces or line breaks`);
+}
+
+/** Returns the distinct keys of a key set, or a single key as a set of one. */
+export function checkKeys(keys: unknown): [string, ...string[]] {
+  if (!Array.isArray(keys)) return [checkKey(keys)];
+  const distinct = new Set(Array.from(keys, checkKey));
+  const [first, ...rest] = distinct;
+  if (first !== undefined && distinct.size <= KEYS_MAX) return [first, ...rest];
+  throw new InvalidInputError("keys", `(${distinct.size} keys)`, `1 to ${KEYS_MAX} distinct keys`);
+}
+
+export function checkDuration(field: string, ms: unknown, least: number, most: number): number {
+  if (typeof ms === "number" && ms >= least && ms <= most) return ms;
+  throw invalid(field, ms, `${least} to ${most} milliseconds`);
+}
+
+/** Returns the lease in whole seconds, rounded up. */
+export function checkLease(ms: unknown): number {
+  return Math.ceil(checkDuration("leaseMs", ms, 1, LEASE_S_MAX * 1000) / 1000);
+}
+
+export function checkLimit(limit: unknown): number {
+  if (typeof limit === "number" && Number.isInteger(limit) && limit >= 1 && limit <= LIMIT_MAX) return limit;
+  throw invalid("limit", limit, `an integer from 1 to ${LIMIT_MAX}`);
+}
+
+export function checkNote(note: unknown): string {
+  if (
+    typeof note === "string" &&
+    !/[\p{Cc}\p{Cs}]/u.test(note) &&
+    Buffer.byteLength(note) <= NOTE_BYTES_MAX
+  ) {
+    return note;
+  }
+  throw invalid("note", note, `at most ${NOTE_BYTES_MAX} bytes of UTF-8 without control characters`);
+}
+
+export function checkToken(token: unknown): bigint {
+  if (typeof token === "bigint" && token > 0n && token < TOKEN_LIMIT) return token;
+  throw invalid("token", token, "a bigint from 1 to 2^62 - 1, such as ticket.token");
+}
+
+export function checkFlag(field: string, flag: unknown, fallback: boolean): boolean {
+  if (flag === undefined || typeof flag === "boolean") return flag ?? fallback;
+  throw invalid(field, flag, "true or false");
+}
+
+export function checkFunction(field: string, value: unknown): void {
+  if (typeof value !== "function") throw invalid(field, value, "a function");
+}
+
+/** Refuses unknown options, because a misspelt `waitMs` would otherwise select the default without a word. */
+export function checkOptions(options: unknown, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null) throw invalid("options", options, "an object");
+  if (options instanceof AbortSignal) throw invalid("options", options, "{ signal }, not the signal itself");
+  for (const name of Object.keys(options)) {
+    if (!known.includes(name)) throw invalid("option", name, `one of ${known.join(", ")}`);
+  }
+  const { signal } = options as { signal?: Partial<AbortSignal> | null };
+  if (signal !== undefined && typeof signal?.addEventListener !== "function") {
+    throw invalid("signal", signal, "an AbortSignal");
+  }
+}

@@ -1,0 +1,197 @@
+import { isWireAddress } from "./address.js";
+import { malformed, quote } from "./errors.js";
+import { EXCLUSIVE, KEY_BYTES_MAX, SHARED, TOKEN_LIMIT } from "./frames.js";
+import type { Holder, KeyState } from "./state.js";
+
+interface Echo {
+  /** The owner, fencing token or inspection id of the request. */
+  readonly id: bigint;
+  readonly key: string;
+}
+
+export interface Grant extends Echo {
+  readonly type: "granted";
+  readonly token: bigint;
+  readonly waitedMs: number;
+  readonly slot: number | undefined;
+}
+
+type Plain =
+  "timeout" | "busy" | "notLeader" | "unsupported" | "denied" | "released" | "extended" | "notHeld";
+
+/** A reply to one request. */
+export type Answer =
+  | Grant
+  | (Echo & { readonly type: Plain })
+  | (Echo & { readonly type: "conflict"; readonly limit: number | undefined })
+  | (Echo & { readonly type: "state"; readonly state: KeyState });
+
+/** A frame that concerns the whole session. */
+export interface Notice {
+  readonly type: "keepAlive" | "leader" | "moved" | "error";
+  readonly text: string;
+}
+
+export type Reply = Answer | Notice;
+
+interface Layout {
+  readonly fieldBytes: number;
+  readonly textBytesMax: number;
+  /** `at` is the offset of the first field. */
+  read(bytes: Buffer, at: number, text: string): Reply;
+}
+
+const NEWLINE = 0x0a;
+const STATE_BYTES_MAX = 32 * 1024;
+const NOTICE_BYTES_MAX = 120;
+const HOLDER_FIELDS = 9;
+
+function checkedKey(text: string): string {
+  if (text === "" || text.includes(" ") || text.includes("\r")) throw malformed(`the key ${quote(text)}`);
+  return text;
+}
+
+function checkedToken(token: bigint): bigint {
+  if (token === 0n || token >= TOKEN_LIMIT) throw malformed(`the fencing token ${token}`);
+  return token;
+}
+
+function keyed(fieldBytes: number, read: Layout["read"]): Layout {
+  return {
+    fieldBytes,
+    textBytesMax: KEY_BYTES_MAX,
+    read: (bytes, at, text) => read(bytes, at, checkedKey(text)),
+  };
+}
+
+function plain(type: Plain): Layout {
+  return keyed(8, (bytes, at, key) => ({ type, id: bytes.readBigUInt64BE(at), key }));
+}
+
+function grant(permit: boolean): Layout {
+  return keyed(permit ? 24 : 20, (bytes, at, key) => ({
+    type: "granted",
+    id: bytes.readBigUInt64BE(at + 8),
+    key,
+    token: checkedToken(bytes.readBigUInt64BE(at)),
+    waitedMs: bytes.readUInt32BE(at + (permit ? 20 : 16)),
+    slot: permit ? bytes.readUInt32BE(at + 16) : undefined,
+  }));
+}
+
+function conflict(namesLimit: boolean): Layout {
+  return keyed(namesLimit ? 10 : 8, (bytes, at, key) => ({
+    type: "conflict",
+    id: bytes.readBigUInt64BE(at),
+    key,
+    limit: namesLimit ? bytes.readUInt16BE(at + 8) : undefined,
+  }));
+}
+
+function notice(type: Notice["type"], isValid: (text: string) => boolean): Layout {
+  return {
+    fieldBytes: 0,
+    textBytesMax: NOTICE_BYTES_MAX,
+    read(_bytes, _at, text) {
+      if (!isValid(text)) throw malformed(`the ${type} notice ${quote(text)}`);
+      return { type, text };
+    },
+  };
+}
+
+function decimal(text: string | undefined): bigint {
+  if (text === undefined || !/^\d{1,20}$/.test(text) || BigInt(text) >> 64n) {
+    throw malformed(`a key state with the number ${quote(text)}`);
+  }
+  return BigInt(text);
+}
+
+function readHolder(key: string, fields: string[]): Holder {
+  const number = (index: number) => Number(decimal(fields[index]));
+  const [name = "", note = "", keys] = fields.slice(6);
+  const limit = number(4);
+  const permit = limit !== EXCLUSIVE && limit !== SHARED;
+  return {
+    token: checkedToken(decimal(fields[0])),
+    name,
+    note,
+    heldMs: number(1),
+    leaseLeftMs: number(2),
+    leaseMs: number(3) * 1000,
+    keys: keys ? keys.split(" ").map(checkedKey) : [key],
+    shared: limit === SHARED,
+    limit: permit ? limit : undefined,
+    slot: permit ? number(5) : undefined,
+  };
+}
+
+function readState(bytes: Buffer, at: number, text: string): Answer {
+  const [first = "", version, holderCount, waiting, blockedBy, ...rest] = text.split("\r");
+  if (blockedBy === undefined || rest.length % HOLDER_FIELDS) throw malformed("an incomplete key state");
+  const key = checkedKey(first);
+  const holders: Holder[] = [];
+  while (rest.length > 0) holders.push(readHolder(key, rest.splice(0, HOLDER_FIELDS)));
+  const state = {
+    key,
+    version: decimal(version),
+    holders,
+    holderCount: Number(decimal(holderCount)),
+    waiting: Number(decimal(waiting)),
+    blockedBy: blockedBy || undefined,
+  };
+  return { type: "state", id: bytes.readBigUInt64BE(at), key, state };
+}
+
+/** `A` is absent, because it answers only a legacy acquire, which this library never sends. */
+const LAYOUTS: Readonly<Record<string, Layout>> = {
+  G: grant(false),
+  P: grant(true),
+  K: conflict(false),
+  J: conflict(true),
+  T: plain("timeout"),
+  B: plain("busy"),
+  V: plain("notLeader"),
+  U: plain("unsupported"),
+  D: plain("denied"),
+  R: plain("released"),
+  X: plain("extended"),
+  N: plain("notHeld"),
+  S: { fieldBytes: 8, textBytesMax: STATE_BYTES_MAX, read: readState },
+  L: notice("leader", isWireAddress),
+  M: notice("moved", isWireAddress),
+  E: notice("error", (text) => /^[ -~]+$/.test(text)),
+};
+
+/** Splits a byte stream into replies. It buffers at most one incomplete frame. */
+export class Decoder {
+  #rest: Buffer | undefined;
+
+  get bufferedBytes(): number {
+    return this.#rest?.length ?? 0;
+  }
+
+  /** Passes each complete reply to `take`. Throws a `protocol` error at the first malformed one. */
+  feed(chunk: Buffer, take: (reply: Reply) => void): void {
+    const bytes = this.#rest ? Buffer.concat([this.#rest, chunk]) : chunk;
+    let at = 0;
+    while (at < bytes.length) {
+      const opcode = String.fromCharCode(bytes.readUInt8(at));
+      if (opcode === "\n") {
+        at++;
+        take({ type: "keepAlive", text: "" });
+        continue;
+      }
+      const layout = LAYOUTS[opcode];
+      if (!layout) throw malformed(`the unknown opcode ${quote(opcode)}`);
+      const textAt = at + 1 + layout.fieldBytes;
+      const end = bytes.indexOf(NEWLINE, textAt);
+      if ((end < 0 ? bytes.length : end) - textAt > layout.textBytesMax) {
+        throw malformed(`an overlong ${opcode} frame`);
+      }
+      if (end < 0) break;
+      take(layout.read(bytes, at + 1, bytes.toString("utf8", textAt, end)));
+      at = end + 1;
+    }
+    this.#rest = at < bytes.length ? bytes.subarray(at) : undefined;
+  }
+}

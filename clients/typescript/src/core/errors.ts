@@ -1,0 +1,99 @@
+import type { KeyState } from "./state.js";
+
+/** Why a call failed. Every library of the service uses the same kinds. */
+export type ErrorKind =
+  | "auth"
+  | "busy"
+  | "closed"
+  | "conflict"
+  | "denied"
+  | "indeterminate"
+  | "insufficient_lease"
+  | "invalid_input"
+  | "io"
+  | "lease_lost"
+  | "not_connected"
+  | "protocol"
+  | "timeout"
+  | "unsupported";
+
+/** The base class of the broker's errors. Programs branch on `kind`; the message is for people. */
+export class TicketError extends Error {
+  override readonly name: string = "TicketError";
+
+  constructor(
+    readonly kind: ErrorKind,
+    message: string,
+    options?: { cause?: unknown },
+  ) {
+    super(message, options);
+  }
+}
+
+/** An argument was refused before anything was sent. */
+export class InvalidInputError extends TicketError {
+  override readonly name = "InvalidInputError";
+
+  constructor(
+    readonly field: string,
+    readonly value: string,
+    readonly range: string,
+  ) {
+    super("invalid_input", `invalid ${field} ${value}: expected ${range}`);
+  }
+}
+
+/** The wait ran out. `state` describes the key that was in the way, if the leader reported it in time. */
+export class LockTimeoutError extends TicketError {
+  override readonly name = "LockTimeoutError";
+
+  constructor(
+    message: string,
+    readonly state?: KeyState,
+  ) {
+    super("timeout", message);
+  }
+}
+
+/** The lease ended while the ticket was in use, so another caller may hold the key. */
+export class LeaseLostError extends TicketError {
+  override readonly name = "LeaseLostError";
+
+  constructor(
+    readonly key: string,
+    readonly token: bigint,
+    cause: string,
+  ) {
+    super("lease_lost", `the lease on ${quote(key)} was lost: ${cause}; stop the work and lock again`);
+  }
+}
+
+/** Formats a value for a message, with control characters escaped and a bounded length. */
+export function quote(value: unknown): string {
+  if (typeof value === "string")
+    return JSON.stringify(value.length > 160 ? `${value.slice(0, 160)}…` : value);
+  return value !== null && (typeof value === "object" || typeof value === "function")
+    ? `(${typeof value})`
+    : String(value);
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : quote(error);
+}
+
+/** The server broke the protocol. This closes the session. */
+export function malformed(what: string): TicketError {
+  return new TicketError("protocol", `the server sent ${what}`);
+}
+
+export function brokerClosed(): TicketError {
+  return new TicketError("closed", "the broker is closed; create a new one");
+}
+
+export function denied(keys: readonly string[]): TicketError {
+  return new TicketError(
+    "denied",
+    `access to ${keys.map(quote).join(", ")} was denied: a key is outside the client token's prefixes; ` +
+      "use another key, or ask an operator to widen the token",
+  );
+}

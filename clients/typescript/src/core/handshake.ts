@@ -1,0 +1,63 @@
+import { createHash } from "node:crypto";
+import { isWireAddress } from "./address.js";
+import type { Domain } from "./domain.js";
+import { malformed, quote, TicketError } from "./errors.js";
+import { TOKEN_LIMIT } from "./frames.js";
+
+export const LINE_BYTES_MAX = 256;
+const NONCE_LENGTH_MIN = 16;
+
+export interface Banner {
+  /** Whether the server has everything that release 0.2.0 has. */
+  readonly supported: boolean;
+  /** Absent until the node is a member. */
+  readonly domain: Domain | undefined;
+  /** The address that the node advertises, which leader hints use. */
+  readonly node: string | undefined;
+  readonly nonce: string;
+}
+
+/** Parses the server's first line, without its newline. */
+export function parseBanner(line: string): Banner {
+  const invalid = () =>
+    new TicketError(
+      "protocol",
+      `the server sent ${quote(line)} instead of a ticketing banner; check that this is a node's client port`,
+    );
+  const [, head, nonce] = /^TICKETING\/(\S*) (.*)$/s.exec(line) ?? [];
+  if (head === undefined || nonce === undefined || nonce.length < NONCE_LENGTH_MIN) throw invalid();
+  const fields = head.split("+").slice(1);
+  const value = (name: string) => fields.find((field) => field.startsWith(`${name}=`))?.slice(2);
+  const [text, node] = [value("d"), value("n")];
+  if (node !== undefined && !isWireAddress(node)) throw invalid();
+  let domain: Domain | undefined;
+  if (text !== undefined) {
+    const digits = /^(\d{1,19})\.[0-9a-f]{16}$/.exec(text)?.[1];
+    if (digits === undefined || BigInt(digits) >= TOKEN_LIMIT) throw invalid();
+    domain = { text, firstToken: BigInt(digits), standalone: fields.includes("s") };
+  }
+  return { supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)), domain, node, nonce };
+}
+
+export function respond(token: string, nonce: string): string {
+  return `${createHash("sha256").update(token).update(nonce).digest("base64url")}\n`;
+}
+
+/** Parses the line after the response, and returns the leader that it names, if any. */
+export function parseVerdict(line: string): string | undefined {
+  if (line === "") return undefined;
+  if (line.startsWith("L") && isWireAddress(line.slice(1))) return line.slice(1);
+  throw line.startsWith("E")
+    ? closedBy(line.slice(1))
+    : malformed(`the line ${quote(line)} in the handshake`);
+}
+
+/** Explains the reason of an `E` frame. */
+export function closedBy(reason: string): TicketError {
+  return reason === "auth_failed"
+    ? new TicketError(
+        "auth",
+        "the client token is missing, wrong or removed (auth_failed); use the token from the cluster's client.toml",
+      )
+    : new TicketError("not_connected", `the node closed the session with the reason ${quote(reason)}`);
+}

@@ -1,0 +1,125 @@
+import type { Answer, Grant } from "./decoder.js";
+import { malformed } from "./errors.js";
+import { EXCLUSIVE, type Repeatable, SHARED } from "./frames.js";
+import { extensionEnd, isPossibleWait } from "./lease.js";
+
+/** When a batch of frames was handed to the socket. Until then it holds an earlier time, which is safe. */
+export interface Stamp {
+  at: number;
+}
+
+export interface SentAcquire<A> {
+  readonly caller: A;
+  readonly key: string;
+  readonly limit: number;
+  readonly stamp: Stamp;
+}
+
+interface SentRepeatable<R> {
+  readonly caller: R;
+  readonly request: Repeatable;
+  readonly stamp: Stamp;
+}
+
+export type Match<A, R> =
+  | { readonly to: "acquire"; readonly caller: A }
+  /** `leaseEnd` is what an `extended` answer proves. */
+  | { readonly to: "repeatable"; readonly caller: R; readonly leaseEnd: number }
+  | { readonly to: "abandoned" };
+
+type AnswerType = Answer["type"];
+const ANSWERS: Record<Repeatable["op"] | "acquire", readonly AnswerType[]> = {
+  acquire: ["granted", "timeout", "busy", "notLeader", "conflict", "unsupported", "denied"],
+  release: ["released", "notHeld", "denied"],
+  cancel: ["released", "notHeld", "denied"],
+  extend: ["extended", "notHeld", "denied"],
+  inspect: ["state", "busy", "notLeader", "denied"],
+};
+
+const GENERATION_MS = 60_000;
+const GENERATION_SIZE = 131_072;
+
+/** The unanswered requests of one session. `A` and `R` are whatever waits for an acquire or another request. */
+export class RequestTable<A, R> {
+  readonly #acquires = new Map<bigint, SentAcquire<A>>();
+  readonly #repeatables = new Map<bigint, SentRepeatable<R>[]>();
+  #repeatableCount = 0;
+  // A cancelled acquire may or may not get a reply of its own, so its key is kept for two generations.
+  #abandoned = new Map<bigint, string>();
+  #abandonedEarlier = new Map<bigint, string>();
+  #generationAt = 0;
+
+  get repeatableCount(): number {
+    return this.#repeatableCount;
+  }
+
+  acquires(): A[] {
+    return Array.from(this.#acquires.values(), (sent) => sent.caller);
+  }
+
+  /** Whether an acquire is open, or another request whose caller `waits`. */
+  isAwaited(waits: (caller: R) => boolean): boolean {
+    return (
+      this.#acquires.size > 0 || [...this.#repeatables.values()].flat().some((sent) => waits(sent.caller))
+    );
+  }
+
+  addAcquire(owner: bigint, sent: SentAcquire<A>): void {
+    this.#acquires.set(owner, sent);
+  }
+
+  addRepeatable(request: Repeatable, caller: R, stamp: Stamp): void {
+    const sent = { caller, request, stamp };
+    const queue = this.#repeatables.get(request.id);
+    if (queue) queue.push(sent);
+    else this.#repeatables.set(request.id, [sent]);
+    this.#repeatableCount++;
+  }
+
+  abandon(owner: bigint, now: number): void {
+    const sent = this.#acquires.get(owner);
+    if (!sent) return;
+    this.#acquires.delete(owner);
+    if (now - this.#generationAt > GENERATION_MS || this.#abandoned.size >= GENERATION_SIZE) {
+      this.#abandonedEarlier = this.#abandoned;
+      this.#abandoned = new Map();
+      this.#generationAt = now;
+    }
+    this.#abandoned.set(owner, sent.key);
+  }
+
+  /** Removes the request that `answer` belongs to. Throws a `protocol` error, and removes nothing, if none fits. */
+  match(answer: Answer, now: number): Match<A, R> {
+    const { id, key, type } = answer;
+    if (ANSWERS.acquire.includes(type)) {
+      const sent = this.#acquires.get(id);
+      if (sent?.key === key) {
+        if (answer.type === "granted") checkGrant(answer, sent, now);
+        this.#acquires.delete(id);
+        return { to: "acquire", caller: sent.caller };
+      }
+      for (const abandoned of [this.#abandoned, this.#abandonedEarlier]) {
+        if (abandoned.get(id) === key && abandoned.delete(id)) return { to: "abandoned" };
+      }
+    }
+    const queue = this.#repeatables.get(id) ?? [];
+    const index = queue.findIndex(({ request }) => request.key === key && ANSWERS[request.op].includes(type));
+    const sent = queue[index];
+    if (!sent) throw malformed(`a reply (${type}) to a request that was never sent`);
+    // The reply may belong to any open extension, so it proves only the earliest start and the shortest lease.
+    let leaseS = Infinity;
+    for (const { request } of queue) if (request.op === "extend") leaseS = Math.min(leaseS, request.leaseS);
+    if (queue.length === 1) this.#repeatables.delete(id);
+    else queue.splice(index, 1);
+    this.#repeatableCount--;
+    const leaseEnd = type === "extended" ? extensionEnd(sent.stamp.at, leaseS * 1000) : 0;
+    return { to: "repeatable", caller: sent.caller, leaseEnd };
+  }
+}
+
+function checkGrant({ slot, waitedMs }: Grant, { limit, stamp }: SentAcquire<unknown>, now: number): void {
+  const permit = limit !== EXCLUSIVE && limit !== SHARED;
+  if (permit ? slot === undefined || slot >= limit : slot !== undefined)
+    throw malformed("a grant with a wrong slot");
+  if (!isPossibleWait(stamp.at, now, waitedMs)) throw malformed(`the impossible wait of ${waitedMs} ms`);
+}

@@ -1,0 +1,76 @@
+/** Turns the arguments of a locking call into a validated request. */
+
+import type { Demand } from "./acquire.js";
+import {
+  checkDuration,
+  checkFlag,
+  checkKey,
+  checkKeys,
+  checkLease,
+  checkLimit,
+  checkNote,
+  checkOptions,
+  invalid,
+} from "./core/checks.js";
+import { EXCLUSIVE, encodeOptions, SHARED } from "./core/frames.js";
+import type { LockOptions, SemaphoreOptions, WaitOptions } from "./options.js";
+import { Ticket } from "./ticket.js";
+
+export const DEFAULT_MS = 30_000;
+const INSIDE_MAX = 32;
+export const HOLD_OPTIONS = ["leaseMs", "autoExtend", "confirmRelease", "signal"];
+const COMMON_OPTIONS = [...HOLD_OPTIONS, "minWorkBudgetMs", "note", "inside"];
+const TRY_OPTIONS = [...COMMON_OPTIONS, "shared"];
+const LOCK_OPTIONS = ["waitMs", ...TRY_OPTIONS];
+const SEMAPHORE_OPTIONS = ["limit", "allowOtherLimits", "waitMs", ...COMMON_OPTIONS];
+
+export function lockDemand(keys: unknown, options: LockOptions): Demand {
+  checkOptions(options, LOCK_OPTIONS);
+  const distinct = checkKeys(keys);
+  const shared = checkFlag("shared", options.shared, false);
+  if (shared && distinct.length > 1) throw invalid("shared", true, "false for a key set");
+  return demand(distinct, shared ? SHARED : EXCLUSIVE, false, options);
+}
+
+export function tryDemand(keys: unknown, options: LockOptions): Demand {
+  checkOptions(options, TRY_OPTIONS);
+  return lockDemand(keys, { ...options, waitMs: 0 });
+}
+
+export function semaphoreDemand(name: unknown, options: SemaphoreOptions): Demand {
+  checkOptions(options, SEMAPHORE_OPTIONS);
+  const otherLimits = checkFlag("allowOtherLimits", options.allowOtherLimits, false);
+  return demand([checkKey(name)], checkLimit(options.limit), otherLimits, options);
+}
+
+/** Returns the outer tickets of a nested request that are still held. */
+export function heldTickets(inside: unknown): Ticket[] {
+  if (inside === undefined) return [];
+  const tickets: unknown[] = Array.isArray(inside) ? inside : [inside];
+  if (!tickets.every((ticket) => ticket instanceof Ticket)) {
+    throw invalid("inside", inside, "a ticket or an array of tickets");
+  }
+  return [...new Set(tickets)].filter((ticket) => ticket.remainingMs > 0);
+}
+
+function demand(keys: Demand["keys"], limit: number, otherLimits: boolean, options: WaitOptions): Demand {
+  const { waitMs = DEFAULT_MS, leaseMs = DEFAULT_MS, minWorkBudgetMs = 0, note, inside, signal } = options;
+  const leaseS = checkLease(leaseMs);
+  // A full list tells the leader that the caller may hold more.
+  const held = heldTickets(inside)
+    .map((ticket) => ticket.token)
+    .sort((one, other) => Number(one - other))
+    .slice(0, INSIDE_MAX);
+  const words = encodeOptions(otherLimits, held, note === undefined ? "" : checkNote(note));
+  return {
+    keys,
+    limit,
+    leaseS,
+    options: words || limit !== EXCLUSIVE ? words : undefined,
+    waitMs: checkDuration("waitMs", waitMs, 0, Infinity),
+    minWorkBudgetMs: checkDuration("minWorkBudgetMs", minWorkBudgetMs, 0, leaseS * 1000),
+    autoExtend: checkFlag("autoExtend", options.autoExtend, true),
+    confirmRelease: checkFlag("confirmRelease", options.confirmRelease, true),
+    signal,
+  };
+}

@@ -1,0 +1,23 @@
+export { type Keys, TicketBroker, type Work } from "./broker.js";
+export {
+  type ErrorKind,
+  InvalidInputError,
+  LeaseLostError,
+  LockTimeoutError,
+  TicketError,
+} from "./core/errors.js";
+export type { Holder, KeyState } from "./core/state.js";
+export {
+  advanceMarks,
+  type Database,
+  type Fenced,
+  type MarksOptions,
+  marksSchema,
+  NoTransactionError,
+  type QueryFunction,
+  StaleTokenError,
+} from "./fencing.js";
+export type { TlsMode } from "./net/settings.js";
+export type * from "./options.js";
+export type { BrokerEvent, Logger } from "./runtime/telemetry.js";
+export { type ExtendOptions, type ReleaseOptions, Ticket } from "./ticket.js";

@@ -1,0 +1,150 @@
+import type { Client } from "./client.js";
+import { Backoff } from "./core/backoff.js";
+import { brokerClosed, LeaseLostError, LockTimeoutError, quote, TicketError } from "./core/errors.js";
+import { AT_ONCE, EXCLUSIVE, LEASE_S_MAX, SHARED } from "./core/frames.js";
+import type { KeyState } from "./core/state.js";
+import { type Plan, RETRY_MS, type Success } from "./retrier.js";
+import { keepProcessAlive, letProcessExit } from "./runtime/alarms.js";
+import { now } from "./runtime/clock.js";
+import { randomId } from "./runtime/ids.js";
+import { onAbort, sleep } from "./runtime/waiting.js";
+import { type Terms, Ticket } from "./ticket.js";
+
+/** The leader answers a watch after ten seconds at the latest. */
+const POLL_MS = 15_000;
+const EXPLAIN_MS = 100;
+
+function send(client: Client, plan: Omit<Plan, "settle">, signal: AbortSignal | undefined): Promise<Success> {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    if (client.closed) throw brokerClosed();
+    const retry = client.retrier.submit({
+      ...plan,
+      settle(result) {
+        unsubscribe();
+        if (result instanceof TicketError) reject(result);
+        else resolve(result);
+      },
+    });
+    const unsubscribe = onAbort(signal, () => {
+      retry.abandon();
+      reject(signal?.reason);
+    });
+  });
+}
+
+interface Query {
+  readonly version?: bigint;
+  readonly token?: bigint;
+  readonly withinMs?: number;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export async function inspect(client: Client, key: string, query: Query): Promise<KeyState> {
+  const { version = AT_ONCE, token = 0n, withinMs = RETRY_MS, signal } = query;
+  const request = { op: "inspect", id: randomId(), key, version, token } as const;
+  const patience = version === AT_ONCE ? {} : { attemptMs: () => POLL_MS };
+  const { answer } = await send(
+    client,
+    { request, domain: undefined, until: now() + withinMs, ...patience },
+    signal,
+  );
+  if (answer.type === "state") return answer.state;
+  throw new TicketError(
+    "busy",
+    `cannot inspect ${quote(key)}: the leader has too many inspections; try again later`,
+  );
+}
+
+export async function* watch(
+  client: Client,
+  key: string,
+  since: bigint | undefined,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<KeyState, void, undefined> {
+  const backoff = new Backoff(100, 3200);
+  let version = since ?? AT_ONCE;
+  for (;;) {
+    let state: KeyState;
+    try {
+      state = await inspect(client, key, { version, withinMs: Infinity, signal });
+    } catch (error) {
+      if (signal?.aborted || !(error instanceof TicketError && error.kind === "busy")) throw error;
+      keepProcessAlive();
+      await sleep(backoff.next(), signal).finally(letProcessExit);
+      continue;
+    }
+    backoff.reset();
+    if (state.version === version) continue;
+    version = state.version;
+    yield state;
+  }
+}
+
+export interface Adoption extends Pick<Terms, "autoExtend" | "confirmRelease"> {
+  readonly leaseS: number | undefined;
+  readonly signal: AbortSignal | undefined;
+}
+
+export async function adopt(client: Client, key: string, token: bigint, adoption: Adoption): Promise<Ticket> {
+  const ended = () => new LeaseLostError(key, token, "the grant ended before it was adopted");
+  const { signal } = adoption;
+  const holder = (await inspect(client, key, { token, signal })).holders.find((each) => each.token === token);
+  if (!holder) throw ended();
+  const { domain } = client.cluster;
+  const leaseS = Math.min(LEASE_S_MAX, Math.max(adoption.leaseS ?? 1, holder.leaseMs / 1000));
+  // Only an extension bounds the lease on this process's clock.
+  const { leaseEnd } = await send(
+    client,
+    { request: { op: "extend", id: token, key, leaseS }, domain },
+    signal,
+  );
+  if (leaseEnd <= now() || domain !== client.cluster.domain) throw ended();
+  const [first = key, ...rest] = holder.keys;
+  const limit = holder.shared ? SHARED : (holder.limit ?? EXCLUSIVE);
+  const terms: Terms = { ...adoption, keys: [first, ...rest], limit, leaseS };
+  return new Ticket(client, terms, { token, slot: holder.slot, domain, end: leaseEnd });
+}
+
+function timedOut(keys: readonly string[], cause = "it stayed in use", state?: KeyState): LockTimeoutError {
+  const message = `cannot lock ${keys.map(quote).join(", ")} within the wait: ${cause}; try again, or raise waitMs`;
+  return new LockTimeoutError(message, state);
+}
+
+/** Returns the error for a wait that ran out. It names what was in the way if the leader says so quickly. */
+export async function explainTimeout(
+  client: Client,
+  keys: readonly string[],
+  held: readonly Ticket[],
+): Promise<Error> {
+  const own = keys.find((key) =>
+    held.some((ticket) => ticket.slot === undefined && ticket.keys.includes(key)),
+  );
+  if (own !== undefined) {
+    return new LockTimeoutError(
+      `cannot lock ${quote(own)}: the caller already holds it; release that ticket first`,
+    );
+  }
+  const states = await Promise.all(
+    keys.map((key) => inspect(client, key, { withinMs: EXPLAIN_MS }).catch(() => {})),
+  );
+  for (const state of states) {
+    const holder = state?.holders[0];
+    if (!state || !holder) continue;
+    const others = state.holderCount > 1 ? ` and ${state.holderCount - 1} more` : "";
+    const note = holder.note ? ` (${quote(holder.note)})` : "";
+    const writer = holder.shared && state.waiting > 0 ? ", and a waiting writer stops later readers" : "";
+    return timedOut(
+      keys,
+      `${quote(state.key)} is held by ${quote(holder.name)}${note}${others}${writer}`,
+      state,
+    );
+  }
+  const blocked = states.find((state) => state?.blockedBy);
+  if (!blocked) return timedOut(keys);
+  return timedOut(
+    keys,
+    `an earlier request for ${quote(blocked.key)} waits for ${quote(blocked.blockedBy)}`,
+    blocked,
+  );
+}

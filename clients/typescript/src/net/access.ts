@@ -1,0 +1,121 @@
+import { X509Certificate } from "node:crypto";
+import { existsSync } from "node:fs";
+import { resolve } from "node:path";
+import { createSecureContext, type SecureContext } from "node:tls";
+import { type Address, parseAddresses, trim } from "../core/address.js";
+import { invalid } from "../core/checks.js";
+import { InvalidInputError, messageOf, TicketError } from "../core/errors.js";
+import type { Telemetry } from "../runtime/telemetry.js";
+import { within } from "../runtime/waiting.js";
+import { readText, readTextSync } from "./files.js";
+import { type ConnectionSettings, isTlsWord, type TlsMode } from "./settings.js";
+
+export interface Tls {
+  readonly context: SecureContext;
+  readonly verify: boolean;
+}
+
+/** A slow disk must not delay the dial that saves a lease. */
+const REFRESH_MS = 250;
+/** Node trusts only its own list of roots by default, so a CA that the administrator installed is read from here. */
+const SYSTEM_BUNDLES = [
+  "/etc/ssl/certs/ca-certificates.crt",
+  "/etc/pki/tls/certs/ca-bundle.crt",
+  "/etc/ssl/cert.pem",
+];
+
+/** The addresses, client token and TLS context, which follow the files that they came from. */
+export class Access {
+  addresses: readonly Address[];
+  /** The spellings of the client token, in the order in which they are tried. */
+  tokens: readonly string[];
+  tls: Tls | undefined;
+  #mode: TlsMode;
+  #roots: string | undefined;
+  #refreshing: Promise<void> | undefined;
+  #problem = "";
+
+  constructor(
+    settings: ConnectionSettings,
+    private readonly reread: (() => Promise<ConnectionSettings>) | undefined,
+    private readonly telemetry: Telemetry,
+  ) {
+    this.addresses = parseAddresses(settings.addrs);
+    this.tokens = spellings(settings.token ?? "");
+    this.#mode = checkMode(settings.tls ?? "off");
+    const file = rootsFile(this.#mode);
+    try {
+      this.#useTls(this.#mode, file === undefined ? undefined : readTextSync(file));
+    } catch (cause) {
+      throw unusable(file, cause);
+    }
+    if (this.#mode === "insecure-skip-verify") {
+      telemetry.log("warn", "certificates are not verified, so anyone on the path can pose as a node");
+    }
+  }
+
+  /** Reads the files again. An unusable file changes nothing. */
+  async refresh(): Promise<void> {
+    this.#refreshing ??= this.#reload()
+      .catch((error) => {
+        const problem = messageOf(error);
+        if (problem !== this.#problem) this.telemetry.log("warn", `keeping the earlier settings: ${problem}`);
+        this.#problem = problem;
+      })
+      .finally(() => {
+        this.#refreshing = undefined;
+      });
+    await within(REFRESH_MS, this.#refreshing, () => {});
+  }
+
+  async #reload(): Promise<void> {
+    const settings = await this.reread?.();
+    const offered = settings?.tls ?? "off";
+    // A changed file must not weaken TLS.
+    const mode = offered === "off" || offered === "insecure-skip-verify" ? this.#mode : checkMode(offered);
+    const file = rootsFile(mode);
+    try {
+      const roots = file === undefined ? undefined : await readText(file);
+      if (roots !== this.#roots || (typeof mode === "string" && mode !== this.#mode))
+        this.#useTls(mode, roots);
+    } catch (cause) {
+      throw unusable(file, cause);
+    }
+    this.#mode = mode;
+    if (settings) {
+      this.addresses = parseAddresses(settings.addrs);
+      this.tokens = spellings(settings.token ?? "");
+    }
+    this.#problem = "";
+  }
+
+  #useTls(mode: TlsMode, roots: string | undefined): void {
+    if (mode === "off") return;
+    // OpenSSL would accept a file without any certificate, and then trust nothing.
+    if (roots !== undefined) new X509Certificate(roots);
+    const context = createSecureContext(roots === undefined ? {} : { ca: roots });
+    this.tls = { context, verify: mode !== "insecure-skip-verify" };
+    this.#roots = roots;
+  }
+}
+
+function spellings(token: unknown): string[] {
+  if (typeof token !== "string") throw new InvalidInputError("token", `(${typeof token})`, "a string");
+  return [...new Set([trim(token) || token, token])];
+}
+
+function checkMode(mode: TlsMode): TlsMode {
+  if (isTlsWord(mode)) return mode;
+  if (typeof mode.caFile === "string") return { caFile: resolve(mode.caFile) };
+  throw invalid("tls", mode, '"off", "system-roots", "insecure-skip-verify" or { caFile: PATH }');
+}
+
+function rootsFile(mode: TlsMode): string | undefined {
+  if (typeof mode === "object") return mode.caFile;
+  return mode === "system-roots" ? process.env.SSL_CERT_FILE || SYSTEM_BUNDLES.find(existsSync) : undefined;
+}
+
+function unusable(file: string | undefined, cause: unknown): TicketError {
+  const message = `cannot use the CA file ${file}: ${messageOf(cause)}; give the path of the cluster's ca.pem`;
+  return new TicketError("io", message, { cause });
+}

@@ -1,0 +1,295 @@
+import type { Grant } from "../core/decoder.js";
+import { type Domain, isFarAhead, judgeDomain } from "../core/domain.js";
+import { brokerClosed, TicketError } from "../core/errors.js";
+import { freezes, noticeFreeze } from "../runtime/alarms.js";
+import { now } from "../runtime/clock.js";
+import type { Telemetry } from "../runtime/telemetry.js";
+import type { Access } from "./access.js";
+import type { Connection } from "./dial.js";
+import type { Link } from "./link.js";
+import { leadsTo, Pool } from "./pool.js";
+import { Session, type SessionEvents } from "./session.js";
+
+export interface ClusterOptions {
+  readonly access: Access;
+  readonly hello: Buffer;
+  readonly allowFutureDomain: boolean;
+  readonly telemetry: Telemetry;
+  /** Releases a grant that nobody waits for. */
+  orphaned(grant: Grant, domain: string | undefined): void;
+}
+
+/** Tracks the domain and its leader, and chooses the session for each request. */
+export class Cluster {
+  /** Called in order of subscription whenever a waiting request may be able to go on. */
+  readonly observers = new Set<() => void>();
+  /** Called when the broker follows another domain. */
+  readonly domainObservers = new Set<() => void>();
+  readonly #pool: Pool;
+  readonly #sessions = new Map<Session, Link>();
+  readonly #sessionEvents: SessionEvents;
+  #domain: Domain | undefined;
+  #leader: string | undefined;
+  /** The session with the leader. It changes rarely, so that a caller's requests stay in order. */
+  #route: Session | undefined;
+  #refusal: TicketError | undefined;
+  #turn = 0;
+  #notifying = false;
+  #stale = false;
+  #stopped = false;
+
+  constructor(private readonly options: ClusterOptions) {
+    this.#sessionEvents = {
+      namedLeader: (session, leader) => {
+        this.#hear(session, leader);
+        this.#update();
+      },
+      notLeader: (session) => {
+        this.#depose(session);
+        this.#update();
+      },
+      orphaned: (session, grant) => options.orphaned(grant, session.domain?.text),
+      doubtChanged: () => this.#update(),
+      closed: (session, reason) => this.#closed(session, reason),
+    };
+    this.#pool = new Pool(options.access, {
+      connected: (link, connection) => this.#connected(link, connection),
+      failed: (link, error) => this.#failed(link, error),
+      changed: () => this.#update(),
+    });
+  }
+
+  get domain(): string | undefined {
+    return this.#domain?.text;
+  }
+
+  /** The error for every call while the cluster refuses this broker. */
+  get refusal(): TicketError | undefined {
+    return this.#refusal;
+  }
+
+  /** The session with the leader, unless there is none or it is in doubt. */
+  leaderSession(time: number): Session | undefined {
+    if (this.#route?.inDoubt(time)) this.#update();
+    return this.#route;
+  }
+
+  /** A session with the leader, even one in doubt. */
+  lastResort(time: number): Session | undefined {
+    return this.leaderSession(time) ?? this.#members().findLast((session) => this.leads(session));
+  }
+
+  /** Like `leaderSession`, but while no leader is known the nodes take turns, because one of them may lead. */
+  anySession(time: number): Session | undefined {
+    if (this.#leader !== undefined) return this.leaderSession(time);
+    const usable = this.#members().filter((session) => !session.inDoubt(time));
+    return usable[this.#turn++ % usable.length];
+  }
+
+  leads(session: Session): boolean {
+    return this.#leader !== undefined && session.node === this.#leader;
+  }
+
+  /** A grant proves that its node leads, even if no node has said so yet. */
+  granted(session: Session): void {
+    if (this.#leader === undefined && session.node !== undefined)
+      this.#sessionEvents.namedLeader(session, session.node);
+  }
+
+  /** A request sent at `sentAt` is overdue. Whatever broke its connection may have broken the node's others too. */
+  overdue(session: Session, sentAt: number): void {
+    if (!session.open) return;
+    for (const other of this.#sessions.keys()) {
+      if (other.node === session.node && other.openedAt <= sentAt) other.markOverdue();
+    }
+    this.#update();
+  }
+
+  /** Until when a try-acquire waits for a connection to the leader. */
+  graceEnd(time: number): number {
+    noticeFreeze(time);
+    this.#pool.startGrace(freezes.endedAt);
+    return this.#pool.graceEnd(this.#members().some((session) => session.hint !== undefined));
+  }
+
+  /** Says why no request reaches the leader, for an error message. */
+  explain(): string {
+    const failures = [...this.#pool.failures].map(([address, error]) => `${address}: ${error.message}`);
+    const foreign = [...this.#sessions].filter(([session]) => !this.#isMember(session));
+    const details = [
+      ...failures,
+      ...foreign.map(([, link]) => `${link.address.text}: not in the cluster's domain`),
+    ];
+    let summary = `the leader ${this.#leader} ${this.#route ? "did not answer" : "is not reachable"}`;
+    if (this.#leader === undefined)
+      summary = this.#sessions.size > 0 ? "no node knows a leader" : "no node is reachable";
+    return `${summary}${details.length > 0 ? ` (${details.join("; ")})` : ""}; run \`ticketing doctor\``;
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    this.#route = undefined;
+    this.#pool.stop();
+    for (const session of [...this.#sessions.keys()]) session.close(brokerClosed());
+  }
+
+  #isMember({ domain }: Session): boolean {
+    return domain !== undefined && (!this.#domain || domain.text === this.#domain.text);
+  }
+
+  #members(): Session[] {
+    return [...this.#sessions.keys()].filter((session) => this.#isMember(session));
+  }
+
+  #connected(link: Link, connection: Connection): void {
+    const objection = this.#objection(link, connection.banner.domain);
+    // The old session may have recovered, or turned out to lead, while its replacement was dialled.
+    const needless = link.session !== undefined && link.session === this.leaderSession(now());
+    if (objection || needless) {
+      connection.socket.destroy();
+      if (objection) link.fail(new TicketError("protocol", objection));
+      return;
+    }
+    const session = new Session(connection, this.options.hello, this.#sessionEvents);
+    this.#sessions.set(session, link);
+    this.#pool.failures.delete(link.address.text);
+    this.options.telemetry.emit("session_opened", "", link.address.text);
+    if (connection.leader === undefined) this.#depose(session);
+    else this.#hear(session, connection.leader);
+    if (session.open) link.attach(session);
+    this.#update();
+  }
+
+  #objection(link: Link, domain: Domain | undefined): string | undefined {
+    if (domain && !this.options.allowFutureDomain && isFarAhead(domain, Date.now())) {
+      return `its domain ${domain.text} is dated over 60 days ahead; correct the clocks, or set allowFutureDomain`;
+    }
+    if (this.#pool.unverified.has(link) && domain?.text !== this.domain)
+      return "it belongs to another cluster";
+    return undefined;
+  }
+
+  #failed(link: Link, error: TicketError): void {
+    this.#record(link, error);
+    if (leadsTo(link, this.#leader) && !this.#route) this.#reconsider(this.#leader);
+    this.#update();
+  }
+
+  #closed(session: Session, reason: TicketError): void {
+    const link = this.#sessions.get(session) as Link;
+    this.#sessions.delete(session);
+    this.options.telemetry.emit("session_ended", "", link.address.text, now() - session.openedAt);
+    if (link.session === session) {
+      link.detach(session);
+      if (!this.#stopped) this.#record(link, reason);
+    } else if (!link.session) {
+      link.fail(reason);
+    }
+    if (this.leads(session) && !this.#members().some((other) => this.leads(other)))
+      this.#reconsider(this.#leader);
+    this.#update();
+  }
+
+  #record({ address }: Link, error: TicketError): void {
+    const { failures } = this.#pool;
+    if (failures.get(address.text)?.message !== error.message) {
+      this.options.telemetry.log("warn", `the connection to ${address.text} failed: ${error.message}`);
+    }
+    failures.set(address.text, error);
+  }
+
+  /** Acts on a node's word about who leads. */
+  #hear(session: Session, leader: string): void {
+    const { domain } = session;
+    if (!domain) {
+      session.fail("the node has joined a cluster, and only a new banner names its domain");
+      return;
+    }
+    const verdict = judgeDomain(this.#domain, domain);
+    if (verdict === "refuse") {
+      session.close(
+        new TicketError("protocol", `its domain ${domain.text} conflicts with ${this.domain}; check addrs`),
+      );
+    } else if (verdict !== "ignore") {
+      session.hint = { leader, at: now() };
+      if (verdict === "follow") this.#follow(domain);
+      this.#setLeader(leader, session);
+    }
+  }
+
+  #follow(domain: Domain): void {
+    const old = this.#domain;
+    this.#domain = domain;
+    this.#leader = undefined;
+    if (old)
+      this.options.telemetry.log(
+        "warn",
+        `the domain changed to ${domain.text}, so all earlier tickets are lost`,
+      );
+    for (const observer of [...this.domainObservers]) observer();
+    for (const session of [...this.#sessions.keys()]) {
+      if (session.domain && !this.#isMember(session)) session.fail("the broker follows another domain now");
+    }
+  }
+
+  #setLeader(leader: string, source: Session): void {
+    if (leader === this.#leader) return;
+    this.#leader = leader;
+    this.options.telemetry.log("info", `the leader is ${leader}`);
+    const link = this.#sessions.get(source);
+    if (link && source.node !== leader) this.#pool.follow(leader, link);
+    this.#update();
+    for (const session of this.#members()) {
+      for (const caller of session.acquires()) caller.leaderChanged(!this.leads(session));
+    }
+  }
+
+  /** Acts on a node's word that it does not lead. */
+  #depose(session: Session): void {
+    if (!this.#isMember(session)) return;
+    for (const other of this.#members()) {
+      if (other.node === session.node && other.hint?.leader === session.node) other.hint = undefined;
+    }
+    if (!this.leads(session)) return;
+    this.#leader = undefined;
+    this.#reconsider(session.node);
+  }
+
+  /** Returns to the newest hint for another node. No node repeats a hint, so a stale one must not be the last word. */
+  #reconsider(unusable: string | undefined): void {
+    const [source] = this.#members()
+      .filter(({ hint }) => hint && hint.leader !== unusable)
+      .sort((one, other) => (other.hint?.at ?? 0) - (one.hint?.at ?? 0));
+    if (source?.hint) this.#setLeader(source.hint.leader, source);
+  }
+
+  #update(): void {
+    if (this.#stopped) return;
+    const time = now();
+    const usable = (session: Session) =>
+      session.open && this.leads(session) && this.#isMember(session) && !session.inDoubt(time);
+    const old = this.#route;
+    if (!old || !usable(old)) this.#route = [...this.#sessions.keys()].findLast(usable);
+    if (old && !this.#route) this.#pool.startGrace(time);
+    if (this.#route) this.#pool.endSearch();
+    else this.#pool.search(this.#leader);
+    this.#pool.maintain(time, this.#leader);
+    this.#refusal = this.#sessions.size === 0 ? this.#pool.refusal() : undefined;
+    this.#notify();
+  }
+
+  /** An observer can cause another update. That one is announced after the current round. */
+  #notify(): void {
+    this.#stale = true;
+    if (this.#notifying) return;
+    this.#notifying = true;
+    try {
+      while (this.#stale) {
+        this.#stale = false;
+        for (const observer of [...this.observers]) observer();
+      }
+    } finally {
+      this.#notifying = false;
+    }
+  }
+}

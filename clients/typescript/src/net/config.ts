@@ -1,0 +1,92 @@
+import { stat } from "node:fs/promises";
+import { dirname, join, resolve } from "node:path";
+import { parse, TomlError } from "smol-toml";
+import { parseAddresses, trim } from "../core/address.js";
+import { InvalidInputError, messageOf, quote } from "../core/errors.js";
+import { readText } from "./files.js";
+import { type ConnectionSettings, isTlsWord, type TlsMode } from "./settings.js";
+
+const FILE_NAME = "client.toml";
+const KEYS = ["addrs", "token", "token_file", "tls"];
+
+type Overrides = { readonly [Name in keyof ConnectionSettings]?: ConnectionSettings[Name] | undefined };
+
+/**
+ * Finds the settings as the `ticketing` command does: options override variables, which override `client.toml`.
+ * Returns a function that reads them. It keeps to the file that was found, even if that is later deleted, because a
+ * new search could find the file of another cluster.
+ */
+export async function findConfig(
+  path: string | undefined,
+  overrides: Overrides,
+  env: NodeJS.ProcessEnv = process.env,
+  here: string = process.cwd(),
+): Promise<() => Promise<ConnectionSettings>> {
+  const addrs = overrides.addrs ?? (env.TICKETING_ADDRS || undefined);
+  const token = overrides.token ?? (env.TICKETING_TOKEN || undefined);
+  const tls = overrides.tls ?? (env.TICKETING_TLS ? tlsMode(env.TICKETING_TLS, here) : undefined);
+  if (addrs !== undefined && token !== undefined && tls !== undefined)
+    return async () => ({ addrs, token, tls });
+
+  const named = path ?? (env.TICKETING_CONFIG || undefined);
+  const candidates = searchPath(env, here);
+  const file = named === undefined ? await firstFile(candidates) : await fileIn(resolve(here, named));
+  if (file === undefined) {
+    if (addrs !== undefined) return async () => ({ addrs, token, tls });
+    const range = `a path, TICKETING_CONFIG, TICKETING_ADDRS, or one of the files ${candidates.join(", ")}`;
+    throw new InvalidInputError("path", "(no client.toml was found)", range);
+  }
+  return async () => {
+    try {
+      const written = await readClientFile(file);
+      return { addrs: addrs ?? written.addrs, token: token ?? written.token, tls: tls ?? written.tls };
+    } catch (error) {
+      // The parser's own message quotes the line, which may hold the token.
+      const problem = error instanceof TomlError ? `line ${error.line} is not valid TOML` : messageOf(error);
+      throw new InvalidInputError(
+        "path",
+        `${quote(file)} (${problem})`,
+        "a valid client.toml or its directory",
+      );
+    }
+  };
+}
+
+function searchPath(env: NodeJS.ProcessEnv, here: string): string[] {
+  const user = env.XDG_CONFIG_HOME || (env.HOME && join(env.HOME, ".config"));
+  const folders = [".", "ticketing-cluster", ...(user ? [join(user, "ticketing")] : [])];
+  return folders.map((folder) => resolve(here, folder, FILE_NAME));
+}
+
+async function firstFile(paths: string[]): Promise<string | undefined> {
+  for (const path of paths) if ((await stat(path).catch(() => undefined))?.isFile()) return path;
+  return undefined;
+}
+
+async function fileIn(path: string): Promise<string> {
+  return (await stat(path).catch(() => undefined))?.isDirectory() ? join(path, FILE_NAME) : path;
+}
+
+function tlsMode(text: string, folder: string): TlsMode {
+  const word = trim(text);
+  return isTlsWord(word) ? word : { caFile: resolve(folder, text) };
+}
+
+async function readClientFile(file: string): Promise<ConnectionSettings> {
+  const table = parse(await readText(file));
+  const unknown = Object.keys(table).find((key) => !KEYS.includes(key));
+  if (unknown !== undefined) throw new Error(`the key ${quote(unknown)} is not one of ${KEYS.join(", ")}`);
+  const text = (key: string, fallback = "") => {
+    const value = table[key] ?? fallback;
+    if (typeof value !== "string") throw new Error(`${key} is not a string`);
+    return value;
+  };
+  const tokenFile = text("token_file");
+  if (tokenFile && text("token")) throw new Error("it sets both token and token_file");
+  const folder = dirname(file);
+  return {
+    addrs: parseAddresses(table.addrs ?? []).map((address) => address.text),
+    token: tokenFile ? (await readText(resolve(folder, tokenFile))).replace(/\n+$/, "") : text("token"),
+    tls: tlsMode(text("tls", "off"), folder),
+  };
+}

@@ -1,0 +1,138 @@
+import type { Address } from "../core/address.js";
+import { Backoff } from "../core/backoff.js";
+import { messageOf, TicketError } from "../core/errors.js";
+import { Alarm } from "../runtime/alarms.js";
+import { now } from "../runtime/clock.js";
+import type { Access } from "./access.js";
+import { type Connection, dial } from "./dial.js";
+import type { Resolver } from "./resolver.js";
+import type { Session } from "./session.js";
+
+export interface LinkEvents {
+  /** The settings have been read again. */
+  refreshed(): void;
+  /** The name look-up of the current dial has ended. */
+  resolved(link: Link, tookMs: number): void;
+  connected(link: Link, connection: Connection): void;
+  failed(link: Link, error: TicketError): void;
+}
+
+const STABLE_MS = 1000;
+
+/** Keeps one session open to an address, and dials a replacement while that session is in doubt. */
+export class Link {
+  session: Session | undefined;
+  /** The nodes that this address has led to: the last two are enough to recognise a load balancer. */
+  nodes: readonly string[] = [];
+  dialledAt = -Infinity;
+  /** When a dial last succeeded or failed. */
+  triedAt = -Infinity;
+  resolving = false;
+  #dialling: AbortController | undefined;
+  #acceptedToken: string | undefined;
+  #stopped = false;
+  readonly #backoff = new Backoff(100, 3200);
+  readonly #retry = new Alarm(() => this.maintain(now()));
+
+  constructor(
+    readonly address: Address,
+    private readonly resolver: Resolver,
+    private readonly access: Access,
+    private readonly events: LinkEvents,
+  ) {}
+
+  get dialling(): boolean {
+    return this.#dialling !== undefined;
+  }
+
+  /** Dials if the link lacks a trustworthy session, unless it is backing off. */
+  maintain(time: number): void {
+    if (!this.session || this.session.inDoubt(time)) this.redial();
+  }
+
+  /** Like `maintain`, but ends the back-off. */
+  hurry(): void {
+    this.#retry.clear();
+    this.maintain(now());
+  }
+
+  redial(): void {
+    if (this.#dialling || this.#stopped || this.#retry.isSet) return;
+    this.#dialling = new AbortController();
+    this.dialledAt = now();
+    this.#connect(this.#dialling.signal).then(
+      (connection) => {
+        this.#finishDial();
+        if (this.#stopped) connection.socket.destroy();
+        else this.events.connected(this, connection);
+      },
+      (cause) => {
+        this.#finishDial();
+        this.fail(cause instanceof TicketError ? cause : new TicketError("not_connected", messageOf(cause)));
+      },
+    );
+  }
+
+  /** Makes `session` the link's own, and retires the one before it. */
+  attach(session: Session): void {
+    const old = this.session;
+    this.session = session;
+    const { node } = session;
+    if (node !== undefined && !this.nodes.includes(node)) this.nodes = [...this.nodes.slice(-1), node];
+    if (old && now() - old.openedAt >= STABLE_MS) this.#backoff.reset();
+    old?.retire();
+  }
+
+  detach(session: Session): void {
+    if (this.session !== session) return;
+    this.session = undefined;
+    if (now() - session.openedAt >= STABLE_MS) this.#backoff.reset();
+    if (!this.#dialling) this.#backOff();
+  }
+
+  fail(error: TicketError): void {
+    if (this.#stopped) return;
+    this.#backOff();
+    this.events.failed(this, error);
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    this.#retry.clear();
+    this.#dialling?.abort();
+  }
+
+  #backOff(): void {
+    if (!this.#stopped) this.#retry.set(now() + this.#backoff.next());
+  }
+
+  #finishDial(): void {
+    this.#dialling = undefined;
+    this.triedAt = now();
+  }
+
+  async #connect(signal: AbortSignal): Promise<Connection> {
+    await this.access.refresh();
+    signal.throwIfAborted();
+    this.events.refreshed();
+    const began = now();
+    this.resolving = true;
+    const ips = await this.resolver.resolve().finally(() => {
+      this.resolving = false;
+      this.events.resolved(this, now() - began);
+    });
+    const { tokens, tls } = this.access;
+    let rejection: unknown;
+    for (const token of tokens[1] === this.#acceptedToken ? tokens.toReversed() : tokens) {
+      try {
+        const connection = await dial(this.address, ips, tls, token, signal);
+        this.#acceptedToken = token;
+        return connection;
+      } catch (error) {
+        if (!(error instanceof TicketError && error.kind === "auth")) throw error;
+        rejection = error;
+      }
+    }
+    throw rejection;
+  }
+}

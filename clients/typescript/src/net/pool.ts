@@ -1,0 +1,166 @@
+import { type Address, isLoopback, parseAddress } from "../core/address.js";
+import type { TicketError } from "../core/errors.js";
+import { refusal } from "../core/refusal.js";
+import { Alarm } from "../runtime/alarms.js";
+import { now } from "../runtime/clock.js";
+import type { Access } from "./access.js";
+import type { Connection } from "./dial.js";
+import { Link, type LinkEvents } from "./link.js";
+import { Resolver } from "./resolver.js";
+
+export interface PoolEvents {
+  connected(link: Link, connection: Connection): void;
+  failed(link: Link, error: TicketError): void;
+  /** Something that a waiting try-acquire depends on has changed. */
+  changed(): void;
+}
+
+const UNLISTED_MAX = 8;
+const GRACE_MS = 3000;
+const FAST_SEARCHES = 20;
+
+/** Decides which addresses to dial: the configured ones, hinted ones, and a load balancer again. */
+export class Pool {
+  links: readonly Link[] = [];
+  /** The last failure of each address. An open session clears it. */
+  readonly failures = new Map<string, TicketError>();
+  /** Links that only an unverified hint recommends. Behind a tunnel they can lead to another cluster. */
+  readonly unverified = new WeakSet<Link>();
+  readonly #search = new Alarm(() => this.#searchOnce());
+  readonly #linkEvents: LinkEvents;
+  #sought: string | undefined;
+  #searches = 0;
+  #graceFrom = now();
+  #graceEnd = this.#graceFrom + GRACE_MS;
+
+  constructor(
+    private readonly access: Access,
+    events: PoolEvents,
+  ) {
+    this.#linkEvents = {
+      connected: events.connected,
+      failed: events.failed,
+      refreshed: () => this.#addConfigured(),
+      resolved: (link, tookMs) => {
+        if (this.#delaysGrace(link))
+          this.#graceEnd = Math.max(this.#graceEnd, this.#graceFrom + GRACE_MS + tookMs);
+        events.changed();
+      },
+    };
+    this.#addConfigured();
+  }
+
+  /** Dials where a session is missing or in doubt, and forgets unlisted addresses that have no more use. */
+  maintain(time: number, leader: string | undefined): void {
+    for (const link of this.links) {
+      const useless = !link.session && !link.dialling && !this.#isListed(link) && !leadsTo(link, leader);
+      if (useless) this.#remove(link);
+      else link.maintain(time);
+    }
+  }
+
+  /** Connects to the leader that the node behind `source` has named, if that is safe. */
+  follow(leader: string, source: Link): void {
+    const known = this.links.filter((link) => leadsTo(link, leader));
+    for (const link of known) link.hurry();
+    const address = parseAddress(leader);
+    if (!address || known.length > 0) return;
+    const verified = this.access.tls?.verify === true;
+    if (!verified && !(isLoopback(source.address) && isLoopback(address))) return;
+    const link = this.#add(address, new Resolver(address.host));
+    if (!verified) this.unverified.add(link);
+    for (const old of this.links.filter((each) => !this.#isListed(each)).slice(0, -UNLISTED_MAX))
+      this.#remove(old);
+  }
+
+  /** Redials addresses that may lead to another node next time, until `endSearch`. */
+  search(leader: string | undefined): void {
+    if (leader !== this.#sought) this.endSearch();
+    this.#sought = leader;
+    if (!this.#search.isSet) this.#search.set(now() + (this.#searches < FAST_SEARCHES ? 50 : 1000));
+  }
+
+  endSearch(): void {
+    this.#search.clear();
+    this.#searches = 0;
+  }
+
+  /** Starts the time for which try-acquires wait for a connection to the leader. */
+  startGrace(time: number): void {
+    this.#graceFrom = Math.max(this.#graceFrom, time);
+    this.#graceEnd = Math.max(this.#graceEnd, time + GRACE_MS);
+  }
+
+  graceEnd(leaderNamed: boolean): number {
+    if (this.links.some((link) => link.resolving && this.#delaysGrace(link))) return Infinity;
+    const allTried = this.links.every((link) => link.triedAt >= this.#graceFrom);
+    return allTried && !leaderNamed ? -Infinity : this.#graceEnd;
+  }
+
+  refusal(): TicketError | undefined {
+    return refusal(new Map(this.access.addresses.map(({ text }) => [text, this.failures.get(text)])));
+  }
+
+  stop(): void {
+    this.endSearch();
+    for (const link of this.links) link.stop();
+  }
+
+  /** Only the first look-up counts, or a dead name server would make try-acquires wait throughout an outage. */
+  #delaysGrace(link: Link): boolean {
+    return link.triedAt < this.#graceFrom && link.dialledAt < this.#graceEnd;
+  }
+
+  #isListed(link: Link): boolean {
+    return this.access.addresses.some(({ text }) => text === link.address.text);
+  }
+
+  #addConfigured(): void {
+    const { addresses } = this.access;
+    for (const address of addresses) {
+      const known = this.links.filter((link) => link.address.text === address.text);
+      for (const link of known) this.unverified.delete(link);
+      const resolver = new Resolver(address.host);
+      for (let count = known.length; count < (addresses.length === 1 ? 2 : 1); count++)
+        this.#add(address, resolver);
+    }
+  }
+
+  #add(address: Address, resolver: Resolver): Link {
+    const link = new Link(address, resolver, this.access, this.#linkEvents);
+    this.links = [...this.links, link];
+    link.redial();
+    return link;
+  }
+
+  #remove(link: Link): void {
+    this.links = this.links.filter((each) => each !== link);
+    this.failures.delete(link.address.text);
+    link.stop();
+    link.session?.retire();
+  }
+
+  #searchOnce(): void {
+    const leader = this.#sought;
+    const unreached =
+      leader !== undefined && !this.links.some((link) => this.#isListed(link) && leadsTo(link, leader));
+    // An address that is merely another name of one node is not worth redialling in every election.
+    const candidates = this.links.filter(
+      ({ session, address, nodes }) =>
+        session &&
+        session.node !== address.text &&
+        (nodes.length > 1 || unreached || this.access.addresses.length === 1),
+    );
+    const link = candidates[this.#searches % candidates.length];
+    if (link && !link.dialling) {
+      this.#searches++;
+      link.redial();
+    }
+    if (link) this.search(leader);
+  }
+}
+
+/** Whether dialling `link` is expected to reach `node`. */
+export function leadsTo(link: Link, node: string | undefined): boolean {
+  return link.address.text === node || (link.nodes.length === 1 && link.nodes[0] === node);
+}

@@ -1,0 +1,207 @@
+import type { Socket } from "node:net";
+import { type Answer, Decoder, type Grant, type Reply } from "../core/decoder.js";
+import type { Domain } from "../core/domain.js";
+import { messageOf, TicketError } from "../core/errors.js";
+import { encodeClockSample, encodeRepeatable, type Repeatable } from "../core/frames.js";
+import { closedBy } from "../core/handshake.js";
+import { RequestTable, type Stamp } from "../core/table.js";
+import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
+import { now } from "../runtime/clock.js";
+import type { Connection } from "./dial.js";
+
+/** What waits for the reply to an acquire. */
+export interface AcquireCaller {
+  answered(answer: Answer, time: number): void;
+  sessionLost(reason: TicketError): void;
+  /** The broker has learnt of a leader. `elsewhere` says whether that is another node than the session's. */
+  leaderChanged(elsewhere: boolean): void;
+}
+
+/** What waits for the reply to a release, extension, cancel or inspection. */
+export interface RepeatableCaller {
+  readonly done: boolean;
+  answered(answer: Answer, leaseEnd: number, session: Session): void;
+}
+
+export interface SessionEvents {
+  namedLeader(session: Session, leader: string): void;
+  /** The node has answered that it does not lead. */
+  notLeader(session: Session): void;
+  /** A grant has arrived for an acquire that nobody waits for. */
+  orphaned(session: Session, grant: Grant): void;
+  doubtChanged(): void;
+  closed(session: Session, reason: TicketError): void;
+}
+
+const DOUBT_MS = 4000;
+const SILENCE_MS = 10_000;
+const RETIRED_CHECK_MS = 100;
+/** Writing early lets the leader work while the remaining callers of this turn run. */
+const BATCH_FRAMES = 32;
+const UNANSWERED_MAX = 500_000;
+
+/** One authenticated connection. */
+export class Session {
+  readonly node: string | undefined;
+  readonly domain: Domain | undefined;
+  readonly openedAt = now();
+  /** The leader that this node named last, and when. */
+  hint: { readonly leader: string; readonly at: number } | undefined;
+  open = true;
+  readonly #socket: Socket;
+  readonly #decoder = new Decoder();
+  readonly #table = new RequestTable<AcquireCaller, RepeatableCaller>();
+  readonly #watchdog = new Alarm((time) => this.#checkSilence(time));
+  readonly #retirement = new Alarm(() => this.retire());
+  #batch: Buffer[] = [];
+  #stamp: Stamp = { at: 0 };
+  #readAt = this.openedAt;
+  /** The number of freezes that fresh bytes have followed. */
+  #freezesSurvived = freezes.count;
+  #overdue = false;
+
+  constructor(
+    { socket, banner }: Connection,
+    hello: Buffer,
+    private readonly events: SessionEvents,
+  ) {
+    this.node = banner.node;
+    this.domain = banner.domain;
+    this.#socket = socket;
+    this.#write(hello, this.openedAt);
+    this.#write(encodeClockSample(this.openedAt), this.openedAt);
+    this.#watchdog.set(this.openedAt + DOUBT_MS);
+    const closed = () => this.fail(socket.errored?.message ?? "the node closed the connection");
+    if (socket.destroyed) process.nextTick(closed);
+    socket.on("data", (chunk: Buffer) => this.#read(chunk));
+    socket.on("end", closed).on("close", closed).resume();
+  }
+
+  /** Whether the connection may be dead, by the specification's three causes. */
+  inDoubt(time: number): boolean {
+    noticeFreeze(time);
+    return this.#overdue || time - this.#readAt >= DOUBT_MS || this.#freezesSurvived !== freezes.count;
+  }
+
+  markOverdue(): void {
+    this.#overdue = true;
+  }
+
+  sendAcquire(
+    frame: Buffer,
+    owner: bigint,
+    key: string,
+    limit: number,
+    caller: AcquireCaller,
+    time: number,
+  ): Stamp {
+    const stamp = this.#write(frame, time);
+    this.#table.addAcquire(owner, { caller, key, limit, stamp });
+    return stamp;
+  }
+
+  sendRepeatable(request: Repeatable, caller: RepeatableCaller, time: number): Stamp {
+    const stamp = this.#write(encodeRepeatable(request), time);
+    this.#table.addRepeatable(request, caller, stamp);
+    return stamp;
+  }
+
+  abandon(owner: bigint): void {
+    this.#table.abandon(owner, now());
+  }
+
+  acquires(): AcquireCaller[] {
+    return this.#table.acquires();
+  }
+
+  /** Closes the session as soon as nobody waits for a reply on it. A slow node may still answer here first. */
+  retire(): void {
+    if (!this.open) return;
+    if (this.#table.isAwaited((caller) => !caller.done)) this.#retirement.set(now() + RETIRED_CHECK_MS);
+    else this.close(new TicketError("closed", "a newer connection replaced it"));
+  }
+
+  /** Closes the session for a reason that a new connection may cure. */
+  fail(reason: string): void {
+    if (this.open) this.close(new TicketError("not_connected", reason));
+  }
+
+  close(reason: TicketError): void {
+    if (!this.open) return;
+    this.open = false;
+    this.#watchdog.clear();
+    this.#retirement.clear();
+    this.#socket.destroy();
+    this.events.closed(this, reason);
+    for (const caller of this.acquires()) caller.sessionLost(reason);
+  }
+
+  #write(frame: Buffer, time: number): Stamp {
+    if (this.#batch.length === 0) {
+      this.#stamp = { at: time };
+      // This runs after the promise callbacks, so all callers that one read woke up share a write.
+      process.nextTick(this.#flush);
+    }
+    const stamp = this.#stamp;
+    if (this.#batch.push(frame) >= BATCH_FRAMES) this.#flush();
+    return stamp;
+  }
+
+  readonly #flush = (): void => {
+    const batch = this.#batch;
+    if (batch.length === 0 || !this.open) return;
+    this.#batch = [];
+    this.#stamp.at = now();
+    this.#socket.write(Buffer.concat(batch));
+  };
+
+  #read(chunk: Buffer): void {
+    const time = now();
+    const doubted = this.inDoubt(time);
+    this.#readAt = time;
+    if (!freezes.thawing) this.#freezesSurvived = freezes.count;
+    try {
+      this.#decoder.feed(chunk, (reply) => this.open && this.#take(reply, time));
+    } catch (cause) {
+      this.close(new TicketError("not_connected", messageOf(cause), { cause }));
+    }
+    if (doubted && this.open) {
+      this.#watchdog.set(time + DOUBT_MS);
+      this.events.doubtChanged();
+    }
+  }
+
+  #take(reply: Reply, time: number): void {
+    if ("id" in reply) {
+      this.#answer(reply, time);
+    } else if (reply.type === "keepAlive") {
+      this.#write(encodeClockSample(time), time);
+    } else if (reply.type === "error") {
+      this.close(closedBy(reply.text));
+    } else {
+      this.events.namedLeader(this, reply.text);
+      if (reply.type === "moved") this.fail(`the leader moved to ${reply.text}`);
+    }
+  }
+
+  #answer(answer: Answer, time: number): void {
+    const match = this.#table.match(answer, time);
+    this.#overdue = false;
+    if (answer.type === "notLeader") this.events.notLeader(this);
+    if (match.to === "acquire") match.caller.answered(answer, time);
+    else if (match.to === "repeatable") match.caller.answered(answer, match.leaseEnd, this);
+    else if (answer.type === "granted") this.events.orphaned(this, answer);
+  }
+
+  #checkSilence(time: number): void {
+    const silentMs = time - this.#readAt;
+    if (silentMs >= SILENCE_MS) {
+      this.fail(`the node was silent for ${SILENCE_MS / 1000} s`);
+    } else if (this.#table.repeatableCount > UNANSWERED_MAX) {
+      this.fail("the node has stopped answering requests");
+    } else {
+      this.#watchdog.set(Math.max(time + 1, this.#readAt + (silentMs < DOUBT_MS ? DOUBT_MS : SILENCE_MS)));
+      if (this.inDoubt(time)) this.events.doubtChanged();
+    }
+  }
+}

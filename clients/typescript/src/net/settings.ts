@@ -1,0 +1,16 @@
+/** How to secure connections. A broker never falls back to a weaker mode. */
+export type TlsMode = "off" | "system-roots" | "insecure-skip-verify" | { readonly caFile: string };
+
+/** How to reach a cluster. */
+export interface ConnectionSettings {
+  /** Client addresses as `host:port`. The default port is 5225. */
+  readonly addrs: string | readonly string[];
+  /** The client token. Default: none. */
+  readonly token?: string | undefined;
+  /** Default: `"off"`. */
+  readonly tls?: TlsMode | undefined;
+}
+
+export function isTlsWord(value: unknown): value is Extract<TlsMode, string> {
+  return value === "off" || value === "system-roots" || value === "insecure-skip-verify";
+}

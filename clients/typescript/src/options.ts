@@ -1,0 +1,72 @@
+import type { ConnectionSettings } from "./net/settings.js";
+import type { BrokerEvent, Logger } from "./runtime/telemetry.js";
+import type { Ticket } from "./ticket.js";
+
+export interface BrokerOptions extends ConnectionSettings {
+  /** Shown to operators with the host and process id. Default: the script's file name. */
+  readonly name?: string | undefined;
+  /** Gets connection failures, leader changes and lost leases. Default: standard error if `NODE_DEBUG=ticketing`. */
+  readonly logger?: Logger | undefined;
+  /** A hook for metrics. It runs after the requests of its turn are written, and must not block. */
+  readonly onEvent?: ((event: BrokerEvent) => unknown) | undefined;
+  /** Accept a cluster whose first fencing token is dated over 60 days ahead. Default: false. */
+  readonly allowFutureDomain?: boolean | undefined;
+}
+
+export interface ConfigOptions extends Omit<BrokerOptions, "addrs"> {
+  /** A `client.toml` or its directory. Default: the file that the `ticketing` command finds. */
+  readonly path?: string | undefined;
+  readonly addrs?: BrokerOptions["addrs"] | undefined;
+}
+
+export interface Abortable {
+  /** Ends the wait at once. The call then rejects with the signal's reason, and holds nothing. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface HoldOptions extends Abortable {
+  /** 1 to 250,000, rounded up to whole seconds. A crashed holder blocks the key for this long. Default: 30,000. */
+  readonly leaseMs?: number | undefined;
+  /** Extend the lease until the release. Default: true. */
+  readonly autoExtend?: boolean | undefined;
+  /** Make the release wait for the leader's reply. Default: true. */
+  readonly confirmRelease?: boolean | undefined;
+}
+
+export interface WaitOptions extends HoldOptions {
+  /** Rounded up to whole seconds. 0 tries once, and `Infinity` has no limit. Default: 30,000. */
+  readonly waitMs?: number | undefined;
+  /** Give back a grant that has less of its lease left. Default: 0. */
+  readonly minWorkBudgetMs?: number | undefined;
+  /** Shown with the grant: at most 256 bytes, without control characters. */
+  readonly note?: string | undefined;
+  /** The tickets that the caller holds while it waits. The request may pass waiters that wait for them. */
+  readonly inside?: Ticket | readonly Ticket[] | undefined;
+}
+
+export interface LockOptions extends WaitOptions {
+  /** Be one of many readers of a single key. Default: false. */
+  readonly shared?: boolean | undefined;
+}
+
+export interface SemaphoreOptions extends WaitOptions {
+  /** How many permits exist: 1 to 10,000. */
+  readonly limit: number;
+  /** Wait, instead of failing, while the semaphore is in use with another limit. Default: false. */
+  readonly allowOtherLimits?: boolean | undefined;
+}
+
+export interface LeadOptions extends Pick<WaitOptions, "leaseMs" | "note"> {
+  /** Ends the campaign, and tells running work to stop. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface WatchOptions extends Abortable {
+  /** Skip the first state if it has this version. */
+  readonly since?: bigint | undefined;
+}
+
+export interface ReadyOptions extends Abortable {
+  /** Default: 30,000. */
+  readonly timeoutMs?: number | undefined;
+}

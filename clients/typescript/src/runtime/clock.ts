@@ -1,0 +1,44 @@
+import { uptime } from "node:os";
+import { performance } from "node:perf_hooks";
+
+/** Milliseconds on three clocks. */
+export interface ClockSources {
+  monotonic(): number;
+  wall(): number;
+  /** Includes the time for which the machine was suspended. */
+  boot(): number;
+}
+
+const JUMP_MS = 20;
+const BOOT_RESOLUTION_MS = 10;
+
+/**
+ * Returns a monotonic clock that also counts suspended time.
+ *
+ * The boot clock is too slow and coarse for every reading. It is read only when the wall clock has moved against
+ * the monotonic one, and then tells a suspension from a step of the wall clock.
+ */
+export function elapsedClock({ monotonic, wall, boot }: ClockSources): () => number {
+  const bootOffset = boot() - monotonic();
+  let wallOffset = wall() - monotonic();
+  let suspendedMs = 0;
+  return () => {
+    const reading = monotonic();
+    const offset = wall() - reading;
+    if (Math.abs(offset - wallOffset) > JUMP_MS) {
+      wallOffset = offset;
+      const measured = boot() - monotonic() - bootOffset;
+      // Rounding up makes a lease end early rather than late.
+      if (measured > suspendedMs + JUMP_MS) suspendedMs = measured + BOOT_RESOLUTION_MS;
+    }
+    return reading + suspendedMs;
+  };
+}
+
+const monotonic = () => performance.now();
+
+/** The elapsed clock in milliseconds. Only Linux stops Node's monotonic clock during a suspension. */
+export const now: () => number =
+  process.platform === "linux"
+    ? elapsedClock({ monotonic, wall: Date.now, boot: () => uptime() * 1000 })
+    : monotonic;

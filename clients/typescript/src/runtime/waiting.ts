@@ -1,0 +1,72 @@
+import { Alarm } from "./alarms.js";
+import { now } from "./clock.js";
+
+const listeners = new WeakMap<AbortSignal, Set<() => void>>();
+const nothing = () => {};
+
+/**
+ * Calls `listener` when `signal` aborts, and returns a function that unsubscribes.
+ * All subscribers share one event listener, because Node warns about a signal with more than ten.
+ */
+export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
+  if (!signal) return nothing;
+  const known = listeners.get(signal);
+  const all = known ?? new Set();
+  if (!known) {
+    listeners.set(signal, all);
+    signal.addEventListener("abort", callAll.bind(undefined, all), { once: true });
+  }
+  all.add(listener);
+  return () => all.delete(listener);
+}
+
+function callAll(all: Set<() => void>): void {
+  for (const listener of all) listener();
+}
+
+/** Stops waiting for `promise` when `signal` aborts. The work behind the promise goes on. */
+export function abortable<T>(promise: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  if (!signal) return promise;
+  return new Promise((resolve, reject) => {
+    if (signal.aborted) reject(signal.reason);
+    const unsubscribe = onAbort(signal, () => reject(signal.reason));
+    promise.then(resolve, reject).finally(unsubscribe);
+  });
+}
+
+/** Returns the result of `promise`, or of `late` if the promise takes longer than `ms`. */
+export async function within<T>(ms: number, promise: Promise<T>, late: () => T): Promise<T> {
+  let alarm: Alarm | undefined;
+  const expiry = new Promise((resolve) => {
+    alarm = new Alarm(resolve);
+    alarm.set(now() + ms);
+  });
+  try {
+    return await Promise.race([promise, expiry.then(late)]);
+  } finally {
+    alarm?.clear();
+  }
+}
+
+export async function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
+  signal?.throwIfAborted();
+  let unsubscribe = nothing;
+  const aborted = new Promise<void>((_resolve, reject) => {
+    unsubscribe = onAbort(signal, () => reject(signal?.reason));
+  });
+  await within(ms, aborted, nothing).finally(unsubscribe);
+}
+
+/** Returns a controller whose signal calls `check` before it reports its state, so that `check` can abort it in time. */
+export function checkingController(check: () => void): AbortController {
+  const controller = new AbortController();
+  for (const name of ["aborted", "reason", "throwIfAborted"]) {
+    Object.defineProperty(controller.signal, name, {
+      get() {
+        check();
+        return Reflect.get(AbortSignal.prototype, name, controller.signal);
+      },
+    });
+  }
+  return controller;
+}

@@ -1,0 +1,348 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import type { Client } from "./client.js";
+import { checkFlag, checkLease, checkOptions, invalid } from "./core/checks.js";
+import { brokerClosed, LeaseLostError, quote, TicketError } from "./core/errors.js";
+import { SHARED } from "./core/frames.js";
+import { extensionAttemptMs, extensionDue } from "./core/lease.js";
+import type { Retry, Success } from "./retrier.js";
+import { Alarm } from "./runtime/alarms.js";
+import { now } from "./runtime/clock.js";
+import { abortable, checkingController } from "./runtime/waiting.js";
+
+export interface ReleaseOptions {
+  /** With false, the call returns without waiting for the leader's reply. Default: the lock's `confirmRelease`. */
+  readonly confirm?: boolean | undefined;
+  /** Stops the wait for the reply. The release itself goes on. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface ExtendOptions {
+  /** 1 to 250,000, rounded up to whole seconds. Default: the ticket's lease. */
+  readonly leaseMs?: number | undefined;
+  /** Stops the wait for the reply. The extension itself goes on. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** @internal */
+export interface Terms {
+  readonly keys: readonly [string, ...string[]];
+  readonly limit: number;
+  readonly leaseS: number;
+  readonly autoExtend: boolean;
+  readonly confirmRelease: boolean;
+}
+
+/** @internal */
+export interface Granted {
+  readonly token: bigint;
+  readonly slot: number | undefined;
+  readonly domain: string | undefined;
+  readonly end: number;
+}
+
+const NOT_HELD =
+  "the leader no longer has the grant, because it expired or was revoked or released elsewhere";
+
+/** A held lock, key set, shared lock or permit. Only a broker creates tickets. */
+export class Ticket {
+  /** The key, the first key of a set, or a semaphore's name. */
+  readonly key: string;
+  readonly keys: readonly string[];
+  /** The fencing token, which is higher than that of every earlier grant. */
+  readonly token: bigint;
+  /** A permit's number, from 0 to the limit minus 1. */
+  readonly slot: number | undefined;
+  /** Whether this is a reader's ticket. */
+  readonly shared: boolean;
+  /** The lifetime of the cluster that made the grant. */
+  readonly domain: string | undefined;
+
+  readonly #client: Client;
+  readonly #terms: Terms;
+  readonly #grantedAt = now();
+  readonly #alarm = new Alarm(() => this.#ring());
+  #end: number;
+  #loss: LeaseLostError | undefined;
+  /** The leader certainly has no such grant. */
+  #gone = false;
+  #released = false;
+  #detached = false;
+  #extending: boolean;
+  #extension: Retry | undefined;
+  #extendNotBefore = 0;
+  #release: Promise<boolean> | undefined;
+  /** An earlier release got no reply, so it may have worked. */
+  #releaseFailed = false;
+  /** Whether the lease held when the release was first asked for, which is when the work ended. */
+  #heldToTheEnd: boolean | undefined;
+  #controller: AbortController | undefined;
+
+  /** @internal */
+  constructor(client: Client, terms: Terms, { token, slot, domain, end }: Granted) {
+    this.key = terms.keys[0];
+    this.keys = terms.keys;
+    this.token = token;
+    this.slot = slot;
+    this.shared = terms.limit === SHARED;
+    this.domain = domain;
+    this.#client = client;
+    this.#terms = terms;
+    this.#end = end;
+    this.#extending = terms.autoExtend;
+    client.cluster.domainObservers.add(this.#domainChanged);
+    this.#schedule();
+  }
+
+  /** Whether the lease was lost. This reads the clock, so it is right even after the event loop was blocked. */
+  get lost(): boolean {
+    this.#checkExpiry();
+    return this.#loss !== undefined;
+  }
+
+  /** How long the lease certainly lasts. 0 once the ticket is lost or released. */
+  get remainingMs(): number {
+    return this.lost || this.#released ? 0 : Math.max(0, this.#end - now());
+  }
+
+  /**
+   * Aborts with a `LeaseLostError` when the lease is lost. A successful release does not abort it.
+   * Its `aborted`, `reason` and `throwIfAborted()` read the clock, like `lost`.
+   */
+  get signal(): AbortSignal {
+    this.#checkExpiry();
+    if (!this.#controller) {
+      this.#controller = checkingController(() => this.#checkExpiry());
+      if (this.#loss) this.#controller.abort(this.#loss);
+    }
+    return this.#controller.signal;
+  }
+
+  /**
+   * Restarts the lease. This never shortens or revives it.
+   *
+   * @returns False if the ticket is lost.
+   * @throws TicketError `io` without a reply in five seconds; `auth`, `denied`, `closed` or `invalid_input`.
+   */
+  async extend(options: ExtendOptions = {}): Promise<boolean> {
+    checkOptions(options, ["leaseMs", "signal"]);
+    const leaseS = options.leaseMs === undefined ? this.#terms.leaseS : checkLease(options.leaseMs);
+    options.signal?.throwIfAborted();
+    if (this.lost) return false;
+    if (this.#released || this.#release)
+      throw invalid("ticket", this.key, "a ticket that has not been released");
+    if (this.#client.closed) throw brokerClosed();
+    const extended = new Promise<boolean>((resolve, reject) => {
+      this.#sendExtension(leaseS, false, (error) => (error ? reject(error) : resolve(!this.lost)));
+    });
+    return abortable(extended, options.signal);
+  }
+
+  /**
+   * Stops extending and releases the grant. A repeated call returns the first result, unless that was an error.
+   *
+   * @returns False if the grant had already ended.
+   * @throws TicketError `io` without a reply in five seconds; `auth`, `denied` or `closed`.
+   */
+  async release(options: ReleaseOptions = {}): Promise<boolean> {
+    checkOptions(options, ["confirm", "signal"]);
+    const confirm = checkFlag("confirm", options.confirm, this.#terms.confirmRelease);
+    return abortable(this.#startRelease(confirm), options.signal);
+  }
+
+  /** Stops extending and leaves the grant held at the end of a block, so that another process can `adopt` it. */
+  detach(): void {
+    if (!this.#detached) this.#report("detached");
+    this.#detached = true;
+    this.#stopExtending();
+  }
+
+  /** Ends an `await using` block: releases, and throws `LeaseLostError` if the lease was lost before. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (this.#detached) return;
+    const held = await this.#startRelease(this.#terms.confirmRelease && !this.lost);
+    if (this.#loss && !(held && this.#heldToTheEnd)) throw this.#loss;
+  }
+
+  /** Ends a `using` block. It cannot wait, so the release is unconfirmed. */
+  [Symbol.dispose](): void {
+    if (this.#detached) return;
+    this.#startRelease(false).catch(() => {});
+    if (!this.#heldToTheEnd) throw this.#loss;
+  }
+
+  /** JSON has no 64-bit integers, so the token becomes a decimal string. */
+  toJSON(): {
+    key: string;
+    keys: readonly string[];
+    token: string;
+    slot: number | undefined;
+    shared: boolean;
+  } {
+    return {
+      key: this.key,
+      keys: this.keys,
+      token: String(this.token),
+      slot: this.slot,
+      shared: this.shared,
+    };
+  }
+
+  #startRelease(confirm: boolean): Promise<boolean> {
+    this.#heldToTheEnd ??= !this.lost;
+    this.#stopExtending();
+    if (this.#gone) this.#release ??= Promise.resolve(false);
+    if (!this.#release) {
+      this.#release = confirm ? this.#releaseConfirmed() : this.#releaseUnconfirmed();
+    } else if (!confirm && !this.#released && !this.#gone) {
+      // A confirmed release is on its way, and this caller does not want to wait for it.
+      return Promise.resolve(!this.lost);
+    }
+    return this.#release;
+  }
+
+  #releaseConfirmed(): Promise<boolean> {
+    const triedBefore = this.#releaseFailed;
+    return new Promise((resolve, reject) => {
+      this.#sendRelease((result) => {
+        if (result instanceof TicketError) {
+          this.#release = undefined;
+          this.#releaseFailed ||= result.kind === "io";
+          reject(result);
+          return;
+        }
+        // After a lost reply, the repeat finds nothing because the first copy has worked.
+        const ownDoing = (result.repeated || triedBefore) && this.#heldToTheEnd === true && !this.#gone;
+        const held = result.answer.type === "released" || ownDoing;
+        if (held) this.#finish();
+        else this.#lose(NOT_HELD, true);
+        resolve(held);
+      });
+    });
+  }
+
+  #releaseUnconfirmed(): Promise<boolean> {
+    const held = !this.lost;
+    this.#finish();
+    let end = () => {};
+    const ended = new Promise<void>((resolve) => {
+      end = resolve;
+    });
+    const retry = this.#sendRelease((result) => {
+      if (result instanceof TicketError) this.#client.warnBlocked(this.key, result);
+      end();
+    });
+    this.#client.addUnconfirmed(this.keys, { retry, limit: this.#terms.limit, ended });
+    // The session writes on the next tick. Returning earlier would let the caller's next work delay the release.
+    return new Promise((resolve) => process.nextTick(resolve, held));
+  }
+
+  #sendRelease(settle: (result: Success | TicketError) => void): Retry {
+    return this.#client.retrier.submit({
+      request: { op: "release", id: this.token, key: this.key },
+      domain: this.domain,
+      settle: (result) => {
+        this.#report(outcome(result));
+        settle(result);
+      },
+    });
+  }
+
+  #sendExtension(leaseS: number, background: boolean, settle: (error?: TicketError) => void): Retry {
+    return this.#client.retrier.submit({
+      request: { op: "extend", id: this.token, key: this.key, leaseS },
+      domain: this.domain,
+      attemptMs: () => extensionAttemptMs(this.#end - now()),
+      background,
+      settle: (result) => {
+        this.#client.telemetry.emit("extended", this.key, outcome(result));
+        if (result instanceof TicketError) return settle(result);
+        // Once the release is out, it may be the reason why the grant is gone.
+        if (result.answer.type !== "extended" && !this.#release) this.#lose(NOT_HELD, true);
+        if (!this.lost) this.#end = Math.max(this.#end, result.leaseEnd);
+        this.#schedule();
+        settle();
+      },
+    });
+  }
+
+  #extendAutomatically(): void {
+    const { leaseS } = this.#terms;
+    this.#extension = this.#sendExtension(leaseS, true, (error) => {
+      this.#extension = undefined;
+      if (error) {
+        this.#client.telemetry.log("warn", `the extension of ${quote(this.key)} failed: ${error.message}`);
+        // An unanswered extension has taken five seconds already, but a refusal comes at once.
+        if (error.kind !== "io") this.#extendNotBefore = now() + (leaseS * 1000) / 12;
+      }
+      this.#schedule();
+    });
+  }
+
+  #stopExtending(): void {
+    this.#extending = false;
+    this.#extension?.abandon();
+    this.#extension = undefined;
+  }
+
+  #nextExtensionAt(): number {
+    if (!this.#extending || this.#extension || this.#client.closed) return Infinity;
+    return Math.max(this.#extendNotBefore, extensionDue(this.#end, this.#terms.leaseS * 1000));
+  }
+
+  #schedule(): void {
+    if (!this.#loss && !this.#released) this.#alarm.set(Math.min(this.#end, this.#nextExtensionAt()));
+  }
+
+  #ring(): void {
+    if (!this.lost && now() >= this.#nextExtensionAt()) this.#extendAutomatically();
+    this.#schedule();
+  }
+
+  #checkExpiry(): void {
+    if (this.#loss || this.#released || now() < this.#end) return;
+    let cause = "it ran out";
+    if (this.#extending) {
+      cause = this.#extension
+        ? `no extension was confirmed in time (${this.#client.cluster.explain()})`
+        : "it ran out before an extension, because the event loop was blocked or the broker was refused or closed";
+    }
+    this.#lose(cause, false);
+  }
+
+  readonly #domainChanged = (): void =>
+    this.#lose("the cluster was formed anew and has forgotten its locks", true);
+
+  #lose(cause: string, gone: boolean): void {
+    this.#gone ||= gone;
+    if (this.#loss || this.#released) return;
+    const loss = new LeaseLostError(this.key, this.token, cause);
+    this.#loss = loss;
+    this.#stopWatching();
+    if (!this.#detached) {
+      this.#client.telemetry.emit("lost", this.key, "", now() - this.#grantedAt);
+      this.#client.telemetry.log("warn", loss.message);
+    }
+    this.#controller?.abort(loss);
+  }
+
+  #finish(): void {
+    this.#released = true;
+    this.#stopWatching();
+  }
+
+  #stopWatching(): void {
+    this.#stopExtending();
+    this.#alarm.clear();
+    this.#client.cluster.domainObservers.delete(this.#domainChanged);
+  }
+
+  #report(detail: string): void {
+    this.#client.telemetry.emit("ended", this.key, detail, now() - this.#grantedAt);
+  }
+}
+
+function outcome(result: Success | TicketError): string {
+  if (result instanceof TicketError) return result.kind === "io" ? "unanswered" : result.kind;
+  return result.answer.type === "notHeld" ? "not_held" : result.answer.type;
+}

@@ -1,0 +1,209 @@
+/** Exposes the library to the conformance scenarios. tests/conformance/README.md defines the protocol. */
+
+import { createHook } from "node:async_hooks";
+import { createInterface } from "node:readline";
+import { setImmediate } from "node:timers/promises";
+import { InvalidInputError, type KeyState, type Ticket, TicketBroker, TicketError } from "../src/index.js";
+import { isTlsWord } from "../src/net/settings.js";
+
+/** Each call has only some of these fields. */
+interface Call {
+  id: number;
+  do: string;
+  addrs: string[];
+  config?: string;
+  token: string;
+  tls: string;
+  name: string;
+  broker: number;
+  ticket: number;
+  watch: number;
+  call: number;
+  key: string;
+  keys?: string[];
+  limit?: number | null;
+  wait_ms: number;
+  lease_ms: number | null;
+  budget_ms: number;
+  timeout_ms: number;
+  shared?: boolean;
+  allow_other_limits?: boolean;
+  auto_extend?: boolean;
+  confirm_release?: boolean;
+  note?: string;
+  inside?: number;
+}
+
+class Registry<T> extends Map<number, T> {
+  at(id: number): T {
+    const found = this.get(id);
+    if (found === undefined) throw new Error(`call ${id} created no such object`);
+    return found;
+  }
+}
+
+const DROPPED = new Error("the call was dropped");
+const FIELDS: Record<string, string> = {
+  waitMs: "wait",
+  leaseMs: "lease",
+  minWorkBudgetMs: "min_work_budget",
+};
+const brokers = new Registry<TicketBroker>();
+const tickets = new Registry<{ ticket: Ticket; released: EventTarget }>();
+const watches = new Registry<AsyncGenerator<KeyState, void>>();
+const running = new Map<number, AbortController>();
+
+/** Node's own list of resources omits those that do not keep the process alive, as the library's do not. */
+const resources = new Set<number>();
+createHook({
+  init: (id, type) => (type === "Timeout" || type === "TCPWRAP") && resources.add(id),
+  destroy: (id) => resources.delete(id),
+}).enable();
+
+function keep(id: number, ticket: Ticket): object {
+  tickets.set(id, { ticket, released: new EventTarget() });
+  return { ...ticket.toJSON(), slot: ticket.slot ?? null, domain: ticket.domain ?? null };
+}
+
+function describe({ holders, waiting, blockedBy }: KeyState): object {
+  return {
+    holders: holders.map(({ token, name, note, shared, slot }) => ({
+      token: String(token),
+      name,
+      note,
+      shared,
+      slot: slot ?? null,
+    })),
+    waiting,
+    blocked_by: blockedBy ?? null,
+  };
+}
+
+async function lock(call: Call, signal: AbortSignal): Promise<object> {
+  const broker = brokers.at(call.broker);
+  const keys = call.keys ?? [call.key];
+  const options = {
+    waitMs: call.wait_ms,
+    leaseMs: call.lease_ms ?? undefined,
+    minWorkBudgetMs: call.budget_ms,
+    autoExtend: call.auto_extend ?? false,
+    confirmRelease: call.confirm_release,
+    note: call.note,
+    inside: call.inside === undefined ? undefined : tickets.at(call.inside).ticket,
+    signal,
+  };
+  const locking =
+    typeof call.limit === "number"
+      ? broker.semaphore(keys[0] ?? "", {
+          ...options,
+          limit: call.limit,
+          allowOtherLimits: call.allow_other_limits,
+        })
+      : broker.lock(keys, { ...options, shared: call.shared });
+  return keep(call.id, await locking);
+}
+
+const handlers: Record<string, (call: Call, signal: AbortSignal) => unknown> = {
+  async connect({ id, config, addrs, token, tls, name }) {
+    const options = { name, logger: new console.Console(process.stderr) };
+    const broker =
+      config === undefined
+        ? new TicketBroker({ ...options, addrs, token, tls: isTlsWord(tls) ? tls : { caFile: tls } })
+        : await TicketBroker.fromConfig({ ...options, path: config });
+    brokers.set(id, broker);
+  },
+  async wait_ready(call, signal) {
+    try {
+      await brokers.at(call.broker).waitReady({ timeoutMs: call.timeout_ms, signal });
+      return { ready: true };
+    } catch (error) {
+      if (error instanceof TicketError && ["not_connected", "io"].includes(error.kind))
+        return { ready: false };
+      throw error;
+    }
+  },
+  acquire: lock,
+  lock,
+  inspect: async (call, signal) => describe(await brokers.at(call.broker).inspect(call.key, { signal })),
+  watch: (call) => void watches.set(call.id, brokers.at(call.broker).watch(call.key)),
+  next: async (call) => describe((await watches.at(call.watch).next()).value as KeyState),
+  adopt: async (call, signal) =>
+    keep(call.id, await brokers.at(call.broker).adopt(call.key, BigInt(call.token), { signal })),
+  drop: (call) => running.get(call.call)?.abort(DROPPED),
+  async release(call, signal) {
+    const { ticket, released } = tickets.at(call.ticket);
+    const result = await ticket.release({ signal });
+    released.dispatchEvent(new Event("released"));
+    return { released: result };
+  },
+  extend: async (call, signal) => ({
+    extended: await tickets.at(call.ticket).ticket.extend({ leaseMs: call.lease_ms ?? undefined, signal }),
+  }),
+  async abandon(call) {
+    const { ticket } = tickets.at(call.ticket);
+    tickets.delete(call.ticket);
+    await ticket.release({ confirm: false });
+  },
+  remaining: (call) => ({ seconds: tickets.at(call.ticket).ticket.remainingMs / 1000 }),
+  lost: (call) => ({ lost: tickets.at(call.ticket).ticket.lost }),
+  async wait_lost(call) {
+    const { ticket, released } = tickets.at(call.ticket);
+    await new Promise<unknown>((resolve) => {
+      if (ticket.remainingMs === 0) resolve(undefined);
+      ticket.signal.addEventListener("abort", resolve);
+      released.addEventListener("released", resolve);
+    });
+    return { lost: ticket.signal.aborted };
+  },
+  close: (call) => brokers.at(call.broker).close(),
+  leave: (call) => void brokers.at(call.broker).close(),
+  return() {
+    brokers.clear();
+    process.stdin.destroy();
+  },
+  async tasks() {
+    // A socket is freed at the end of one turn of the loop, and reported in the next.
+    for (let turn = 0; turn < 3; turn++) await setImmediate();
+    return { tasks: resources.size };
+  },
+};
+
+function failure(error: unknown): object {
+  if (error instanceof InvalidInputError) {
+    const field = FIELDS[error.field] ?? error.field;
+    return {
+      error: error.kind,
+      message: error.message.replace(error.field, field),
+      field,
+      value: error.value,
+      range: error.range,
+    };
+  }
+  if (error instanceof TicketError) return { error: error.kind, message: error.message };
+  return { error: error === DROPPED ? "dropped" : "driver", message: String(error) };
+}
+
+function write(message: object): void {
+  process.stdout.write(`${JSON.stringify(message)}\n`);
+}
+
+async function run(call: Call): Promise<void> {
+  const controller = new AbortController();
+  running.set(call.id, controller);
+  try {
+    const handler = handlers[call.do];
+    if (!handler) throw new Error(`unknown call ${call.do}`);
+    write({ id: call.id, ok: (await handler(call, controller.signal)) ?? {} });
+  } catch (error) {
+    write({ id: call.id, ...failure(error) });
+  } finally {
+    running.delete(call.id);
+  }
+}
+
+process.on("uncaughtException", (error) => write({ fault: error.stack }));
+process.on("warning", (warning) => write({ fault: warning.stack }));
+createInterface({ input: process.stdin })
+  .on("line", (line) => run(JSON.parse(line)))
+  .on("close", () => Promise.all(Array.from(brokers.values(), (broker) => broker.close())));
+write({ ready: true, library: "typescript" });
