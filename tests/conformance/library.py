@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Iterator, Sequence
@@ -48,7 +49,14 @@ def rust_library() -> Library:
     return Library("rust", (), reason, first_release=True)
 
 
-LIBRARIES = (python_library(), rust_library())
+def typescript_library() -> Library:
+    driver = PROJECT / "clients" / "typescript" / "build" / "test" / "conformance-driver.js"
+    if (node := shutil.which("node")) and driver.is_file():
+        return Library("typescript", (node, str(driver)))
+    return Library("typescript", (), "the TypeScript driver is not built: make build-typescript")
+
+
+LIBRARIES = (python_library(), rust_library(), typescript_library())
 
 
 class CallError(Exception):
